@@ -356,3 +356,37 @@ fn a_defragmentation_beside_a_snapshot_gives_the_space_back_once_that_has_ended(
         }
     });
 }
+
+/// A write over the quota was refused before its alarm was applied, so that `/health` said next that all was well.
+#[test]
+fn whoever_is_refused_for_the_quota_finds_the_alarm() {
+    const VALUE_BYTES: usize = 256 << 10;
+    // One write is too large for the smaller quota, and is refused before the log. Of many at once each fits into
+    // the larger one, and some are refused when they are applied.
+    for (quota, writers) in [(VALUE_BYTES, 1), (4 * VALUE_BYTES, 16)] {
+        for binaries in servers() {
+            let scratch = scratch();
+            let flag = format!("--quota-backend-bytes={quota}");
+            let cluster = Cluster::start(&[&binaries, &binaries, &binaries], scratch.path(), &[&flag]);
+            let url = cluster.member((cluster.leader() + 1) % 3).client_url();
+            let write_until_refused = |link: Link| async move {
+                for _ in 0..100 {
+                    let (key, value) = ("k".into(), vec![0; VALUE_BYTES].into());
+                    if let Err(status) = link.call(pb::PutRequest { key, value, ..Default::default() }).await
+                    {
+                        assert_eq!(status.message(), "etcdserver: mvcc: database space exceeded");
+                        return link.call(pb::StatusRequest {}).await.expect("a status").errors;
+                    }
+                }
+                panic!("the quota is never reached");
+            };
+            runtime().block_on(async {
+                let writers = (0..writers).map(|_| tokio::spawn(write_until_refused(Link::new(&url))));
+                for writer in writers.collect::<Vec<_>>() {
+                    let errors = writer.await.expect("the writer is refused");
+                    assert!(errors.concat().contains("NOSPACE"), "{}: {errors:?}", binaries.label);
+                }
+            });
+        }
+    }
+}

@@ -33,7 +33,11 @@ impl Services {
             }
             Mail::Refused(refused) => {
                 for (to, status) in refused {
-                    self.with_call(to, clients, |_, _, replies, call| {
+                    self.with_call(to, clients, |_, waiting, replies, call| {
+                        let status = match waiting {
+                            Some(Waiting::Alarm) => ErrorCode::NoSpace.into(),
+                            _ => status,
+                        };
                         replies.reply_status(call, status.code, &status.message);
                     });
                 }
@@ -124,6 +128,10 @@ impl Services {
                     return;
                 }
                 Err(status)
+            }
+            (_, Some(Waiting::Alarm)) => Err(ErrorCode::NoSpace.into()),
+            (Err(status), None) if self.is_ahead_of_alarm(&status) => {
+                return self.wait_for_alarm(to, &mut client.calls);
             }
             (result, _) => result,
         };

@@ -3,14 +3,14 @@
 use std::time::Instant;
 
 use api::Status;
-use api::error::{Code, ErrorCode};
+use api::error::Code;
 use api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, TxnRequest};
 use api::methods::Method;
 use bytes::Bytes;
 use etcdserver::apply::policy::field;
+use etcdserver::apply::quota;
 use etcdserver::apply::request::{DeleteRange, Put, Range, Txn, to_propose};
 use etcdserver::apply::validate;
-use etcdserver::apply::{alarm, quota};
 use etcdserver::auth::Caller;
 use etcdserver::effect::{Proposal, ReplyTo};
 use etcdserver::read::{self, RangeStream};
@@ -45,23 +45,11 @@ impl Handler<'_> {
     pub(super) fn put(&mut self, call: u32, message: &[u8]) -> Result<(), Status> {
         let put = Put::parse(message)?;
         let cost = quota::put_cost(&put);
-        self.check_room(cost)?;
+        if self.exceeds_quota(cost) {
+            return self.refuse_for_quota(call);
+        }
         validate::put(&put)?;
         self.propose_at_cost(cost, call, field::PUT, to_propose::<PutRequest>(message, put.odd)?)
-    }
-
-    /// Refuses what does not fit the quota before it is proposed, and raises the alarm if it is not raised
-    /// yet.
-    pub(super) fn check_room(&mut self, cost: u64) -> Result<(), Status> {
-        let state = self.state();
-        if cost == 0 || state.store.has_room(cost) {
-            return Ok(());
-        }
-        let member = self.services.shared.member_id;
-        if !state.store.alarms.contains(alarm::NOSPACE, member) {
-            self.services.turn.proposals.push(alarm::no_space_proposal(member));
-        }
-        Err(ErrorCode::NoSpace.into())
     }
 
     pub(super) fn delete_range(&mut self, call: u32, message: &[u8]) -> Result<(), Status> {
@@ -99,7 +87,9 @@ impl Handler<'_> {
     pub(super) fn txn(&mut self, replies: &mut Replies, call: u32, message: &[u8]) -> Result<(), Status> {
         let txn = Txn::parse(message)?;
         let cost = quota::txn_cost(&txn);
-        self.check_room(cost)?;
+        if self.exceeds_quota(cost) {
+            return self.refuse_for_quota(call);
+        }
         validate::txn(&txn, self.services.shared.config.max_txn_ops as usize)?;
         if txn.is_read_only() {
             return self.read(replies, call, Method::KvTxn, message, txn.is_serializable());

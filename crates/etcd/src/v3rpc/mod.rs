@@ -5,10 +5,10 @@
 //! connection's table of waiting calls, and its request goes to the member thread with the turn's batch.
 //!
 //! Reading order: this file, `waiting.rs`, `thread.rs`, `client.rs`, `http1.rs`, `unread.rs` and `stop.rs`
-//! (connections), `deliver.rs` (answers of other threads), `kv.rs`, `lease.rs`, `renewals.rs`, `watch.rs`,
-//! `cluster.rs`, `maintenance.rs`, `snapshot.rs`, `downgrade.rs`, `health.rs`; `rights.rs` (callers and their
-//! permissions), `auth.rs`; `inside.rs` (calls of this process), `lock_queue.rs`, `lock.rs`, `election.rs`;
-//! `stats.rs`, `traces.rs` (metrics, log lines and spans).
+//! (connections), `deliver.rs` (answers of other threads), `kv.rs`, `quota.rs`, `lease.rs`, `renewals.rs`,
+//! `watch.rs`, `cluster.rs`, `maintenance.rs`, `snapshot.rs`, `downgrade.rs`, `health.rs`; `rights.rs` (callers
+//! and their permissions), `auth.rs`; `inside.rs` (calls of this process), `lock_queue.rs`, `lock.rs`,
+//! `election.rs`; `stats.rs`, `traces.rs` (metrics, log lines and spans).
 
 mod auth;
 mod client;
@@ -24,6 +24,7 @@ mod lease;
 mod lock;
 mod lock_queue;
 mod maintenance;
+mod quota;
 mod renewals;
 mod rights;
 mod snapshot;
@@ -44,7 +45,7 @@ use api::Status;
 use api::error::{Code, ErrorCode};
 use api::methods::{self, Method, OnLearner};
 use bytes::Bytes;
-use etcdserver::apply::alarm;
+use etcdserver::apply::quota::LEASE_COST;
 use etcdserver::effect::{Asker, LeaseQuestion, Proposal, RaftInput, Renewal, ReplyTo};
 use etcdserver::member::{Input, Standing};
 use foldhash::fast::FixedState;
@@ -308,18 +309,6 @@ impl Handler<'_> {
         Ok(())
     }
 
-    /// As [`Handler::propose`], for a request that needs space. Under the NOSPACE alarm it would be refused
-    /// when it is applied. It is refused here already, because the space that is left in the log is for
-    /// requests that free some.
-    fn propose_at_cost(&mut self, cost: u64, call: u32, field: u32, body: Bytes) -> Result<(), Status> {
-        let is_small = body.len() <= self.services.shared.config.max_request_bytes as usize;
-        let alarms = &self.state().store.alarms;
-        if cost > 0 && is_small && alarms.any(alarm::NOSPACE) && !alarms.any(alarm::CORRUPT) {
-            return Err(ErrorCode::NoSpace.into());
-        }
-        self.propose(call, field, body)
-    }
-
     /// Puts a request into the turn's batch.
     fn propose(&mut self, call: u32, field: u32, body: Bytes) -> Result<(), Status> {
         if body.len() > self.services.shared.config.max_request_bytes as usize {
@@ -339,6 +328,10 @@ impl Handler<'_> {
         method: Method,
         message: &[u8],
     ) -> Result<(), Status> {
+        // etcd checks the quota before the permission.
+        if method == Method::LeaseGrant && self.exceeds_quota(LEASE_COST) {
+            return self.refuse_for_quota(call);
+        }
         self.authorize(method, message)?;
         match method {
             Method::KvRange | Method::KvRangeStream => self.range(replies, call, method, message),

@@ -16,7 +16,6 @@ use api::error::ErrorCode;
 use api::etcdserverpb as pb;
 use api::methods::{Kind, Method, Right};
 use bytes::Bytes;
-use etcdserver::apply::quota::LEASE_COST;
 use etcdserver::auth::Access;
 use etcdserver::effect::{Identity, ReplyTo};
 use grpc::Replies;
@@ -130,7 +129,7 @@ impl<'a> Handler<'a> {
     }
 
     /// Refuses a caller who may not make the current call, as far as that depends on the caller alone.
-    pub(super) fn authorize(&mut self, method: Method, message: &[u8]) -> Result<(), Status> {
+    pub(super) fn authorize(&self, method: Method, message: &[u8]) -> Result<(), Status> {
         let right = match method.row().right {
             Right::Keys | Right::None | Right::GoodToken | Right::OwnUser | Right::OwnRole | Right::Parts => {
                 return Ok(());
@@ -145,14 +144,10 @@ impl<'a> Handler<'a> {
             }
             right => right,
         };
-        // etcd checks these before the permission.
-        match method {
-            Method::LeaseGrant => self.check_room(LEASE_COST)?,
-            Method::MemberAdd => {
-                let request: pb::MemberAddRequest = api::wire::decode(Bytes::copy_from_slice(message))?;
-                change::checked_urls(&request.peer_ur_ls)?;
-            }
-            _ => {}
+        // etcd checks the URLs before the permission.
+        if method == Method::MemberAdd {
+            let request: pb::MemberAddRequest = api::wire::decode(Bytes::copy_from_slice(message))?;
+            change::checked_urls(&request.peer_ur_ls)?;
         }
         check(&self.services.shared, &self.who, right == Right::Root).map(drop)
     }

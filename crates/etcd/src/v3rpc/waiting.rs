@@ -19,6 +19,8 @@ pub(crate) enum Waiting {
     Read(Read),
     /// A request that may have to be refused before it is proposed. That is decided after a read index.
     Doubtful(Proposal),
+    /// A write that found no space. It is refused once the NOSPACE alarm is applied.
+    Alarm,
     /// A compaction with `physical`: its answer waits until everything up to this revision is compacted.
     Compaction(Result<Reply, Status>, i64),
     /// A compaction with `physical` that is not applied yet.
