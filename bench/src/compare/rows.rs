@@ -17,15 +17,17 @@ const fn row(name: &'static str, title: &'static str, target: Option<f64>, load:
 }
 
 const PUT: &str = "put --clients 64 --conns 8 --prefix /kv/";
+const PUT_256: &str = "put --clients 256 --conns 16 --prefix /kv/";
 const GET_SERIALIZABLE: &str = "range --consistency serializable --clients 64 --conns 8 --prefix /kv/";
 const GET_LINEARIZABLE: &str = "range --consistency linearizable --clients 64 --conns 8 --prefix /kv/";
+const LIST: &str = "list --clients 1 --conns 1 --prefix /list/ --key-space-size 10000 --val-size 1024";
 const WATCH: &str = "watch-fanout --watchers 1000 --streams 10 --rate 100 --conns 8 --prefix /w2/";
 const KEEPALIVE: &str = "lease-keepalive --leases 1000 --clients 100 --conns 8";
 
 pub(super) static ROWS: &[Row] = &[
     row("put-1", "put 256 B, 1 client", Some(2.0), "put --clients 1 --conns 1 --prefix /kv/"),
     row("put-64", "put, 64 clients", Some(4.0), PUT),
-    row("put-256", "put, 256", Some(5.0), "put --clients 256 --conns 16 --prefix /kv/"),
+    row("put-256", "put, 256", Some(5.0), PUT_256),
     row("put-1000", "put, 1000", Some(5.0), "put --clients 1000 --conns 50 --prefix /kv/"),
     row(
         "put-each-1000",
@@ -42,12 +44,7 @@ pub(super) static ROWS: &[Row] = &[
     ),
     row("get-serializable", "get, serializable, 64", Some(6.0), GET_SERIALIZABLE),
     row("get-linearizable", "get, linearizable, 64", Some(7.0), GET_LINEARIZABLE),
-    row(
-        "list",
-        "list 10,000 x 1 KiB",
-        Some(3.0),
-        "list --clients 1 --conns 1 --prefix /list/ --key-space-size 10000 --val-size 1024",
-    ),
+    row("list", "list 10,000 x 1 KiB", Some(3.0), LIST),
     row(
         "pages",
         "the same in pages of 500, 8 clients",
@@ -90,8 +87,10 @@ pub(super) static CLUSTER_ROWS: &[Row] = &[
 /// With and without TLS and users. What is wanted there is a share of the plain ratio.
 pub(super) static ACCESS_ROWS: &[Row] = &[
     row("access-put", "put, 64 clients", None, PUT),
+    row("access-put-256", "put, 256", None, PUT_256),
     row("access-serializable", "get, serializable, 64", None, GET_SERIALIZABLE),
     row("access-linearizable", "get, linearizable, 64", None, GET_LINEARIZABLE),
+    row("access-list", "list 10,000 x 1 KiB", None, LIST),
     row("access-watch", "watch event, 1000 watchers on 10 streams", None, WATCH),
     row("access-lease", "lease keepalive, 1000", None, KEEPALIVE),
 ];
