@@ -113,7 +113,8 @@ impl Node {
     /// The leader raises the cluster version to what all members understand, and lowers it for a downgrade.
     fn agree_on_version(&mut self) {
         let now_ns = self.now.mono_ns;
-        if !self.role.is_leader || !self.committed_in_term || now_ns < self.announce.check_version_ns {
+        let has_committed = self.leading.as_ref().is_some_and(|leading| leading.has_committed);
+        if !has_committed || now_ns < self.announce.check_version_ns {
             return;
         }
         let Some(version) = next_cluster_version(&self.announce.versions) else { return };

@@ -164,8 +164,10 @@ impl Node {
             }
             eraftpb::MessageType::MsgReadIndex if raft.state == StateRole::Leader => {
                 if !raft.commit_to_current_term() {
-                    if self.early_reads.len() < limits::EARLY_READS_MAX {
-                        self.early_reads.push(message);
+                    if let Some(leading) = &mut self.leading
+                        && leading.early_reads.len() < limits::EARLY_READS_MAX
+                    {
+                        leading.early_reads.push(message);
                     }
                     return Ok(());
                 }
@@ -241,7 +243,7 @@ impl Node {
         let is_change = changes_members(&message);
         // Raft would drop the proposal, or put an empty entry in the place of a second membership change. Its
         // client would wait for a time-out.
-        let must_wait = self.is_leaving
+        let must_wait = self.is_leaving()
             || raft.lead_transferee.is_some()
             || raft.leader_id == 0
             || (leads && is_change && raft.has_pending_conf() && !Fault::SecondChangeLost.is_on());
@@ -256,7 +258,9 @@ impl Node {
         // The leader may be the member that it came from, which takes nothing that seems to be its own.
         message.from = self.id;
         self.raft_step(message);
-        self.is_leaving |= is_own_end;
+        if let Some(leading) = &mut self.leading {
+            leading.is_leaving |= is_own_end;
+        }
     }
 
     /// Whether this member takes no entries for now: its log in memory is too large, and will become smaller
@@ -299,7 +303,7 @@ impl Node {
     }
 
     pub(super) fn start_reads(&mut self) {
-        if self.unconfirmed_since_ns.is_some() {
+        if self.is_unconfirmed() {
             // Asked for until it succeeds: a round may have begun before the pause, or may fail.
             self.reads.want_confirmation();
         }
@@ -346,10 +350,13 @@ impl Node {
         self.lines.conf_state(&state);
         self.raft.mut_store().set_conf_state(state);
         self.notice_removal(&applied.change);
-        if had_company && self.is_alone() && self.first_of_term != 0 {
+        if had_company
+            && self.is_alone()
+            && let Some(leading) = &mut self.leading
+        {
             // Until now the other member may have shown clients whatever is committed. All of it has to be applied here
             // before reads are local.
-            self.first_of_term = self.first_of_term.max(self.raft.raft.raft_log.committed);
+            leading.first_of_term = leading.first_of_term.max(self.raft.raft.raft_log.committed);
         }
         self.effects.push(RaftEffect::ConfChanged(applied));
         self.step_down_if_removed();

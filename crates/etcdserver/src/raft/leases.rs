@@ -108,14 +108,13 @@ impl Node {
 
     /// Whether this member may renew and revoke now (rule 1).
     fn is_confirmed_primary(&self) -> bool {
-        self.role.is_leader && self.leases.is_primary() && self.unconfirmed_since_ns.is_none()
+        self.role.is_leader && self.leases.is_primary() && !self.is_unconfirmed()
     }
 
-    /// Lets deadlines begin once this leader has applied an entry of its own term, and with it everything of
-    /// earlier terms.
+    /// Lets deadlines begin once this leader has applied an entry of its own term.
     pub(super) fn promote_leases(&mut self) {
         self.notice_sleep();
-        if self.role.is_leader && self.first_of_term != 0 && self.applied >= self.first_of_term {
+        if self.has_applied_own_term() {
             self.leases.promote(self.now.mono_ns, self.lease_extension_ns());
         }
     }
@@ -124,8 +123,11 @@ impl Node {
     /// missed a single tick.
     fn notice_sleep(&mut self) {
         let has_slept = self.leases.slept_ns(self.now) > limits::LATE_TICKS * self.heartbeat_ns;
-        if has_slept && self.role.is_leader && !self.is_lone_voter() {
-            self.unconfirmed_since_ns = Some(self.now.mono_ns);
+        if has_slept
+            && !self.is_lone_voter()
+            && let Some(leading) = &mut self.leading
+        {
+            leading.unconfirmed_since_ns = Some(self.now.mono_ns);
         }
     }
 

@@ -1,17 +1,18 @@
 //! The raft lane: a [`Node`] that is stepped with inputs and drained of effects.
 //!
 //! Reading order: `start.rs` (what it starts from), `node.rs` (what it owns, one step, one drain),
-//! `incoming.rs` (messages from peers, membership changes from apply), `ready.rs` (what raft wants written,
-//! sent and applied, and in which order), `propose.rs` (requests on their way into the log), `leases.rs` and
-//! `announce.rs` (what the member proposes itself), `early.rs` (an election as soon as the leader's process
-//! has ended); `log.rs`, `convert.rs`, `timeouts.rs` (the boundary to the raft crate); `reads.rs`,
-//! `waiting.rs`, `lease_clock.rs` (small state machines of their own); `lines.rs` (the crate's log lines in
-//! etcd's words).
+//! `leading.rs` (what it owns only as leader), `incoming.rs` (messages from peers, membership changes from
+//! apply), `ready.rs` (what raft wants written, sent and applied, and in which order), `propose.rs` (requests on
+//! their way into the log), `leases.rs` and `announce.rs` (what the member proposes itself), `early.rs` (an
+//! election as soon as the leader's process has ended); `log.rs`, `convert.rs`, `timeouts.rs` (the boundary to
+//! the raft crate); `reads.rs`, `waiting.rs`, `lease_clock.rs` (small state machines of their own); `lines.rs`
+//! (the crate's log lines in etcd's words).
 
 mod announce;
 mod convert;
 mod early;
 mod incoming;
+mod leading;
 mod lease_clock;
 mod leases;
 mod lines;

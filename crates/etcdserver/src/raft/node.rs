@@ -13,19 +13,20 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use api::ids::RequestIds;
-use raft::{RawNode, StateRole, eraftpb};
+use raft::{RawNode, StateRole};
 
 use super::announce::Announce;
 use super::convert::{self, Dropped};
 use super::early::Early;
 use super::incoming::Acknowledged;
+use super::leading::Leading;
 use super::lease_clock::LeaseClock;
 use super::leases::LeaseWaiter;
 use super::lines::{Line, Lines};
 use super::log::Log;
 use super::propose::Proposals;
 use super::reads::Reads;
-use super::ready::{CatchUp, Handover, Held};
+use super::ready::{Handover, Held};
 use super::start::{Error, Role, Start, Status, build_log};
 use super::timeouts::Timeouts;
 use crate::config::Config;
@@ -60,26 +61,17 @@ pub struct Node {
     pub(super) applied: u64,
     pub(super) proposals: Proposals,
     pub(super) reads: Reads,
-    /// Read index requests of followers that came before this leader's first commit in its term.
-    pub(super) early_reads: Vec<eraftpb::Message>,
     pub(super) leases: LeaseClock,
     pub(super) lease_waiters: VecDeque<LeaseWaiter>,
     pub(super) lease_sweep_ns: u64,
     pub(super) announce: Announce,
     /// The role as it was last reported.
     pub(super) role: RoleChange,
-    /// Index of the first entry of the term in which this member leads; 0 when it does not lead. If all others left
-    /// since then, that of the last entry that they may know to be committed.
-    pub(super) first_of_term: u64,
-    /// Whether an entry of that term has been committed, and what waited for that has been started again.
-    pub(super) committed_in_term: bool,
-    /// The entry that removes this leader from the cluster is in its log and has not been applied yet.
-    pub(super) is_leaving: bool,
+    /// There if and only if that role is the leader's.
+    pub(super) leading: Option<Leading>,
     /// When the current leader became known.
     pub(super) leader_since_ns: u64,
     pub(super) last_tick_ns: u64,
-    /// When this leader noticed a pause, as long as it has not confirmed since then that it still leads.
-    pub(super) unconfirmed_since_ns: Option<u64>,
     pause_noticed_ns: u64,
     /// Whether a lone voter may still elect itself without waiting. It does so once.
     eager: bool,
@@ -89,8 +81,6 @@ pub struct Node {
     pub(super) snapshot_under_way: bool,
     pub(super) snapshot_forced: bool,
     pub(super) snapshot_wanted_at: u64,
-    /// Followers that get a snapshot, or go on from one. They need the entries that come after it.
-    pub(super) catching_up: BTreeMap<u64, CatchUp>,
     /// Snapshots that could not be sent: when to report the failure to raft, and the follower. The delay
     /// keeps raft from trying again at once.
     pub(super) failed_snapshots: Vec<(u64, u64)>,
@@ -138,7 +128,6 @@ impl Node {
             applied: start.applied,
             proposals: Proposals::new(config.max_request_bytes, config.buffers.waiting),
             reads: Reads::default(),
-            early_reads: Vec::new(),
             leases,
             lease_waiters: VecDeque::new(),
             lease_sweep_ns: now.mono_ns,
@@ -150,19 +139,15 @@ impl Node {
                 is_learner: false,
                 reads_are_local: false,
             },
-            first_of_term: 0,
-            committed_in_term: false,
-            is_leaving: false,
+            leading: None,
             leader_since_ns: 0,
             last_tick_ns: now.mono_ns,
-            unconfirmed_since_ns: None,
             pause_noticed_ns: 0,
             eager: true,
             disk_snapshot: start.disk_snapshot,
             snapshot_under_way: false,
             snapshot_forced: false,
             snapshot_wanted_at: start.snapshot_wanted_at,
-            catching_up: BTreeMap::new(),
             failed_snapshots: Vec::new(),
             connected: BTreeMap::new(),
             is_aside: false,
@@ -298,10 +283,22 @@ impl Node {
     /// Whether linearizable reads need no round of read index: see [`RoleChange::reads_are_local`].
     pub fn reads_are_local(&self) -> bool {
         let raft = &self.raft.raft;
-        raft.state == StateRole::Leader
-            && self.is_lone_voter()
-            && self.first_of_term != 0
-            && self.applied >= self.first_of_term
+        raft.state == StateRole::Leader && self.is_lone_voter() && self.has_applied_own_term()
+    }
+
+    /// Whether this member leads and has applied an entry of its term, and with it everything of earlier terms.
+    pub(super) fn has_applied_own_term(&self) -> bool {
+        self.leading.as_ref().is_some_and(|leading| self.applied >= leading.first_of_term)
+    }
+
+    /// Whether this member leads, and has its own removal in its log.
+    pub(super) fn is_leaving(&self) -> bool {
+        self.leading.as_ref().is_some_and(|leading| leading.is_leaving)
+    }
+
+    /// Whether this member leads as far as it knows, but has had a pause since it last made sure.
+    pub(super) fn is_unconfirmed(&self) -> bool {
+        self.leading.as_ref().is_some_and(|leading| leading.unconfirmed_since_ns.is_some())
     }
 
     /// How much of the leader's own log a learner has. Only a leader knows; `None` when this member does not
@@ -413,9 +410,13 @@ impl Node {
         // confirmation.
         let known_ns = self.last_tick_ns.max(self.pause_noticed_ns);
         let late = self.now.mono_ns.saturating_sub(known_ns) > limits::LATE_TICKS * self.heartbeat_ns;
-        if late && !Fault::PauseUnnoticed.is_on() && self.role.is_leader && !self.is_lone_voter() {
+        if late
+            && !Fault::PauseUnnoticed.is_on()
+            && !self.is_lone_voter()
+            && let Some(leading) = &mut self.leading
+        {
             self.pause_noticed_ns = self.now.mono_ns;
-            self.unconfirmed_since_ns = Some(self.now.mono_ns);
+            leading.unconfirmed_since_ns = Some(self.now.mono_ns);
         }
     }
 
@@ -426,7 +427,9 @@ impl Node {
         self.notice_role();
         self.notice_first_commit();
         self.promote_leases();
-        self.is_leaving &= self.role.is_leader && self.raft.raft.has_pending_conf();
+        if let Some(leading) = &mut self.leading {
+            leading.is_leaving &= self.raft.raft.has_pending_conf();
+        }
         self.announce();
         self.work_off_lease_waiters();
         self.flush_proposals();
@@ -457,21 +460,13 @@ impl Node {
             self.refuse(failed, api::error::ErrorCode::LeaderChanged);
         }
         let leads_anew = role.is_leader && (!before.is_leader || role.term != before.term);
-        if leads_anew {
-            // The crate has just appended the empty entry of its term, and nothing else could follow it yet.
-            self.first_of_term = self.raft.raft.raft_log.last_index();
-            self.committed_in_term = false;
-            self.unconfirmed_since_ns = None;
-            self.is_leaving = self.own_end_is_pending();
-        }
         if before.is_leader && (!role.is_leader || leads_anew) {
             self.depose();
         }
-        if !role.is_leader {
-            self.first_of_term = 0;
-            self.committed_in_term = false;
-            self.unconfirmed_since_ns = None;
-            self.early_reads.clear();
+        if leads_anew {
+            // The crate has just appended the empty entry of its term, and nothing else could follow it yet.
+            let first_of_term = self.raft.raft.raft_log.last_index();
+            self.leading = Some(Leading::new(first_of_term, self.own_end_is_pending()));
         }
         if self.role.reads_are_local != self.reads_are_local() {
             self.role.reads_are_local = self.reads_are_local();
@@ -483,18 +478,19 @@ impl Node {
         self.forget_own_log();
         let blocked = self.leases.demote();
         self.park_renewals(blocked);
-        self.catching_up.clear();
+        self.leading = None;
     }
 
     /// A leader may answer reads from the first commit of its term on. Reads that came before it are asked
     /// again now.
     fn notice_first_commit(&mut self) {
-        if self.first_of_term == 0 || self.committed_in_term || !self.raft.raft.commit_to_current_term() {
+        let Some(leading) = &mut self.leading else { return };
+        if leading.has_committed || !self.raft.raft.commit_to_current_term() {
             return;
         }
-        self.committed_in_term = true;
+        leading.has_committed = true;
         self.announce.check_version_now();
-        for message in std::mem::take(&mut self.early_reads) {
+        for message in std::mem::take(&mut leading.early_reads) {
             self.confirm_read_index(message);
         }
         if let Some(context) = self.reads.again(self.now.mono_ns, true, || self.ids.next()) {

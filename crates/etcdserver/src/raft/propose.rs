@@ -267,7 +267,7 @@ impl Node {
             && !self.leader_is_out_of_reach()
             && matches!(raft.state, StateRole::Leader | StateRole::Follower)
             // A leader that has been removed, or is about to be, takes no more requests.
-            && (!leads || (raft.prs().get(self.id).is_some() && !self.is_leaving));
+            && (!leads || (raft.prs().get(self.id).is_some() && !self.is_leaving()));
         if !takes {
             return;
         }
@@ -286,8 +286,8 @@ impl Node {
             let Some(next) = self.proposals.conf_queue.pop_front() else { break };
             let is_own_end = leads && self.removes_itself(&next.entry);
             self.step_proposal(vec![next.entry]);
-            if is_own_end {
-                self.is_leaving = true;
+            if is_own_end && let Some(leading) = &mut self.leading {
+                leading.is_leaving = true;
                 break;
             }
         }

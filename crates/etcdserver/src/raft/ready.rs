@@ -24,6 +24,7 @@ use raft::{Ready, SnapshotStatus, StateRole};
 
 use super::convert;
 use super::incoming::Acknowledged;
+use super::leading::CatchUp;
 use super::node::Node;
 use crate::effect::{Append, Committed, LeaseChange, RaftEffect, ReplyTo};
 use crate::limits::{self, ENTRY_OVERHEAD_BYTES};
@@ -42,15 +43,6 @@ pub(crate) struct Held {
     messages: Vec<raftpb::Message>,
     /// A snapshot that apply gets once it is durable.
     snapshot: Option<raftpb::Snapshot>,
-}
-
-/// A follower that gets a snapshot, or goes on from one.
-#[derive(Debug)]
-pub(crate) struct CatchUp {
-    /// The last entry that it has, or will have with the snapshot.
-    has: u64,
-    /// Until when later entries are kept if it makes no progress.
-    until_ns: u64,
 }
 
 /// Committed entries on their way to apply.
@@ -214,12 +206,12 @@ impl Node {
             if message.msg_type == MessageType::MsgSnapshot {
                 // This member was replaced in the same turn. Databases of a former term are not sent, and nobody would
                 // report the end of the transfer.
-                if led_term != Some(message.term) {
+                let Some(leading) = self.leading.as_mut().filter(|_| led_term == Some(message.term)) else {
                     continue;
-                }
+                };
                 let has = message.get_snapshot().get_metadata().index;
                 // The end of the transfer is always reported.
-                self.catching_up.insert(message.to, CatchUp { has, until_ns: u64::MAX });
+                leading.catching_up.insert(message.to, CatchUp { has, until_ns: u64::MAX });
                 self.effects.push(RaftEffect::BuildSnapshot(convert::message_out(message)));
             } else if at_once {
                 now.push(convert::message_out(message));
@@ -309,9 +301,19 @@ impl Node {
     /// Drops entries that followers no longer need. One that gets a snapshot, or goes on from one, needs all
     /// that come after it, however slow its connection is. They are kept as far as memory allows.
     pub(super) fn cut_log(&mut self) {
-        let now_ns = self.now.mono_ns;
-        let followers = self.raft.raft.prs();
-        self.catching_up.retain(|id, follower| {
+        let needed_after = self.needed_after().unwrap_or(u64::MAX);
+        let bytes_max = if self.is_alone() { limits::LOG_BYTES_ALONE } else { self.buffers.log };
+        let (entries, hard_max) = (self.catch_up_entries, self.buffers.log_hard);
+        let log = self.raft.mut_store();
+        log.cut(entries, bytes_max, needed_after);
+        log.cut(u64::MAX, hard_max, u64::MAX);
+    }
+
+    /// The last entry of the follower that is furthest behind, among those that are still catching up.
+    fn needed_after(&mut self) -> Option<u64> {
+        let (now_ns, followers) = (self.now.mono_ns, self.raft.raft.prs());
+        let catching_up = &mut self.leading.as_mut()?.catching_up;
+        catching_up.retain(|id, follower| {
             let matched = followers.get(*id).map_or(0, |progress| progress.matched);
             if matched > follower.has {
                 follower.has = matched;
@@ -319,12 +321,7 @@ impl Node {
             }
             now_ns < follower.until_ns
         });
-        let needed_after = self.catching_up.values().map(|follower| follower.has).min().unwrap_or(u64::MAX);
-        let bytes_max = if self.is_alone() { limits::LOG_BYTES_ALONE } else { self.buffers.log };
-        let (entries, hard_max) = (self.catch_up_entries, self.buffers.log_hard);
-        let log = self.raft.mut_store();
-        log.cut(entries, bytes_max, needed_after);
-        log.cut(u64::MAX, hard_max, u64::MAX);
+        catching_up.values().map(|follower| follower.has).min()
     }
 
     pub(super) fn notice_snapshot_due(&mut self) {
@@ -345,7 +342,7 @@ impl Node {
     }
 
     pub(super) fn snapshot_done(&mut self, to: u64, ok: bool) {
-        if let Some(follower) = self.catching_up.get_mut(&to) {
+        if let Some(follower) = self.leading.as_mut().and_then(|leading| leading.catching_up.get_mut(&to)) {
             follower.until_ns = self.now.mono_ns + limits::SNAPSHOT_RELEASE_DELAY_NS;
         }
         if ok {
@@ -367,8 +364,8 @@ impl Node {
     /// Ends the round that a confirmed context belongs to; false if there is none.
     fn read_confirmed(&mut self, context: &[u8], index: u64) -> bool {
         let Some(confirmed) = self.reads.confirmed(context, index) else { return false };
-        if self.unconfirmed_since_ns.is_some_and(|since_ns| confirmed.started_ns >= since_ns) {
-            self.unconfirmed_since_ns = None;
+        if let Some(leading) = &mut self.leading {
+            leading.unconfirmed_since_ns.take_if(|since_ns| confirmed.started_ns >= *since_ns);
         }
         if !confirmed.reads.is_empty() {
             self.effects.push(RaftEffect::ReadReady { waiting: confirmed.reads, index });
