@@ -55,7 +55,7 @@ pub(crate) struct Options {
     /// Only the section about TLS, users, the JSON gateway and proxies; --write then replaces just that section
     #[arg(long)]
     access: bool,
-    /// Write the report to this file too
+    /// Write the report to this file too; what it has from the section about large stores on is kept
     #[arg(long)]
     write: Option<PathBuf>,
 }
@@ -131,7 +131,7 @@ fn compare(options: &Options) -> Result<()> {
     }
     print!("{text}");
     match &options.write {
-        Some(path) => std::fs::write(path, text).map_err(|e| format!("{}: {e}", path.display())),
+        Some(path) => report::replace(path, &text),
         None => Ok(()),
     }
 }

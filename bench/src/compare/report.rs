@@ -139,9 +139,26 @@ pub(super) fn access(options: &Options, measured: &Measurements) -> String {
 
 /// Puts that section in the place of the one that a report has, or at its end.
 pub(super) fn replace_access(path: &Path, section: &str) -> Result<()> {
+    rewrite(path, |old| with_section(old, section))
+}
+
+/// Puts a new report in the place of the old one.
+pub(super) fn replace(path: &Path, report: &str) -> Result<()> {
+    rewrite(path, |old| format!("{report}{}", by_hand(old)))
+}
+
+fn rewrite(path: &Path, change: impl FnOnce(&str) -> String) -> Result<()> {
     let failed = |e| format!("{}: {e}", path.display());
-    let report = std::fs::read_to_string(path).map_err(failed)?;
-    std::fs::write(path, with_section(&report, section)).map_err(failed)
+    let old = match std::fs::read_to_string(path) {
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => String::new(),
+        read => read.map_err(failed)?,
+    };
+    std::fs::write(path, change(&old)).map_err(failed)
+}
+
+/// The sections at the end of a report that no run writes. A new run keeps them.
+fn by_hand(report: &str) -> &str {
+    report.find("\n## Large stores").map_or("", |at| &report[at..])
 }
 
 fn with_section(report: &str, section: &str) -> String {
@@ -297,7 +314,17 @@ fn machine() -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{ACCESS, with_section};
+    use super::{ACCESS, replace, with_section};
+
+    #[test]
+    fn a_new_run_keeps_what_was_measured_by_hand() {
+        let scratch = tempfile::tempdir().unwrap();
+        let path = scratch.path().join("bench.md");
+        let kept = "\n## Large stores and little memory\n\n15 s\n\n## Next\n\nmore\n";
+        replace(&path, &format!("# Report\n\nold\n{kept}")).unwrap();
+        replace(&path, "# Report\n\nnew\n").unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), format!("# Report\n\nnew\n{kept}"));
+    }
 
     #[test]
     fn a_section_takes_the_place_of_its_last_version() {
