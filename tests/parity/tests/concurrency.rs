@@ -27,35 +27,36 @@ const LEASES: [i64; 9] = [0x1234, 0xab, 0xcd, 0x51, 0x52, 0x77, 0x78, 1, 2];
 fn suite() -> Suite {
     let locks = Group::fresh("locks")
         .setup(leases)
-        .case("CO-001", co_001)
-        .case("CO-002", co_002)
-        .case("CO-003", co_003)
-        .cases(&["CO-004", "CO-005"], co_004_005)
-        .case("CO-006", co_006)
-        .case("CO-007", co_007)
-        .case("CO-008", co_008)
-        .case("CO-009", co_009)
-        .case("CO-010", co_010)
-        .case("CO-011", co_011)
-        .case("CO-013", co_013)
-        .cases(&["CO-030", "CO-031"], co_030_031)
-        .case("CO-012", co_012);
+        .case("CO-001", a_lock_is_a_key_with_its_lease)
+        .case("CO-002", the_owner_locks_again_without_a_write)
+        .case("CO-003", a_waiter_that_gives_up_leaves_no_key)
+        .cases(&["CO-004", "CO-005"], unlocking_passes_the_lock_to_the_waiter)
+        .case("CO-006", an_unknown_key_can_be_unlocked)
+        .case("CO-007", unlocking_needs_a_key)
+        .case("CO-008", a_lock_needs_an_existing_lease)
+        .case("CO-009", a_lock_may_have_no_name)
+        .case("CO-010", a_lock_without_a_lease_gets_one)
+        .case("CO-011", a_negative_lease_is_not_found)
+        .case("CO-013", a_revoked_waiter_is_told_at_its_turn)
+        .cases(&["CO-030", "CO-031"], a_nested_name_blocks_the_outer_lock_only)
+        .case("CO-012", revoking_the_owner_passes_the_lock_on);
     let elections = Group::fresh("elections")
         .setup(leases)
-        .case("CO-014", co_014)
-        .case("CO-029", co_029)
-        .case("CO-015", co_015)
-        .case("CO-016", co_016)
-        .case("CO-017", co_017)
-        .case("CO-018", co_018)
-        .case("CO-019", co_019)
-        .case("CO-020", co_020)
-        .case("CO-021", co_021)
-        .case("CO-022", co_022)
-        .cases(&["CO-023", "CO-024", "CO-025"], co_023_to_025)
-        .case("CO-026", co_026)
-        .case("CO-027", co_027);
-    let users = Group::fresh("with users").setup(root_only).case("CO-028", co_028);
+        .case("CO-014", an_election_begins_without_a_leader)
+        .case("CO-029", the_gateway_tells_of_a_missing_leader)
+        .case("CO-015", the_first_candidate_leads)
+        .case("CO-016", the_leader_is_told_with_its_value)
+        .case("CO-017", campaigning_again_changes_the_value)
+        .case("CO-018", the_leader_may_proclaim)
+        .case("CO-019", a_false_leader_may_not_proclaim)
+        .case("CO-020", proclaim_and_resign_need_a_leader)
+        .case("CO-021", a_candidate_that_gives_up_leaves_no_key)
+        .case("CO-022", a_false_leader_resigns_without_effect)
+        .cases(&["CO-023", "CO-024", "CO-025"], resigning_elects_the_next_and_tells_observers)
+        .case("CO-026", a_campaign_needs_an_existing_lease)
+        .case("CO-027", an_election_may_be_named_like_a_candidate);
+    let users =
+        Group::fresh("with users").setup(root_only).case("CO-028", a_lock_needs_a_user_while_auth_is_on);
     Suite::new("concurrency", vec![locks, elections, users])
 }
 
@@ -128,7 +129,7 @@ async fn until_keys(t: &Target, of: &str, count: usize) -> Result<Vec<KeyValue>,
     Err(Difference::new(format!("never {count} keys under {of}")))
 }
 
-async fn co_001(t: &Target) -> Outcome {
+async fn a_lock_is_a_key_with_its_lease(t: &Target) -> Outcome {
     let answer = locked(t, "mylock", 0x1234, "mylock/1234").await?;
     same("revision", rev(&answer.header), 2)?;
     let kvs = t.ok(range("mylock/1234")).await?.kvs;
@@ -139,16 +140,16 @@ async fn co_001(t: &Target) -> Outcome {
     )
 }
 
-async fn co_002(t: &Target) -> Outcome {
+async fn the_owner_locks_again_without_a_write(t: &Target) -> Outcome {
     let answer = locked(t, "mylock", 0x1234, "mylock/1234").await?;
     same("revisions", (rev(&answer.header), t.revision().await?), (2, 2))
 }
 
-async fn co_003(t: &Target) -> Outcome {
+async fn a_waiter_that_gives_up_leaves_no_key(t: &Target) -> Outcome {
     times_out(t, lock("mylock", 0xab), "mylock/ab").await
 }
 
-async fn co_004_005(t: &Target) -> Outcome {
+async fn unlocking_passes_the_lock_to_the_waiter(t: &Target) -> Outcome {
     let waits = t.ask(lock("mylock", 0xab));
     let others = async {
         same("keys", keys(&until_keys(t, "mylock/", 2).await?), ["mylock/1234", "mylock/ab"])?;
@@ -160,24 +161,24 @@ async fn co_004_005(t: &Target) -> Outcome {
     holds("a revision not before the unlock", rev(&locked.header) >= rev(&unlocked?.header), locked)
 }
 
-async fn co_006(t: &Target) -> Outcome {
+async fn an_unknown_key_can_be_unlocked(t: &Target) -> Outcome {
     let before = t.revision().await?;
     same("revision", rev(&t.ok(unlock("nokey")).await?.header), before)
 }
 
-async fn co_007(t: &Target) -> Outcome {
+async fn unlocking_needs_a_key(t: &Target) -> Outcome {
     t.fails(unlock(""), &unknown("etcdserver: key is not provided")).await
 }
 
-async fn co_008(t: &Target) -> Outcome {
+async fn a_lock_needs_an_existing_lease(t: &Target) -> Outcome {
     t.fails(lock("l2", 0x999), &no_lease()).await
 }
 
-async fn co_009(t: &Target) -> Outcome {
+async fn a_lock_may_have_no_name(t: &Target) -> Outcome {
     locked(t, "", 0xcd, "/cd").await.map(drop)
 }
 
-async fn co_010(t: &Target) -> Outcome {
+async fn a_lock_without_a_lease_gets_one(t: &Target) -> Outcome {
     let answer = t.ok(lock("l3", 0)).await?;
     let key = text(&answer.key);
     let lease = key.strip_prefix("l3/").and_then(|hex| i64::from_str_radix(hex, 16).ok());
@@ -185,11 +186,11 @@ async fn co_010(t: &Target) -> Outcome {
     same("time to live", t.ok(time_to_live(lease)).await?.granted_ttl, 60)
 }
 
-async fn co_011(t: &Target) -> Outcome {
+async fn a_negative_lease_is_not_found(t: &Target) -> Outcome {
     t.fails(lock("l4", -5), &no_lease()).await
 }
 
-async fn co_012(t: &Target) -> Outcome {
+async fn revoking_the_owner_passes_the_lock_on(t: &Target) -> Outcome {
     locked(t, "lr", 0x1234, "lr/1234").await?;
     let waits = locked(t, "lr", 0xcd, "lr/cd");
     let others = async {
@@ -200,7 +201,7 @@ async fn co_012(t: &Target) -> Outcome {
     locked.and(revoked.map(drop))
 }
 
-async fn co_013(t: &Target) -> Outcome {
+async fn a_revoked_waiter_is_told_at_its_turn(t: &Target) -> Outcome {
     locked(t, "ow", 0x77, "ow/77").await?;
     let expired = unknown("mutex: session is expired");
     let waits = t.fails(lock("ow", 0x78), &expired);
@@ -213,7 +214,7 @@ async fn co_013(t: &Target) -> Outcome {
     waited.and(unlocked.map(drop))
 }
 
-async fn co_030_031(t: &Target) -> Outcome {
+async fn a_nested_name_blocks_the_outer_lock_only(t: &Target) -> Outcome {
     locked(t, "a/b", 1, "a/b/1").await?;
     times_out(t, lock("a", 2), "a/2").await?;
     t.ok(unlock("a/b/1")).await?;
@@ -242,22 +243,22 @@ fn leader(name: &str) -> LeaderRequest {
     LeaderRequest { name: b(name) }
 }
 
-async fn co_014(t: &Target) -> Outcome {
+async fn an_election_begins_without_a_leader(t: &Target) -> Outcome {
     t.fails(leader("e1"), &unknown("election: no leader")).await
 }
 
-async fn co_015(t: &Target) -> Outcome {
+async fn the_first_candidate_leads(t: &Target) -> Outcome {
     let answer: CampaignResponse = t.ok(campaign("e1", 0x51, "v1")).await?;
     let expected = LeaderKey { name: b("e1"), key: b("e1/51"), rev: rev(&answer.header), lease: 0x51 };
     same("leader", answer.leader, Some(expected))
 }
 
-async fn co_016(t: &Target) -> Outcome {
+async fn the_leader_is_told_with_its_value(t: &Target) -> Outcome {
     let kv = t.ok(leader("e1")).await?.kv.unwrap_or_default();
     same("leader", (text(&kv.key), text(&kv.value), kv.lease), ("e1/51".into(), "v1".into(), 81))
 }
 
-async fn co_017(t: &Target) -> Outcome {
+async fn campaigning_again_changes_the_value(t: &Target) -> Outcome {
     let (leader, before) = (first_leader(t).await?, t.revision().await?);
     let answer = t.ok(campaign("e1", 0x51, "v2")).await?;
     same("leader", answer.leader, Some(leader))?;
@@ -265,35 +266,35 @@ async fn co_017(t: &Target) -> Outcome {
     same("value", proclaimed(t).await?, ("v2".into(), 2))
 }
 
-async fn co_018(t: &Target) -> Outcome {
+async fn the_leader_may_proclaim(t: &Target) -> Outcome {
     let (leader, before) = (first_leader(t).await?, t.revision().await?);
     let answer = t.ok(ProclaimRequest { leader: Some(leader), value: b("v3") }).await?;
     same("revision", rev(&answer.header), before + 1)?;
     same("value", proclaimed(t).await?, ("v3".into(), 3))
 }
 
-async fn co_019(t: &Target) -> Outcome {
+async fn a_false_leader_may_not_proclaim(t: &Target) -> Outcome {
     let leader = LeaderKey { rev: 1, ..first_leader(t).await? };
     t.fails(ProclaimRequest { leader: Some(leader), value: b("v4") }, &unknown("election: not leader")).await
 }
 
-async fn co_020(t: &Target) -> Outcome {
+async fn proclaim_and_resign_need_a_leader(t: &Target) -> Outcome {
     let missing = unknown("\"leader\" field must be provided");
     t.fails(ProclaimRequest { leader: None, value: b("v4") }, &missing).await?;
     t.fails(ResignRequest { leader: None }, &missing).await
 }
 
-async fn co_021(t: &Target) -> Outcome {
+async fn a_candidate_that_gives_up_leaves_no_key(t: &Target) -> Outcome {
     times_out(t, campaign("e1", 0x52, "w1"), "e1/52").await
 }
 
-async fn co_022(t: &Target) -> Outcome {
+async fn a_false_leader_resigns_without_effect(t: &Target) -> Outcome {
     let leader = LeaderKey { rev: 1, ..first_leader(t).await? };
     t.ok(ResignRequest { leader: Some(leader) }).await?;
     same("keys", keys(&t.ok(prefix("e1/")).await?.kvs), ["e1/51"])
 }
 
-async fn co_023_to_025(t: &Target) -> Outcome {
+async fn resigning_elects_the_next_and_tells_observers(t: &Target) -> Outcome {
     let first = first_leader(t).await?;
     let mut observer = t.open::<LeaderRequest>();
     observer.send(leader("e1"));
@@ -321,11 +322,11 @@ async fn co_023_to_025(t: &Target) -> Outcome {
     observer.silent(Duration::from_millis(300)).await
 }
 
-async fn co_026(t: &Target) -> Outcome {
+async fn a_campaign_needs_an_existing_lease(t: &Target) -> Outcome {
     t.fails(campaign("e2", 0x999, "x"), &no_lease()).await
 }
 
-async fn co_027(t: &Target) -> Outcome {
+async fn an_election_may_be_named_like_a_candidate(t: &Target) -> Outcome {
     same("key", t.ok(campaign("e1/51", 0x51, "x")).await?.leader.unwrap_or_default().key, "e1/51/51")
 }
 
@@ -338,7 +339,7 @@ async fn root_only(t: &Target) -> Outcome {
     t.ok(AuthEnableRequest {}).await.map(drop)
 }
 
-async fn co_028(t: &Target) -> Outcome {
+async fn a_lock_needs_a_user_while_auth_is_on(t: &Target) -> Outcome {
     t.fails(lock("l", 0), &unknown("etcdserver: user name is empty")).await?;
     t.fails(campaign("e", 5, "v"), &unknown("etcdserver: user name is empty")).await?;
     let root = AuthenticateRequest { name: "root".into(), password: "pw".into() };
@@ -347,7 +348,7 @@ async fn co_028(t: &Target) -> Outcome {
     holds("root has the lock", locked.as_ref().is_ok_and(|answer| answer.key.starts_with(b"l/")), locked)
 }
 
-async fn co_029(t: &Target) -> Outcome {
+async fn the_gateway_tells_of_a_missing_leader(t: &Target) -> Outcome {
     let port = port_of(&t.member(|member| member.client_url()));
     let answer = tokio::task::spawn_blocking(move || {
         request(port, "POST", "/v3/election/leader", &[], b"{\"name\":\"ZTE=\"}")

@@ -14,8 +14,8 @@ const UNFINISHED: &[(&str, &str)] = &[
     (concat!("TO", "DO"), "do it, or say in COMPAT.md that it is not there"),
     (concat!("FIX", "ME"), "mend it"),
     (concat!("XX", "X"), "say what is wrong, or mend it"),
-    (concat!("#[ign", "ore"), "a test that does not run is none"),
-    (concat!("assert!(tr", "ue)"), "a test that cannot fail is none"),
+    (concat!("#[ign", "ore"), "every test must run"),
+    (concat!("assert!(tr", "ue)"), "every test must be able to fail"),
     (concat!("db", "g!("), "take it out"),
 ];
 

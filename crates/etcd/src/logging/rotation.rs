@@ -77,7 +77,7 @@ fn members(object: &str) -> impl Iterator<Item = (String, &str)> {
         rest = after;
         Some(value)
     };
-    // A name with half a surrogate pair is none that is known.
+    // A name with half a surrogate pair matches no known field.
     std::iter::from_fn(move || Some((serde_json::from_str(next()?).unwrap_or_default(), next()?)))
 }
 

@@ -22,7 +22,7 @@ const WAITING_MAX: usize = 1 << 18;
 /// a lease as alive at a revision at which it had already been revoked.
 pub(super) type Header = (HeaderIds, i64);
 
-/// See the head of this file.
+/// The keepalives of one stream that are not answered yet.
 #[derive(Default)]
 pub(crate) struct Renewals {
     /// In the order of arrival, each with its answer once that is known.

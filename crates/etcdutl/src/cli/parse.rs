@@ -239,7 +239,7 @@ pub fn parse_flags(flags: &[Flag], arguments: Vec<Vec<u8>>) -> Result<Parsed, St
     Ok(parsed)
 }
 
-/// A flag or its value as text. With other bytes in the place of those that are none, a path would lead elsewhere.
+/// A flag or its value as text. Invalid bytes are not replaced, because a path would then lead elsewhere.
 fn readable(word: Vec<u8>) -> Result<String, String> {
     String::from_utf8(word).map_err(|error| format!("not UTF-8: {}", gotext::quote(error.as_bytes())))
 }

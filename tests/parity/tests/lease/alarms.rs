@@ -11,10 +11,10 @@ use parity::semantics::{Difference, Group, Outcome, Target, same};
 pub(super) fn groups() -> Vec<Group> {
     let full = Group::fresh("leases under NOSPACE")
         .setup(under_nospace)
-        .case("LE-042", le_042)
-        .case("LE-043", le_043)
-        .case("LE-047", le_047);
-    let corrupt = Group::fresh("leases under CORRUPT").case("LE-041", le_041);
+        .case("LE-042", nospace_refuses_grants)
+        .case("LE-043", nospace_lets_revokes_pass)
+        .case("LE-047", leases_expire_under_nospace);
+    let corrupt = Group::fresh("leases under CORRUPT").case("LE-041", corrupt_refuses_grants_and_revokes);
     vec![full, corrupt]
 }
 
@@ -31,18 +31,18 @@ async fn count(t: &Target, key: &str) -> Result<i64, Difference> {
     Ok(t.ok(range(key)).await?.count)
 }
 
-async fn le_042(t: &Target) -> Outcome {
+async fn nospace_refuses_grants(t: &Target) -> Outcome {
     t.refused(grant(0, 60), ErrorCode::NoSpace).await?;
     // The alarm is reported before any mistake in the request.
     t.refused(grant(0, 9_000_000_001), ErrorCode::NoSpace).await
 }
 
-async fn le_043(t: &Target) -> Outcome {
+async fn nospace_lets_revokes_pass(t: &Target) -> Outcome {
     t.ok(LeaseRevokeRequest { id: 43 }).await?;
     same("keys left", count(t, "held").await?, 0)
 }
 
-async fn le_047(t: &Target) -> Outcome {
+async fn leases_expire_under_nospace(t: &Target) -> Outcome {
     for _ in 0..200 {
         if count(t, "brief").await? == 0 {
             return Ok(());
@@ -52,7 +52,7 @@ async fn le_047(t: &Target) -> Outcome {
     Err(Difference::new("the key outlives its lease by far"))
 }
 
-async fn le_041(t: &Target) -> Outcome {
+async fn corrupt_refuses_grants_and_revokes(t: &Target) -> Outcome {
     t.ok(grant(41, 600)).await?;
     t.raise(7, CORRUPT).await?;
     t.refused(grant(0, 60), ErrorCode::Corrupt).await?;

@@ -17,13 +17,17 @@ const MANY: usize = 1500;
 pub(super) fn groups() -> Vec<Group> {
     let restart = Group::fresh("leases over a restart").cases(&["LE-026", "LE-027"], restarted);
     let alone = Group::fresh("one lease").cases(&["LE-022", "LE-023", "LE-024", "LE-025"], together);
-    let many = Group::fresh("many leases").case("LE-030", le_030);
+    let many = Group::fresh("many leases").case("LE-030", many_leases_expire_together);
     vec![restart, alone, many]
 }
 
 /// Runs three cases at the same time, because each of them mostly waits.
 async fn together(t: &Target) -> Outcome {
-    let (gone, kept, cut) = tokio::join!(le_022(t), le_024(t), le_025(t));
+    let (gone, kept, cut) = tokio::join!(
+        a_lease_expires_with_its_key(t),
+        keepalives_keep_the_key(t),
+        remaining_time_is_rounded_down(t)
+    );
     gone.and(kept.at("LE-024")).and(cut.at("LE-025"))
 }
 
@@ -40,7 +44,7 @@ async fn gone(t: &Target, key: &str, since: Instant) -> Result<Duration, Differe
     Ok(since.elapsed())
 }
 
-async fn le_022(t: &Target) -> Outcome {
+async fn a_lease_expires_with_its_key(t: &Target) -> Outcome {
     let since = Instant::now();
     t.ok(grant(22, 2)).await?;
     t.ok(put("exp", "x").lease(22)).await?;
@@ -52,7 +56,7 @@ async fn le_022(t: &Target) -> Outcome {
     same("renewal", t.renew(22).await?, 0).at("LE-023")
 }
 
-async fn le_024(t: &Target) -> Outcome {
+async fn keepalives_keep_the_key(t: &Target) -> Outcome {
     // Longer than a busy machine stands still between two renewals, and shorter than all of them take.
     t.ok(grant(24, 5)).await?;
     t.ok(put("kept", "x").lease(24)).await?;
@@ -64,7 +68,7 @@ async fn le_024(t: &Target) -> Outcome {
     holds("the key is there", is_there(t, "kept").await?, "no key")
 }
 
-async fn le_025(t: &Target) -> Outcome {
+async fn remaining_time_is_rounded_down(t: &Target) -> Outcome {
     // The fewest whole seconds that can be left of ten. A slow machine may have used up more than one.
     let left = |since: Instant| 9 - since.elapsed().as_secs().cast_signed();
     let since = Instant::now();
@@ -98,7 +102,7 @@ async fn restarted(t: &Target) -> Outcome {
 }
 
 /// Leases expire in rounds of at most 500, one every half second.
-async fn le_030(t: &Target) -> Outcome {
+async fn many_leases_expire_together(t: &Target) -> Outcome {
     let begun = Instant::now();
     // All of them must get their keys before the first one expires, on a busy machine too.
     t.flood(MANY, |number| grant(number as i64 + 1, 12)).await?;

@@ -15,33 +15,33 @@ const UNKNOWN: i32 = 9;
 
 pub(super) fn groups() -> Vec<Group> {
     let corrupt = Group::fresh("CORRUPT")
-        .case("CM-070", cm_070)
-        .case("CM-076", cm_076)
-        .cases(&["CM-077"], cm_077)
-        .case("CM-078", cm_078)
-        .case("CM-079", cm_079)
-        .case("CM-080", cm_080)
-        .case("CM-095", cm_095)
-        .case("CM-081", cm_081);
+        .case("CM-070", a_fresh_member_has_no_alarms)
+        .case("CM-076", the_alarm_none_is_not_raised)
+        .cases(&["CM-077"], corrupt_refuses_writes)
+        .case("CM-078", corrupt_lets_reads_pass)
+        .case("CM-079", an_alarm_survives_a_restart)
+        .case("CM-080", corrupt_shows_in_health)
+        .case("CM-095", corrupt_shows_in_readyz_and_not_in_livez)
+        .case("CM-081", disarming_lets_writes_pass);
     let both = Group::fresh("both kinds").cases(&["CM-091", "CM-092"], both_kinds);
     let full = Group::fresh("NOSPACE")
-        .case("CM-075", cm_075)
-        .case("CM-093", cm_093)
-        .case("CM-096", cm_096)
-        .case("CM-029", cm_029);
+        .case("CM-075", nospace_can_be_raised_twice)
+        .case("CM-093", one_alarm_of_two_still_refuses)
+        .case("CM-096", nospace_shows_in_health_alone)
+        .case("CM-029", an_unknown_alarm_is_stored_without_effect);
     vec![corrupt, both, full]
 }
 
-async fn cm_070(t: &Target) -> Outcome {
+async fn a_fresh_member_has_no_alarms(t: &Target) -> Outcome {
     same("alarms", t.alarms(NONE).await?, vec![])
 }
 
-async fn cm_076(t: &Target) -> Outcome {
+async fn the_alarm_none_is_not_raised(t: &Target) -> Outcome {
     same("raised", t.alarm(AlarmAction::Activate, 5, NONE).await?, vec![])?;
     same("alarms", t.alarms(NONE).await?, vec![])
 }
 
-async fn cm_077(t: &Target) -> Outcome {
+async fn corrupt_refuses_writes(t: &Target) -> Outcome {
     t.ok(grant(12, 600)).await?;
     t.ok(put("a", "1")).await?;
     t.ok(put("a", "2")).await?;
@@ -54,26 +54,26 @@ async fn cm_077(t: &Target) -> Outcome {
     t.refused(LeaseRevokeRequest { id: 12 }, ErrorCode::Corrupt).await
 }
 
-async fn cm_078(t: &Target) -> Outcome {
+async fn corrupt_lets_reads_pass(t: &Target) -> Outcome {
     same("count", t.ok(range("a")).await?.count, 1)?;
     same("count, serializable", t.ok(range("a").serializable()).await?.count, 1)?;
     same("answers", t.ok(then([range("a").op()])).await?.responses.len(), 1)
 }
 
-async fn cm_079(t: &Target) -> Outcome {
+async fn an_alarm_survives_a_restart(t: &Target) -> Outcome {
     t.kill_and_start_with_alarms().await;
     same("alarms", t.alarms(NONE).await?, vec![(7, CORRUPT)])?;
     t.refused(put("a", "3"), ErrorCode::Corrupt).await
 }
 
-async fn cm_080(t: &Target) -> Outcome {
+async fn corrupt_shows_in_health(t: &Target) -> Outcome {
     let (status, body) = get(t, "/health");
     same("/health", (status, body.trim_end()), (503, "{\"health\":\"false\",\"reason\":\"ALARM CORRUPT\"}"))?;
     let (status, body) = get(t, "/health?exclude=CORRUPT");
     same("/health?exclude=CORRUPT", (status, body.trim_end()), (200, "{\"health\":\"true\",\"reason\":\"\"}"))
 }
 
-async fn cm_095(t: &Target) -> Outcome {
+async fn corrupt_shows_in_readyz_and_not_in_livez(t: &Target) -> Outcome {
     same("/livez", get(t, "/livez"), (200, "ok\n".to_string()))?;
     let (status, body) = get(t, "/readyz");
     same("status of /readyz", status, 503)?;
@@ -84,7 +84,7 @@ async fn cm_095(t: &Target) -> Outcome {
     line(&body, "[-]data_corruption failed: alarm activated: CORRUPT")
 }
 
-async fn cm_081(t: &Target) -> Outcome {
+async fn disarming_lets_writes_pass(t: &Target) -> Outcome {
     t.lower(7, CORRUPT).await?;
     t.ok(put("a", "3")).await.map(drop)
 }
@@ -98,14 +98,14 @@ async fn both_kinds(t: &Target) -> Outcome {
     t.refused(then([put("a", "1").op()]), ErrorCode::NoSpace).await.at("CM-092")
 }
 
-async fn cm_075(t: &Target) -> Outcome {
+async fn nospace_can_be_raised_twice(t: &Target) -> Outcome {
     t.raise(5, NOSPACE).await?;
     t.raise(5, NOSPACE).await?;
     same("alarms", t.alarms(NONE).await?, vec![(5, NOSPACE)])?;
     t.refused(put("a", "1"), ErrorCode::NoSpace).await
 }
 
-async fn cm_093(t: &Target) -> Outcome {
+async fn one_alarm_of_two_still_refuses(t: &Target) -> Outcome {
     t.raise(6, NOSPACE).await?;
     t.lower(5, NOSPACE).await?;
     t.refused(put("a", "1"), ErrorCode::NoSpace).await?;
@@ -113,7 +113,7 @@ async fn cm_093(t: &Target) -> Outcome {
     t.ok(put("a", "1")).await.map(drop)
 }
 
-async fn cm_096(t: &Target) -> Outcome {
+async fn nospace_shows_in_health_alone(t: &Target) -> Outcome {
     t.raise(7, NOSPACE).await?;
     same("/livez", get(t, "/livez"), (200, "ok\n".to_string()))?;
     same("/readyz", get(t, "/readyz"), (200, "ok\n".to_string()))?;
@@ -125,7 +125,7 @@ async fn cm_096(t: &Target) -> Outcome {
     t.lower(7, NOSPACE).await
 }
 
-async fn cm_029(t: &Target) -> Outcome {
+async fn an_unknown_alarm_is_stored_without_effect(t: &Target) -> Outcome {
     t.raise(3, UNKNOWN).await?;
     same("all alarms", t.alarms(NONE).await?, vec![(3, UNKNOWN)])?;
     same("alarms of that kind", t.alarms(UNKNOWN).await?, vec![(3, UNKNOWN)])?;

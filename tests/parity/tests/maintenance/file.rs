@@ -21,16 +21,16 @@ pub(super) fn groups() -> Vec<Group> {
     let snapshots = Group::fresh("snapshots")
         // Go's snapshots name no version until the storage version is known, as seen on a busy machine.
         .setup(async |t: &Target| super::members::stored(t, "3.7.0").await)
-        .case("CM-011", cm_011)
-        .case("CM-012", cm_012);
-    let moves = Group::fresh("defragmentation").case("CM-013", cm_013);
+        .case("CM-011", a_snapshot_ends_with_its_digest)
+        .case("CM-012", a_snapshot_comes_in_blobs_of_32_kib);
+    let moves = Group::fresh("defragmentation").case("CM-013", defragmenting_shrinks_the_file);
     let quota = Group::fresh("quota")
         .flags(&["--quota-backend-bytes=2000000"])
         .setup(until_it_is_full)
-        .case("CM-071", cm_071)
-        .case("CM-072", cm_072)
-        .case("CM-073", cm_073)
-        .case("CM-074", cm_074);
+        .case("CM-071", alarms_are_listed_by_type)
+        .case("CM-072", the_status_names_the_alarm)
+        .case("CM-073", disarming_another_alarm_changes_nothing)
+        .case("CM-074", disarming_returns_the_alarm_once);
     vec![quota, moves, snapshots]
 }
 
@@ -58,11 +58,11 @@ async fn snapshot(t: &Target) -> Result<Vec<SnapshotResponse>, Difference> {
     Ok(messages)
 }
 
-async fn cm_011(t: &Target) -> Outcome {
+async fn a_snapshot_ends_with_its_digest(t: &Target) -> Outcome {
     snapshot(t).await.map(drop)
 }
 
-async fn cm_012(t: &Target) -> Outcome {
+async fn a_snapshot_comes_in_blobs_of_32_kib(t: &Target) -> Outcome {
     for number in 0..4 {
         t.ok(put(format!("k{number}"), vec![b'x'; 100_000])).await?;
     }
@@ -74,7 +74,7 @@ async fn cm_012(t: &Target) -> Outcome {
     holds("a last blob that is not longer", *last <= BLOB_BYTES, &sizes)
 }
 
-async fn cm_013(t: &Target) -> Outcome {
+async fn defragmenting_shrinks_the_file(t: &Target) -> Outcome {
     for number in 0..40 {
         t.ok(put(format!("k{number:02}"), vec![b'x'; 50_000])).await?;
     }
@@ -129,14 +129,14 @@ async fn own(t: &Target) -> Result<u64, Difference> {
     Ok(status(t).await?.header.unwrap_or_default().member_id)
 }
 
-async fn cm_071(t: &Target) -> Outcome {
+async fn alarms_are_listed_by_type(t: &Target) -> Outcome {
     let own = own(t).await?;
     same("all alarms", t.alarms(NONE).await?, vec![(own, NOSPACE)])?;
     same("NOSPACE alarms", t.alarms(NOSPACE).await?, vec![(own, NOSPACE)])?;
     same("CORRUPT alarms", t.alarms(CORRUPT).await?, vec![])
 }
 
-async fn cm_072(t: &Target) -> Outcome {
+async fn the_status_names_the_alarm(t: &Target) -> Outcome {
     let own = own(t).await?;
     let errors = status(t).await?.errors;
     let words: Vec<Vec<&str>> = errors.iter().map(|text| text.split_whitespace().collect()).collect();
@@ -144,14 +144,14 @@ async fn cm_072(t: &Target) -> Outcome {
     same("errors", words, vec![vec![member.as_str(), "alarm:NOSPACE"]])
 }
 
-async fn cm_073(t: &Target) -> Outcome {
+async fn disarming_another_alarm_changes_nothing(t: &Target) -> Outcome {
     let own = own(t).await?;
     same("type NONE", t.alarm(AlarmAction::Deactivate, own, NONE).await?, vec![])?;
     same("member 0", t.alarm(AlarmAction::Deactivate, 0, NOSPACE).await?, vec![])?;
     same("all alarms", t.alarms(NONE).await?, vec![(own, NOSPACE)])
 }
 
-async fn cm_074(t: &Target) -> Outcome {
+async fn disarming_returns_the_alarm_once(t: &Target) -> Outcome {
     let own = own(t).await?;
     t.lower(own, NOSPACE).await?;
     same("again", t.alarm(AlarmAction::Deactivate, own, NOSPACE).await?, vec![])?;

@@ -20,17 +20,17 @@ pub(super) const HASH_OF_NOTHING: u32 = 1_084_519_789;
 
 pub(super) fn groups() -> Vec<Group> {
     let fresh = Group::fresh("fresh member")
-        .case("CM-001", cm_001)
-        .case("CM-002", cm_002)
-        .case("CM-003", cm_003)
-        .case("CM-004", cm_004)
-        .case("CM-005", cm_005)
-        .case("CM-014", cm_014)
-        .case("CM-015", cm_015)
-        .case("CM-030", cm_030)
-        .case("CM-088", cm_088)
-        .case("CM-009", cm_009)
-        .case("CM-010", cm_010);
+        .case("CM-001", the_status_describes_a_lone_leader)
+        .case("CM-002", the_status_tells_storage_version_and_quota)
+        .case("CM-003", the_hash_comes_with_the_revision)
+        .case("CM-004", an_empty_store_has_a_fixed_hash)
+        .case("CM-005", a_future_revision_has_no_hash)
+        .case("CM-014", leadership_can_move_to_the_leader)
+        .case("CM-015", leadership_cannot_move_to_a_stranger)
+        .case("CM-030", the_member_list_has_no_revision)
+        .case("CM-088", grpc_health_knows_only_the_empty_service)
+        .case("CM-009", a_negative_revision_hashes_nothing)
+        .case("CM-010", a_read_leaves_the_hash_alone);
     vec![fresh]
 }
 
@@ -43,7 +43,7 @@ async fn hash_kv(t: &Target, revision: i64) -> Result<(u32, i64, i64), Differenc
     Ok((answer.hash, answer.compact_revision, answer.hash_revision))
 }
 
-async fn cm_001(t: &Target) -> Outcome {
+async fn the_status_describes_a_lone_leader(t: &Target) -> Outcome {
     let answer = status(t).await?;
     let header = answer.header.unwrap_or_default();
     same("version", answer.version.as_str(), "3.7.4")?;
@@ -57,7 +57,7 @@ async fn cm_001(t: &Target) -> Outcome {
     same("errors and learner", (answer.errors.len(), answer.is_learner), (0, false))
 }
 
-async fn cm_002(t: &Target) -> Outcome {
+async fn the_status_tells_storage_version_and_quota(t: &Target) -> Outcome {
     let mut answer = status(t).await?;
     // Go decides on the stored version a moment after it serves.
     for _ in 0..100 {
@@ -73,26 +73,26 @@ async fn cm_002(t: &Target) -> Outcome {
     same("indexes", (answer.raft_index, answer.raft_applied_index), (4, 4))
 }
 
-async fn cm_003(t: &Target) -> Outcome {
+async fn the_hash_comes_with_the_revision(t: &Target) -> Outcome {
     let answer = t.ok(HashRequest {}).await?;
     holds("a hash", answer.hash != 0, answer)?;
     same("revision", rev(&answer.header), 1)
 }
 
-async fn cm_004(t: &Target) -> Outcome {
+async fn an_empty_store_has_a_fixed_hash(t: &Target) -> Outcome {
     same("hash, compact revision, revision", hash_kv(t, 0).await?, (HASH_OF_NOTHING, -1, 1))
 }
 
-async fn cm_005(t: &Target) -> Outcome {
+async fn a_future_revision_has_no_hash(t: &Target) -> Outcome {
     t.refused(HashKvRequest { revision: 99 }, ErrorCode::FutureRev).await
 }
 
-async fn cm_009(t: &Target) -> Outcome {
+async fn a_negative_revision_hashes_nothing(t: &Target) -> Outcome {
     t.ok(put("a", "1")).await?;
     same("hash, compact revision, revision", hash_kv(t, -3).await?, (HASH_OF_NOTHING, -1, -3))
 }
 
-async fn cm_010(t: &Target) -> Outcome {
+async fn a_read_leaves_the_hash_alone(t: &Target) -> Outcome {
     let before = hash_kv(t, 0).await?;
     t.ok(range("a")).await?;
     same("hash, compact revision, revision", hash_kv(t, 0).await?, before)?;
@@ -100,17 +100,17 @@ async fn cm_010(t: &Target) -> Outcome {
     same("hash, compact revision, revision", before, (2_587_454_935, -1, 2))
 }
 
-async fn cm_014(t: &Target) -> Outcome {
+async fn leadership_can_move_to_the_leader(t: &Target) -> Outcome {
     let target_id = status(t).await?.leader;
     same("answer", t.ok(MoveLeaderRequest { target_id }).await?, MoveLeaderResponse::default())?;
     same("leader", status(t).await?.leader, target_id)
 }
 
-async fn cm_015(t: &Target) -> Outcome {
+async fn leadership_cannot_move_to_a_stranger(t: &Target) -> Outcome {
     t.refused(MoveLeaderRequest { target_id: 5 }, ErrorCode::BadLeaderTransferee).await
 }
 
-async fn cm_030(t: &Target) -> Outcome {
+async fn the_member_list_has_no_revision(t: &Target) -> Outcome {
     let own = status(t).await?.header.unwrap_or_default();
     for linearizable in [false, true] {
         let answer = t.ok(MemberListRequest { linearizable }).await?;
@@ -128,7 +128,7 @@ async fn cm_030(t: &Target) -> Outcome {
     Ok(())
 }
 
-async fn cm_088(t: &Target) -> Outcome {
+async fn grpc_health_knows_only_the_empty_service(t: &Target) -> Outcome {
     let check = async |service: &str| {
         let request = HealthCheckRequest { service: service.into() }.encode_to_vec();
         t.raw("/grpc.health.v1.Health/Check", Bytes::from(request), &[]).await

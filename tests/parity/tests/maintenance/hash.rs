@@ -17,8 +17,11 @@ const AT_8_COMPACTED: u32 = 3_575_199_313;
 const AT_5: u32 = 3_816_155_474;
 
 pub(super) fn groups() -> Vec<Group> {
-    let ten = Group::fresh("hashes").case("CM-006", cm_006).case("CM-007", cm_007).case("CM-008", cm_008);
-    let zero = Group::fresh("a compaction at 0").case("CM-019", cm_019);
+    let ten = Group::fresh("hashes")
+        .case("CM-006", later_writes_leave_a_hash_alone)
+        .case("CM-007", a_compaction_changes_the_hash)
+        .case("CM-008", the_compact_revision_has_a_hash);
+    let zero = Group::fresh("a compaction at 0").case("CM-019", only_go_keeps_the_hash_of_compaction_zero);
     vec![ten, zero]
 }
 
@@ -28,7 +31,7 @@ async fn hash_kv(t: &Target, revision: i64) -> Result<(u32, i64, i64, i64), Diff
     Ok((answer.hash, answer.compact_revision, answer.hash_revision, rev(&answer.header)))
 }
 
-async fn cm_006(t: &Target) -> Outcome {
+async fn later_writes_leave_a_hash_alone(t: &Target) -> Outcome {
     for number in 0..10 {
         t.ok(put(format!("k{}", number % 4), number.to_string())).await?;
     }
@@ -37,7 +40,7 @@ async fn cm_006(t: &Target) -> Outcome {
     same("hash at 8", hash_kv(t, 8).await?, (AT_8, -1, 8, 12))
 }
 
-async fn cm_007(t: &Target) -> Outcome {
+async fn a_compaction_changes_the_hash(t: &Target) -> Outcome {
     t.ok(compact_physical(5)).await?;
     t.refused(HashKvRequest { revision: 4 }, ErrorCode::Compacted).await?;
     same("hash at 8", hash_kv(t, 8).await?, (AT_8_COMPACTED, 5, 8, 12))?;
@@ -45,13 +48,13 @@ async fn cm_007(t: &Target) -> Outcome {
 }
 
 /// The hash that the compaction itself took is remembered: with the compact revision from before.
-async fn cm_008(t: &Target) -> Outcome {
+async fn the_compact_revision_has_a_hash(t: &Target) -> Outcome {
     same("hash at 5", hash_kv(t, 5).await?, (AT_5, -1, 5, 12))
 }
 
 /// Go stores the hash of a compaction at 0 under revision 0, and returns it to requests for the newest hash,
 /// because these use revision 0 too. Ours always returns the newest hash.
-async fn cm_019(t: &Target) -> Outcome {
+async fn only_go_keeps_the_hash_of_compaction_zero(t: &Target) -> Outcome {
     t.ok(compact(0)).await?;
     for value in ["1", "2", "3"] {
         t.ok(put("a", value)).await?;

@@ -9,10 +9,10 @@ const HEALTHY: &str = "{\"health\":\"true\",\"reason\":\"\"}";
 
 pub(super) fn groups() -> Vec<Group> {
     let well = Group::fresh("endpoints")
-        .case("CM-062", cm_062)
-        .case("CM-084", cm_084)
-        .case("CM-085", cm_085)
-        .case("CM-087", cm_087);
+        .case("CM-062", probes_know_their_paths_and_methods)
+        .case("CM-084", health_refuses_post)
+        .case("CM-085", livez_and_readyz_say_ok)
+        .case("CM-087", version_tells_server_cluster_and_storage);
     vec![well]
 }
 
@@ -36,7 +36,7 @@ pub(super) fn line(body: &str, expected: &str) -> Outcome {
     Err(Difference(format!("expected a line {expected:?}, got {body:?}")))
 }
 
-async fn cm_062(t: &Target) -> Outcome {
+async fn probes_know_their_paths_and_methods(t: &Target) -> Outcome {
     same("one check", get(t, "/readyz/linearizable_read"), (200, "ok\n".to_string()))?;
     for path in ["/readyz/nope", "/livez/data_corruption", "/livez/"] {
         same(path, get(t, path), (404, "404 page not found\n".to_string()))?;
@@ -47,13 +47,13 @@ async fn cm_062(t: &Target) -> Outcome {
     same("an unknown check left out", get(t, "/readyz?exclude=nope"), (200, "ok\n".to_string()))
 }
 
-async fn cm_084(t: &Target) -> Outcome {
+async fn health_refuses_post(t: &Target) -> Outcome {
     same("POST /health", ask(t, "POST", "/health").0, 405)?;
     same("GET /health", get(t, "/health"), (200, HEALTHY.to_string()))?;
     same("without a round", get(t, "/health?serializable=true"), (200, HEALTHY.to_string()))
 }
 
-async fn cm_085(t: &Target) -> Outcome {
+async fn livez_and_readyz_say_ok(t: &Target) -> Outcome {
     same("/livez", get(t, "/livez"), (200, "ok\n".to_string()))?;
     same("/readyz", get(t, "/readyz"), (200, "ok\n".to_string()))?;
     same("/livez?verbose", get(t, "/livez?verbose"), (200, "[+]serializable_read ok\nok\n".to_string()))?;
@@ -71,7 +71,7 @@ async fn cm_085(t: &Target) -> Outcome {
     )
 }
 
-async fn cm_087(t: &Target) -> Outcome {
+async fn version_tells_server_cluster_and_storage(t: &Target) -> Outcome {
     let expected = "{\"etcdserver\":\"3.7.4\",\"etcdcluster\":\"3.7.0\",\"storage\":\"3.7.0\"}";
     let mut answer = get(t, "/version");
     // Go decides on the stored version a moment after it serves.

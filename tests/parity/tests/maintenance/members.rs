@@ -20,20 +20,20 @@ const NOWHERE: &str = "http://127.0.0.1:9";
 
 pub(super) fn groups() -> Vec<Group> {
     let voters = Group::fresh("changes of a lone member")
-        .case("CM-031", cm_031)
-        .case("CM-032", cm_032)
-        .case("CM-033", cm_033)
-        .case("CM-034", cm_034)
-        .case("CM-035", cm_035)
-        .case("CM-036", cm_036)
+        .case("CM-031", malformed_peer_urls_are_refused)
+        .case("CM-032", a_peer_url_in_use_is_refused)
+        .case("CM-033", an_unknown_member_is_not_found)
+        .case("CM-034", a_voter_cannot_be_promoted)
+        .case("CM-035", the_last_member_cannot_be_removed)
+        .case("CM-036", an_update_may_keep_the_peer_url)
         .cases(&["CM-037", "CM-038", "CM-039", "CM-040"], learner)
         .cases(&["CM-041", "CM-042", "CM-043"], second_voter);
     let downgrades = Group::fresh("downgrade")
         // The cluster decides on its version a moment after the member serves.
         .setup(async |t: &Target| stored(t, "3.7.0").await)
         .cases(&["CM-020", "CM-021", "CM-022", "CM-026"], validated)
-        .case("CM-023", cm_023)
-        .case("CM-025", cm_025)
+        .case("CM-023", cancelling_without_a_downgrade_passes)
+        .case("CM-025", an_unknown_downgrade_action_is_refused)
         .cases(&["CM-024", "CM-027", "CM-028"], down_and_up);
     vec![voters, downgrades]
 }
@@ -51,7 +51,7 @@ async fn own(t: &Target) -> Result<Member, Difference> {
     answer.members.into_iter().next().ok_or_else(|| Difference::new("no members"))
 }
 
-async fn cm_031(t: &Target) -> Outcome {
+async fn malformed_peer_urls_are_refused(t: &Target) -> Outcome {
     for urls in
         [&["junk"][..], &[], &["http://127.0.0.1"], &["http://127.0.0.1:9/path"], &["ftp://127.0.0.1:9"]]
     {
@@ -60,27 +60,27 @@ async fn cm_031(t: &Target) -> Outcome {
     Ok(())
 }
 
-async fn cm_032(t: &Target) -> Outcome {
+async fn a_peer_url_in_use_is_refused(t: &Target) -> Outcome {
     let url = t.member(|member| member.peer_url());
     t.refused(add(&[&url], false), ErrorCode::PeerUrlExist).await
 }
 
-async fn cm_033(t: &Target) -> Outcome {
+async fn an_unknown_member_is_not_found(t: &Target) -> Outcome {
     t.refused(MemberRemoveRequest { id: 5 }, ErrorCode::MemberNotFound).await?;
     t.refused(update(5, &[NOWHERE]), ErrorCode::MemberNotFound).await?;
     t.refused(MemberPromoteRequest { id: 5 }, ErrorCode::MemberNotFound).await
 }
 
-async fn cm_034(t: &Target) -> Outcome {
+async fn a_voter_cannot_be_promoted(t: &Target) -> Outcome {
     t.refused(MemberPromoteRequest { id: own(t).await?.id }, ErrorCode::MemberNotLearner).await
 }
 
-async fn cm_035(t: &Target) -> Outcome {
+async fn the_last_member_cannot_be_removed(t: &Target) -> Outcome {
     t.refused(MemberRemoveRequest { id: own(t).await?.id }, ErrorCode::MemberNotEnoughStarted).await
 }
 
 /// Go stores junk and an empty list too; ours refuses both, as adding such a member is refused by both.
-async fn cm_036(t: &Target) -> Outcome {
+async fn an_update_may_keep_the_peer_url(t: &Target) -> Outcome {
     let (id, url) = (own(t).await?.id, t.member(|member| member.peer_url()));
     let answer = t.ok(update(id, &[&url])).await?;
     same("revision, members", (rev(&answer.header), answer.members.len()), (0, 1))?;
@@ -147,11 +147,11 @@ async fn validated(t: &Target) -> Outcome {
     Ok(())
 }
 
-async fn cm_023(t: &Target) -> Outcome {
+async fn cancelling_without_a_downgrade_passes(t: &Target) -> Outcome {
     same("version", downgrade(t, CANCEL, "").await?, "3.7")
 }
 
-async fn cm_025(t: &Target) -> Outcome {
+async fn an_unknown_downgrade_action_is_refused(t: &Target) -> Outcome {
     refuse(t, 7, "3.6", ErrorCode::UnknownMethod).await
 }
 

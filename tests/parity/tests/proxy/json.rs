@@ -11,30 +11,30 @@ use serde_json::{Value, json};
 
 pub(crate) fn groups() -> Vec<Group> {
     let calls = Group::fresh("json gateway")
-        .case("PX-001", px_001)
+        .case("PX-001", numbers_are_strings_and_bytes_are_base64)
         .case("PX-002", async |t| refused(t, "range", "{}", 3, "etcdserver: key is not provided"))
-        .case("PX-003", px_003)
-        .case("PX-004", px_004)
-        .case("PX-005", px_005)
-        .case("PX-006", px_006)
-        .case("PX-007", px_007)
-        .case("PX-008", px_008)
-        .case("PX-009", px_009)
-        .case("PX-010", px_010)
-        .case("PX-011", px_011)
-        .case("PX-012", px_012)
-        .case("PX-013", px_013)
-        .case("PX-014", px_014)
-        .case("PX-015", px_015)
-        .case("PX-016", px_016)
-        .case("PX-017", px_017)
-        .case("PX-018", px_018)
-        .case("PX-019", px_019)
-        .case("PX-020", px_020)
-        .case("PX-021", px_021)
-        .case("PX-022", px_022)
-        .case("PX-023", px_023)
-        .case("PX-024", px_024);
+        .case("PX-003", v3beta_is_served_like_v3)
+        .case("PX-004", older_paths_are_not_found)
+        .case("PX-005", malformed_json_is_refused)
+        .case("PX-006", unknown_fields_are_ignored)
+        .case("PX-007", an_unknown_lease_is_404)
+        .case("PX-008", a_future_revision_is_400)
+        .case("PX-009", names_in_camel_case_are_taken)
+        .case("PX-010", a_transaction_compares_and_puts)
+        .case("PX-011", enums_by_name_and_plain_numbers_are_taken)
+        .case("PX-012", leases_are_served_under_both_paths)
+        .case("PX-013", a_keepalive_is_one_line)
+        .case("PX-014", maintenance_and_members_are_served)
+        .case("PX-015", hashkv_is_served)
+        .case("PX-016", a_watch_is_a_line_for_each_answer)
+        .case("PX-017", a_login_is_refused_while_auth_is_off)
+        .case("PX-018", options_is_answered)
+        .case("PX-019", an_unknown_path_is_404)
+        .case("PX-020", a_put_needs_no_value)
+        .case("PX-021", delete_compact_and_defragment_are_served)
+        .case("PX-022", a_snapshot_comes_in_chunks)
+        .case("PX-023", get_is_refused)
+        .case("PX-024", an_unknown_enum_name_is_the_default);
     vec![calls]
 }
 
@@ -69,7 +69,7 @@ fn refused(t: &Target, method: &str, body: &str, code: i64, message: &str) -> Ou
     same("refusal", (got, &answer["code"], &answer["message"]), (status, &json!(code), &json!(message)))
 }
 
-async fn px_001(t: &Target) -> Outcome {
+async fn numbers_are_strings_and_bytes_are_base64(t: &Target) -> Outcome {
     let put = ok(t, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#)?;
     same("revision", &put["header"]["revision"], &json!("2"))?;
     let range = ok(t, "/v3/kv/range", r#"{"key":"Zm9v"}"#)?;
@@ -78,12 +78,12 @@ async fn px_001(t: &Target) -> Outcome {
     same("version", &range["kvs"][0]["version"], &json!("1"))
 }
 
-async fn px_003(t: &Target) -> Outcome {
+async fn v3beta_is_served_like_v3(t: &Target) -> Outcome {
     let body = r#"{"key":"Zm9v"}"#;
     same("answer", ok(t, "/v3beta/kv/range", body)?, ok(t, "/v3/kv/range", body)?)
 }
 
-async fn px_004(t: &Target) -> Outcome {
+async fn older_paths_are_not_found(t: &Target) -> Outcome {
     for path in ["/v3alpha/kv/range", "/v2/keys", "/"] {
         same(path, ask(t, "POST", path, "{}").status, 404)?;
         same(path, ask(t, "GET", path, "").status, 404)?;
@@ -91,7 +91,7 @@ async fn px_004(t: &Target) -> Outcome {
     Ok(())
 }
 
-async fn px_005(t: &Target) -> Outcome {
+async fn malformed_json_is_refused(t: &Target) -> Outcome {
     for body in [r#"{"key":"Zm9v""#, r#"{"key":"*"}"#] {
         let (status, answer) = post(t, "/v3/kv/range", body);
         same(body, (status, &answer["code"]), (400, &json!(3)))?;
@@ -99,26 +99,26 @@ async fn px_005(t: &Target) -> Outcome {
     Ok(())
 }
 
-async fn px_006(t: &Target) -> Outcome {
+async fn unknown_fields_are_ignored(t: &Target) -> Outcome {
     same("count", &ok(t, "/v3/kv/range", r#"{"key":"Zm9v","nobody":{"knows":1}}"#)?["count"], &json!("1"))
 }
 
-async fn px_007(t: &Target) -> Outcome {
+async fn an_unknown_lease_is_404(t: &Target) -> Outcome {
     refused(t, "put", r#"{"key":"Zm9v","lease":"99"}"#, 5, "etcdserver: requested lease not found")
 }
 
-async fn px_008(t: &Target) -> Outcome {
+async fn a_future_revision_is_400(t: &Target) -> Outcome {
     let text = "etcdserver: mvcc: required revision is a future revision";
     refused(t, "range", r#"{"key":"Zm9v","revision":"99"}"#, 11, text)
 }
 
-async fn px_009(t: &Target) -> Outcome {
+async fn names_in_camel_case_are_taken(t: &Target) -> Outcome {
     let range = ok(t, "/v3/kv/range", r#"{"key":"YQ==","rangeEnd":"eg==","countOnly":true}"#)?;
     same("count", &range["count"], &json!("1"))?;
     same("keys", &range["kvs"], &Value::Null)
 }
 
-async fn px_010(t: &Target) -> Outcome {
+async fn a_transaction_compares_and_puts(t: &Target) -> Outcome {
     let txn = r#"{"compare":[{"target":"VALUE","result":"EQUAL","key":"Zm9v","value":"YmFy"}],
         "success":[{"request_put":{"key":"Zm9w","value":"eA=="}}]}"#;
     let answer = ok(t, "/v3/kv/txn", txn)?;
@@ -126,7 +126,7 @@ async fn px_010(t: &Target) -> Outcome {
     holds("a put", answer["responses"][0]["response_put"].is_object(), &answer)
 }
 
-async fn px_011(t: &Target) -> Outcome {
+async fn enums_by_name_and_plain_numbers_are_taken(t: &Target) -> Outcome {
     let sorted =
         r#"{"key":"YQ==","range_end":"eg==","sort_order":"DESCEND","sort_target":"MOD","revision":3}"#;
     let answer = ok(t, "/v3/kv/range", sorted)?;
@@ -134,7 +134,7 @@ async fn px_011(t: &Target) -> Outcome {
     same("second key", &answer["kvs"][1]["key"], &json!("Zm9v"))
 }
 
-async fn px_012(t: &Target) -> Outcome {
+async fn leases_are_served_under_both_paths(t: &Target) -> Outcome {
     let granted = ok(t, "/v3/lease/grant", r#"{"ID":77,"TTL":100}"#)?;
     same("lease", (&granted["ID"], &granted["TTL"]), (&json!("77"), &json!("100")))?;
     ok(t, "/v3/lease/grant", r#"{"ID":78,"TTL":100}"#)?;
@@ -149,13 +149,13 @@ async fn px_012(t: &Target) -> Outcome {
     same("a second time", (status, &again["code"]), (404, &json!(5)))
 }
 
-async fn px_013(t: &Target) -> Outcome {
+async fn a_keepalive_is_one_line(t: &Target) -> Outcome {
     let answer = ask(t, "POST", "/v3/lease/keepalive", r#"{"ID":"78"}"#);
     same("lines", (answer.status, answer.body.lines().count()), (200, 1))?;
     same("time to live", &body_of(&answer)["result"]["TTL"], &json!("100"))
 }
 
-async fn px_014(t: &Target) -> Outcome {
+async fn maintenance_and_members_are_served(t: &Target) -> Outcome {
     let status = ok(t, "/v3/maintenance/status", "{}")?;
     same("version", &status["version"], &json!("3.7.4"))?;
     same("leader", &status["leader"], &status["header"]["member_id"])?;
@@ -166,7 +166,7 @@ async fn px_014(t: &Target) -> Outcome {
     same("member", &list["members"][0]["ID"], &status["leader"])
 }
 
-async fn px_015(t: &Target) -> Outcome {
+async fn hashkv_is_served(t: &Target) -> Outcome {
     let answer = ok(t, "/v3/maintenance/hashkv", "{}")?;
     holds("a number and a revision", answer["hash"].is_u64() && answer["hash_revision"].is_string(), &answer)
 }
@@ -198,7 +198,7 @@ impl Lines {
     }
 }
 
-async fn px_016(t: &Target) -> Outcome {
+async fn a_watch_is_a_line_for_each_answer(t: &Target) -> Outcome {
     let body = r#"{"create_request":{"key":"Zm9v"}}"#;
     let mut stream = TcpStream::connect(("127.0.0.1", port(t))).expect("the member listens");
     stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a time can be set");
@@ -212,29 +212,29 @@ async fn px_016(t: &Target) -> Outcome {
     holds("chunks", lines.read.to_ascii_lowercase().contains("transfer-encoding: chunked"), &lines.read)
 }
 
-async fn px_017(t: &Target) -> Outcome {
+async fn a_login_is_refused_while_auth_is_off(t: &Target) -> Outcome {
     let (status, answer) = post(t, "/v3/auth/authenticate", r#"{"name":"root","password":"x"}"#);
     same("refusal", (status, &answer["code"]), (400, &json!(9)))
 }
 
-async fn px_018(t: &Target) -> Outcome {
+async fn options_is_answered(t: &Target) -> Outcome {
     let answer = ask(t, "OPTIONS", "/v3/kv/range", "");
     same("status", answer.status, 200)?;
     same("methods", answer.header("access-control-allow-methods"), Some("POST, GET, OPTIONS, PUT, DELETE"))
 }
 
-async fn px_019(t: &Target) -> Outcome {
+async fn an_unknown_path_is_404(t: &Target) -> Outcome {
     let (status, answer) = post(t, "/v3/nope", "{}");
     same("refusal", (status, &answer["code"], &answer["message"]), (404, &json!(5), &json!("Not Found")))
 }
 
-async fn px_020(t: &Target) -> Outcome {
+async fn a_put_needs_no_value(t: &Target) -> Outcome {
     ok(t, "/v3/kv/put", r#"{"key":"ZW1wdHk="}"#)?;
     let answer = ok(t, "/v3/kv/range", r#"{"key":"ZW1wdHk="}"#)?;
     same("count and value", (&answer["count"], &answer["kvs"][0]["value"]), (&json!("1"), &Value::Null))
 }
 
-async fn px_021(t: &Target) -> Outcome {
+async fn delete_compact_and_defragment_are_served(t: &Target) -> Outcome {
     let deleted = ok(t, "/v3/kv/deleterange", r#"{"key":"ZW1wdHk=","prev_kv":true}"#)?;
     same("deleted", &deleted["deleted"], &json!("1"))?;
     same("previous key", &deleted["prev_kvs"][0]["key"], &json!("ZW1wdHk="))?;
@@ -242,7 +242,7 @@ async fn px_021(t: &Target) -> Outcome {
     same("defragment", ok(t, "/v3/maintenance/defragment", "{}")?, json!({}))
 }
 
-async fn px_022(t: &Target) -> Outcome {
+async fn a_snapshot_comes_in_chunks(t: &Target) -> Outcome {
     let answer = ask(t, "POST", "/v3/maintenance/snapshot", "{}");
     same("status", answer.status, 200)?;
     let parts: Vec<Value> =
@@ -251,14 +251,14 @@ async fn px_022(t: &Target) -> Outcome {
     holds("all with bytes", parts.iter().all(|part| part["result"]["blob"].is_string()), parts.len())
 }
 
-async fn px_023(t: &Target) -> Outcome {
+async fn get_is_refused(t: &Target) -> Outcome {
     let answer = ask(t, "GET", "/v3/kv/range", "");
     let body = body_of(&answer);
     let expected = (501, &json!(12), &json!("Method Not Allowed"));
     same("refusal", (answer.status, &body["code"], &body["message"]), expected)
 }
 
-async fn px_024(t: &Target) -> Outcome {
+async fn an_unknown_enum_name_is_the_default(t: &Target) -> Outcome {
     let answer = ok(t, "/v3/kv/range", r#"{"key":"YQ==","range_end":"eg==","sort_order":"NOPE"}"#)?;
     same("first key", &answer["kvs"][0]["key"], &json!("Zm9v"))
 }

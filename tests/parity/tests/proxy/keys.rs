@@ -18,20 +18,20 @@ const NAMESPACE: &[&str] = &["--namespace=ns/"];
 
 pub(crate) fn groups() -> Vec<Group> {
     let plain = Group::fresh("keys behind a proxy")
-        .case("PX-030", behind(&[], px_030))
-        .case("PX-031", behind(&[], px_031))
-        .case("PX-032", behind(&[], px_032))
-        .case("PX-033", behind(&[], px_033))
-        .case("PX-034", behind(&[], px_034))
-        .case("PX-055", behind(&[], px_055))
-        .case("PX-058", behind(&[], px_058));
+        .case("PX-030", behind(&[], puts_and_gets_pass_through))
+        .case("PX-031", behind(&[], serializable_reads_come_from_the_cache))
+        .case("PX-032", behind(&[], a_put_through_the_proxy_renews_the_cache))
+        .case("PX-033", behind(&[], the_cache_knows_of_a_compaction))
+        .case("PX-034", behind(&[], errors_keep_their_text_and_lose_their_code))
+        .case("PX-055", behind(&[], range_stream_is_not_supported))
+        .case("PX-058", behind(&[], an_unknown_sort_order_is_refused));
     let inside = Group::fresh("a namespace behind a proxy")
-        .case("PX-035", behind(NAMESPACE, px_035))
-        .case("PX-036", behind(NAMESPACE, px_036))
-        .case("PX-037", behind(NAMESPACE, px_037))
-        .case("PX-038", behind(NAMESPACE, px_038))
-        .case("PX-039", behind(NAMESPACE, px_039))
-        .case("PX-040", behind(NAMESPACE, px_040));
+        .case("PX-035", behind(NAMESPACE, a_put_lands_in_the_namespace))
+        .case("PX-036", behind(NAMESPACE, ranges_stay_in_the_namespace))
+        .case("PX-037", behind(NAMESPACE, deletions_stay_in_the_namespace))
+        .case("PX-038", behind(NAMESPACE, transactions_stay_in_the_namespace))
+        .case("PX-039", behind(NAMESPACE, events_come_without_the_namespace))
+        .case("PX-040", behind(NAMESPACE, keys_of_a_lease_come_without_the_namespace));
     vec![plain, inside]
 }
 
@@ -40,14 +40,14 @@ pub(crate) fn unknown(error: ErrorCode) -> Status {
     Status::new(Code::Unknown, error.message())
 }
 
-async fn px_030(t: &Target, _: &Front) -> Outcome {
+async fn puts_and_gets_pass_through(t: &Target, _: &Front) -> Outcome {
     let revision = t.revision().await?;
     let written = t.ok(put("a", "1")).await?;
     same("revision", written.header.map(|header| header.revision), Some(revision + 1))?;
     same("past the proxy", directly(t, range("a")).await?, t.ok(range("a")).await?)
 }
 
-async fn px_031(t: &Target, _: &Front) -> Outcome {
+async fn serializable_reads_come_from_the_cache(t: &Target, _: &Front) -> Outcome {
     t.ok(put("b", "old")).await?;
     same("cached", values(&t.ok(range("b").serializable()).await?.kvs), vec!["old"])?;
     directly(t, put("b", "new")).await?;
@@ -56,19 +56,19 @@ async fn px_031(t: &Target, _: &Front) -> Outcome {
     same("cached since", values(&t.ok(range("b").serializable()).await?.kvs), vec!["new"])
 }
 
-async fn px_032(t: &Target, _: &Front) -> Outcome {
+async fn a_put_through_the_proxy_renews_the_cache(t: &Target, _: &Front) -> Outcome {
     same("before", t.ok(range("k1").serializable()).await?.count, 0)?;
     t.ok(put("k1", "v")).await?;
     same("after", values(&t.ok(range("k1").serializable()).await?.kvs), vec!["v"])
 }
 
-async fn px_033(t: &Target, _: &Front) -> Outcome {
+async fn the_cache_knows_of_a_compaction(t: &Target, _: &Front) -> Outcome {
     t.ok(put("c", "v")).await?;
     t.ok(compact(t.revision().await?)).await?;
     t.refused(range("a").at(2).serializable(), ErrorCode::Compacted).await
 }
 
-async fn px_034(t: &Target, _: &Front) -> Outcome {
+async fn errors_keep_their_text_and_lose_their_code(t: &Target, _: &Front) -> Outcome {
     t.fails(range(""), &unknown(ErrorCode::EmptyKey)).await?;
     t.fails(put("a", "1").lease(555), &unknown(ErrorCode::LeaseNotFound)).await?;
     t.fails(compact(99_999), &unknown(ErrorCode::FutureRev)).await?;
@@ -77,20 +77,20 @@ async fn px_034(t: &Target, _: &Front) -> Outcome {
     t.fails(then([put("a", "1").op(), put("a", "2").op()]), &unknown(ErrorCode::DuplicateKey)).await
 }
 
-async fn px_055(t: &Target, _: &Front) -> Outcome {
+async fn range_stream_is_not_supported(t: &Target, _: &Front) -> Outcome {
     let (messages, status) = t.all(range("a")).await?;
     same("messages", messages.len(), 0)?;
     let text = "RangeStream is not supported by the gRPC proxy";
     same("status", status, Status::new(Code::Unimplemented, text))
 }
 
-async fn px_058(t: &Target, _: &Front) -> Outcome {
+async fn an_unknown_sort_order_is_refused(t: &Target, _: &Front) -> Outcome {
     let unsorted = RangeRequest { sort_order: 9, ..range("a") };
     t.fails(unsorted.clone(), &unknown(ErrorCode::InvalidSortOption)).await?;
     t.fails(unsorted.serializable(), &unknown(ErrorCode::InvalidSortOption)).await
 }
 
-async fn px_035(t: &Target, _: &Front) -> Outcome {
+async fn a_put_lands_in_the_namespace(t: &Target, _: &Front) -> Outcome {
     for key in ["a", "ns", "ns0", "x"] {
         directly(t, put(key, "outside")).await?;
     }
@@ -98,18 +98,18 @@ async fn px_035(t: &Target, _: &Front) -> Outcome {
     same("past the proxy", values(&directly(t, range("ns/x")).await?.kvs), vec!["1"])
 }
 
-async fn px_036(t: &Target, _: &Front) -> Outcome {
+async fn ranges_stay_in_the_namespace(t: &Target, _: &Front) -> Outcome {
     t.ok(put("b", "1")).await?;
     same("all", keys(&t.ok(everything()).await?.kvs), vec!["b", "x"])?;
     same("from a key", keys(&t.ok(span("x", "\0")).await?.kvs), vec!["x"])
 }
 
-async fn px_037(t: &Target, _: &Front) -> Outcome {
+async fn deletions_stay_in_the_namespace(t: &Target, _: &Front) -> Outcome {
     same("deleted", t.ok(delete_span("\0", "\0")).await?.deleted, 2)?;
     same("left outside", keys(&directly(t, everything()).await?.kvs), vec!["a", "ns", "ns0", "x"])
 }
 
-async fn px_038(t: &Target, _: &Front) -> Outcome {
+async fn transactions_stay_in_the_namespace(t: &Target, _: &Front) -> Outcome {
     let txn = when([version("t", CompareResult::Equal, 0)], [put("t", "1").op(), range("t").op()], []);
     let answer = t.ok(txn).await?;
     same("succeeded", answer.succeeded, true)?;
@@ -118,7 +118,7 @@ async fn px_038(t: &Target, _: &Front) -> Outcome {
     same("past the proxy", directly(t, range("ns/t")).await?.count, 1)
 }
 
-async fn px_039(t: &Target, _: &Front) -> Outcome {
+async fn events_come_without_the_namespace(t: &Target, _: &Front) -> Outcome {
     let mut stream = t.watchers();
     stream.opens(watch("t", "", 0).prev(), 0).await?;
     t.ok(put("t", "2")).await?;
@@ -127,7 +127,7 @@ async fn px_039(t: &Target, _: &Front) -> Outcome {
     same("event", named, [Some(("t".into(), "2".into())), Some(("t".into(), "1".into()))])
 }
 
-async fn px_040(t: &Target, _: &Front) -> Outcome {
+async fn keys_of_a_lease_come_without_the_namespace(t: &Target, _: &Front) -> Outcome {
     t.ok(grant(88, 60)).await?;
     t.ok(put("lk", "").lease(88)).await?;
     directly(t, put("outside", "").lease(88)).await?;

@@ -23,19 +23,20 @@ const REGISTERED: &[&str] = &["--resolver-prefix=proxies", "--resolver-ttl=60"];
 
 pub(crate) fn groups() -> Vec<Group> {
     let others = Group::fresh("other calls behind a proxy")
-        .case("PX-046", behind(&[], px_046))
-        .case("PX-047", behind(&[], px_047))
-        .case("PX-048", behind(REGISTERED, px_048))
-        .case("PX-049", behind(&[], px_049))
-        .case("PX-050", behind(&[], px_050))
-        .case("PX-051", behind(&[], px_051))
-        .case("PX-052", behind(&[], px_052))
-        .case("PX-057", behind(&[], px_057));
-    let alone = Group::fresh("a proxy without its member").case("PX-053", behind(&[], px_053));
+        .case("PX-046", behind(&[], leases_pass_through))
+        .case("PX-047", behind(&[], the_proxy_lists_itself_as_the_member))
+        .case("PX-048", behind(REGISTERED, a_proxy_registers_under_its_prefix))
+        .case("PX-049", behind(&[], promotion_is_not_implemented))
+        .case("PX-050", behind(&[], errors_of_members_keep_their_code))
+        .case("PX-051", behind(&[], other_services_pass_through))
+        .case("PX-052", behind(&[], health_and_metrics_are_served))
+        .case("PX-057", behind(&[], errors_of_grants_keep_their_code));
+    let alone = Group::fresh("a proxy without its member")
+        .case("PX-053", behind(&[], a_stopped_server_shows_in_calls_and_health));
     vec![others, alone]
 }
 
-async fn px_046(t: &Target, _: &Front) -> Outcome {
+async fn leases_pass_through(t: &Target, _: &Front) -> Outcome {
     t.ok(grant(600, 60)).await?;
     same("renewed", t.renew(600).await?, 60)?;
     same("renewed none", t.renew(12_345).await?, -1)?;
@@ -48,7 +49,7 @@ async fn px_046(t: &Target, _: &Front) -> Outcome {
     t.fails(LeaseRevokeRequest { id: 600 }, &unknown(ErrorCode::LeaseNotFound)).await
 }
 
-async fn px_047(t: &Target, front: &Front) -> Outcome {
+async fn the_proxy_lists_itself_as_the_member(t: &Target, front: &Front) -> Outcome {
     let list = t.ok(MemberListRequest { linearizable: true }).await?;
     same("header", list.header, None)?;
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").expect("Linux tells it");
@@ -57,7 +58,7 @@ async fn px_047(t: &Target, front: &Front) -> Outcome {
     same("members", members, vec![(host.trim_end(), vec![front.address.clone()])])
 }
 
-async fn px_048(t: &Target, front: &Front) -> Outcome {
+async fn a_proxy_registers_under_its_prefix(t: &Target, front: &Front) -> Outcome {
     let key = format!("proxies/{}", front.address);
     for _ in 0..200 {
         let registered = directly(t, range(&key)).await?;
@@ -75,16 +76,16 @@ async fn px_048(t: &Target, front: &Front) -> Outcome {
     Err(Difference::new(format!("{key} does not appear")))
 }
 
-async fn px_049(t: &Target, _: &Front) -> Outcome {
+async fn promotion_is_not_implemented(t: &Target, _: &Front) -> Outcome {
     t.fails(MemberPromoteRequest { id: 1 }, &Status::new(Code::Unknown, "not implemented")).await
 }
 
-async fn px_050(t: &Target, _: &Front) -> Outcome {
+async fn errors_of_members_keep_their_code(t: &Target, _: &Front) -> Outcome {
     let junk = MemberAddRequest { peer_ur_ls: vec!["junk".into()], ..Default::default() };
     t.refused(junk, ErrorCode::MemberBadUrls).await
 }
 
-async fn px_051(t: &Target, _: &Front) -> Outcome {
+async fn other_services_pass_through(t: &Target, _: &Front) -> Outcome {
     let (status, behind) = (directly(t, StatusRequest {}).await?, t.ok(StatusRequest {}).await?);
     same("status", (behind.version, behind.leader), (status.version, status.leader))?;
     let (parts, end) = t.all(SnapshotRequest {}).await?;
@@ -107,7 +108,7 @@ fn get(front: &Front, path: &str) -> (u16, String) {
     (answer.status, answer.body)
 }
 
-async fn px_052(_: &Target, front: &Front) -> Outcome {
+async fn health_and_metrics_are_served(_: &Target, front: &Front) -> Outcome {
     for path in ["/health", "/proxy/health"] {
         let (status, body) = get(front, path);
         same(path, (status, body.contains(r#""health":"true""#)), (200, true))?;
@@ -121,7 +122,7 @@ async fn px_052(_: &Target, front: &Front) -> Outcome {
     Ok(())
 }
 
-async fn px_053(t: &Target, front: &Front) -> Outcome {
+async fn a_stopped_server_shows_in_calls_and_health(t: &Target, front: &Front) -> Outcome {
     t.ok(range("a")).await?;
     t.member(Member::kill);
     let late = front.ctl(&["--command-timeout=1s", "get", "a"]);
@@ -130,7 +131,7 @@ async fn px_053(t: &Target, front: &Front) -> Outcome {
     same(&body, (status, body.contains("GET ERROR")), (503, true))
 }
 
-async fn px_057(t: &Target, _: &Front) -> Outcome {
+async fn errors_of_grants_keep_their_code(t: &Target, _: &Front) -> Outcome {
     t.refused(grant(901, 9_000_000_001), ErrorCode::LeaseTtlTooLarge).await?;
     t.ok(grant(602, 60)).await?;
     t.refused(grant(602, 60), ErrorCode::LeaseExist).await

@@ -9,10 +9,14 @@ use parity::semantics::{Difference, Group, Outcome, Target, same};
 use super::cases::behind_gateway;
 
 pub(crate) fn groups() -> Vec<Group> {
-    vec![Group::fresh("tcp gateway").case("PX-060", px_060).case("PX-061", px_061)]
+    vec![
+        Group::fresh("tcp gateway")
+            .case("PX-060", calls_pass_through)
+            .case("PX-061", a_dead_endpoint_is_passed_over),
+    ]
 }
 
-async fn px_060(t: &Target) -> Outcome {
+async fn calls_pass_through(t: &Target) -> Outcome {
     let _front = behind_gateway(t, &t.member(|member| member.endpoint())).await;
     let mut stream = t.watchers();
     stream.opens(watch("a", "", 0), 0).await?;
@@ -21,7 +25,7 @@ async fn px_060(t: &Target) -> Outcome {
     stream.says(&format!("0 a=1@{revision} @{revision}")).await
 }
 
-async fn px_061(t: &Target) -> Outcome {
+async fn a_dead_endpoint_is_passed_over(t: &Target) -> Outcome {
     let endpoints = format!("127.0.0.1:{},{}", free_port(), t.member(|member| member.endpoint()));
     let front = behind_gateway(t, &endpoints).await;
     for number in 0..10 {

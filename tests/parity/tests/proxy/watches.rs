@@ -10,14 +10,17 @@ use super::cases::{Front, behind, directly};
 
 pub(crate) fn groups() -> Vec<Group> {
     let watches = Group::fresh("watches behind a proxy")
-        .cases(&["PX-041", "PX-042", "PX-043", "PX-044"], behind(&[], px_041_to_044))
-        .case("PX-045", behind(&[], px_045))
-        .case("PX-054", behind(&[], px_054))
-        .case("PX-056", behind(&[], px_056));
+        .cases(
+            &["PX-041", "PX-042", "PX-043", "PX-044"],
+            behind(&[], watchers_are_numbered_by_the_proxy_and_share_events),
+        )
+        .case("PX-045", behind(&[], empty_ranges_and_compacted_starts_are_cancelled))
+        .case("PX-054", behind(&[], a_watch_may_ask_for_a_leader))
+        .case("PX-056", behind(&[], a_negative_start_is_cancelled));
     vec![watches]
 }
 
-async fn px_041_to_044(t: &Target, _: &Front) -> Outcome {
+async fn watchers_are_numbered_by_the_proxy_and_share_events(t: &Target, _: &Front) -> Outcome {
     let mut stream = t.watchers();
     stream.opens(watch("w", "", 0), 0).await.at("PX-041")?;
     stream.opens(watch("w", "", 0).id(55), 1).await.at("PX-041")?;
@@ -33,7 +36,7 @@ async fn px_041_to_044(t: &Target, _: &Front) -> Outcome {
     same("answer", (answer.watch_id, answer.canceled, answer.created), (0, true, false)).at("PX-044")
 }
 
-async fn px_045(t: &Target, _: &Front) -> Outcome {
+async fn empty_ranges_and_compacted_starts_are_cancelled(t: &Target, _: &Front) -> Outcome {
     t.ok(put("w", "2")).await?;
     let revision = rev(&t.ok(put("w", "3")).await?.header);
     directly(t, compact(revision)).await?;
@@ -45,12 +48,12 @@ async fn px_045(t: &Target, _: &Front) -> Outcome {
     same(&response(&answer), ended, (0, true, revision))
 }
 
-async fn px_054(t: &Target, _: &Front) -> Outcome {
+async fn a_watch_may_ask_for_a_leader(t: &Target, _: &Front) -> Outcome {
     let mut stream = t.open_with(&[("hasleader", b"true")]);
     stream.opens(watch("w", "", 0), 0).await
 }
 
-async fn px_056(t: &Target, _: &Front) -> Outcome {
+async fn a_negative_start_is_cancelled(t: &Target, _: &Front) -> Outcome {
     let mut stream = t.watchers();
     stream.refuses(watch("a", "", -1), ErrorCode::Compacted.message()).await?;
     stream.opens(watch("a", "", 0), 0).await

@@ -19,26 +19,26 @@ pub(super) fn groups() -> Vec<Group> {
     let past = Group::fresh("five writes")
         .setup(five_writes)
         .cases(&["WA-001", "WA-002", "WA-003", "WA-004", "WA-005", "WA-006", "WA-007", "WA-008"], ids)
-        .case("WA-009", wa_009)
-        .case("WA-010", wa_010)
-        .case("WA-011", wa_011)
-        .case("WA-012", wa_012)
-        .case("WA-013", wa_013)
-        .case("WA-014", wa_014)
-        .case("WA-023", wa_023)
-        .case("WA-015", wa_015)
-        .case("WA-016", wa_016);
+        .case("WA-009", history_comes_in_one_response)
+        .case("WA-010", history_has_previous_values)
+        .case("WA-011", puts_can_be_filtered_out)
+        .case("WA-012", deletions_can_be_filtered_out)
+        .case("WA-013", both_filters_leave_nothing)
+        .case("WA-014", a_watch_may_start_at_the_current_revision)
+        .case("WA-023", a_negative_start_is_cancelled)
+        .case("WA-015", a_watch_may_start_at_the_next_revision)
+        .case("WA-016", a_future_start_skips_what_comes_before);
     let live = Group::shared("ranges and streams")
-        .case("WA-017", wa_017)
-        .case("WA-018", wa_018)
-        .case("WA-019", wa_019)
-        .case("WA-024", wa_024)
-        .case("WA-025", wa_025)
-        .case("WA-026", wa_026)
-        .case("WA-027", wa_027)
-        .case("WA-046", wa_046)
-        .case("WA-051", wa_051);
-    let stop = Group::fresh("end of the process").case("WA-048", wa_048);
+        .case("WA-017", the_empty_key_is_the_zero_byte)
+        .case("WA-018", the_empty_key_with_an_open_end_is_everything)
+        .case("WA-019", an_empty_range_is_cancelled)
+        .case("WA-024", an_unknown_filter_is_ignored)
+        .case("WA-025", an_empty_request_is_ignored)
+        .case("WA-026", events_go_on_after_a_half_close)
+        .case("WA-027", a_cancelled_watcher_gets_nothing)
+        .case("WA-046", the_client_may_cancel_the_stream)
+        .case("WA-051", an_open_end_reaches_past_the_highest_byte);
+    let stop = Group::fresh("end of the process").case("WA-048", a_server_that_stops_ends_the_stream);
     vec![past, live, stop]
 }
 
@@ -72,51 +72,51 @@ async fn ids(t: &Target) -> Outcome {
     s.creates(watch("a", "", 0).id(1), "1 created @6").await.at("WA-008")
 }
 
-async fn wa_009(t: &Target) -> Outcome {
+async fn history_comes_in_one_response(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.creates(watch("a", "", 2), "0 created @6").await?;
     s.says("0 a=0@2 a=1@3v2c2 a=2@4v3c2 a-@6 @6").await?;
     s.quiet().await
 }
 
-async fn wa_010(t: &Target) -> Outcome {
+async fn history_has_previous_values(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.creates(watch("a", "", 2).prev(), "0 created @6").await?;
     s.says("0 a=0@2 a=1@3v2c2<a=0@2 a=2@4v3c2<a=1@3v2c2 a-@6<a=2@4v3c2 @6").await
 }
 
-async fn wa_011(t: &Target) -> Outcome {
+async fn puts_can_be_filtered_out(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.creates(watch("a", "", 2).filters(&[0]), "0 created @6").await?;
     s.says("0 a-@6 @6").await
 }
 
-async fn wa_012(t: &Target) -> Outcome {
+async fn deletions_can_be_filtered_out(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.creates(watch("a", "", 2).filters(&[1]), "0 created @6").await?;
     s.says("0 a=0@2 a=1@3v2c2 a=2@4v3c2 @6").await
 }
 
-async fn wa_013(t: &Target) -> Outcome {
+async fn both_filters_leave_nothing(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.creates(watch("a", "", 2).filters(&[0, 1]), "0 created @6").await?;
     s.quiet().await
 }
 
-async fn wa_014(t: &Target) -> Outcome {
+async fn a_watch_may_start_at_the_current_revision(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.creates(watch("a", "", 6), "0 created @6").await?;
     s.says("0 a-@6 @6").await
 }
 
-async fn wa_015(t: &Target) -> Outcome {
+async fn a_watch_may_start_at_the_next_revision(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.creates(watch("a", "", 7), "0 created @6").await?;
     t.ok(put("a", "7")).await?;
     s.says("0 a=7@7 @7").await
 }
 
-async fn wa_016(t: &Target) -> Outcome {
+async fn a_future_start_skips_what_comes_before(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.creates(watch("a", "", 10), "0 created @7").await?;
     for value in ["8", "9", "10", "11"] {
@@ -127,7 +127,7 @@ async fn wa_016(t: &Target) -> Outcome {
     s.quiet().await
 }
 
-async fn wa_017(t: &Target) -> Outcome {
+async fn the_empty_key_is_the_zero_byte(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.opens(watch("", "", 0), 0).await?;
     let r = t.revision().await?;
@@ -137,7 +137,7 @@ async fn wa_017(t: &Target) -> Outcome {
     s.quiet().await
 }
 
-async fn wa_018(t: &Target) -> Outcome {
+async fn the_empty_key_with_an_open_end_is_everything(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.opens(watch("", "\0", 0), 0).await?;
     let r = t.revision().await?;
@@ -145,7 +145,7 @@ async fn wa_018(t: &Target) -> Outcome {
     s.says(&format!("0 zz18=x@{0} @{0}", r + 1)).await
 }
 
-async fn wa_019(t: &Target) -> Outcome {
+async fn an_empty_range_is_cancelled(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.refuses(watch("b", "a", 0), EMPTY).await?;
     s.refuses(watch("b", "b", 0), EMPTY).await?;
@@ -153,14 +153,14 @@ async fn wa_019(t: &Target) -> Outcome {
     s.opens(watch("b", "", 0), 0).await
 }
 
-async fn wa_023(t: &Target) -> Outcome {
+async fn a_negative_start_is_cancelled(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.refuses(watch("a", "", -1), ErrorCode::Compacted.message()).await?;
     s.creates(watch("a", "", 6), "0 created @6").await?;
     s.says("0 a-@6 @6").await
 }
 
-async fn wa_024(t: &Target) -> Outcome {
+async fn an_unknown_filter_is_ignored(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.opens(watch("f24", "", 0).filters(&[9]), 0).await?;
     let r = t.revision().await?;
@@ -168,14 +168,14 @@ async fn wa_024(t: &Target) -> Outcome {
     s.says(&format!("0 f24=x@{0} @{0}", r + 1)).await
 }
 
-async fn wa_025(t: &Target) -> Outcome {
+async fn an_empty_request_is_ignored(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.send(WatchRequest::default());
     s.opens(watch("a25", "", 0), 0).await?;
     s.quiet().await
 }
 
-async fn wa_026(t: &Target) -> Outcome {
+async fn events_go_on_after_a_half_close(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.opens(watch("hc", "", 0), 0).await?;
     s.half_close();
@@ -185,7 +185,7 @@ async fn wa_026(t: &Target) -> Outcome {
     s.says(&format!("0 hc=x@{0} @{0}", r + 1)).await
 }
 
-async fn wa_027(t: &Target) -> Outcome {
+async fn a_cancelled_watcher_gets_nothing(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.opens(watch("cx", "", 0), 0).await?;
     s.cancel(0);
@@ -197,7 +197,7 @@ async fn wa_027(t: &Target) -> Outcome {
 
 /// The client makes up the status of a call that it cancels. What the server shows is that it releases the
 /// stream, and that the connection goes on.
-async fn wa_046(t: &Target) -> Outcome {
+async fn the_client_may_cancel_the_stream(t: &Target) -> Outcome {
     // The streams of earlier cases may still be closing.
     streams_are(t, 0.0).await?;
     let mut s = t.watchers();
@@ -224,7 +224,7 @@ async fn streams_are(t: &Target, expected: f64) -> Outcome {
     same("streams of watchers", count, Some(expected))
 }
 
-async fn wa_048(t: &Target) -> Outcome {
+async fn a_server_that_stops_ends_the_stream(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.opens(watch("a", "", 0), 0).await?;
     t.member(|member| member.signal(15));
@@ -237,7 +237,7 @@ async fn wa_048(t: &Target) -> Outcome {
     }
 }
 
-async fn wa_051(t: &Target) -> Outcome {
+async fn an_open_end_reaches_past_the_highest_byte(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.opens(watch(b"\xff", "\0", 0), 0).await?;
     let r = t.revision().await?;

@@ -11,24 +11,26 @@ const LONG: usize = 2500;
 
 pub(super) fn groups() -> Vec<Group> {
     let live = Group::shared("live events")
-        .case("WA-020", wa_020)
-        .case("WA-021", wa_021)
-        .case("WA-022", wa_022)
-        .case("WA-043", wa_043)
-        .case("WA-044", wa_044)
-        .case("WA-045", wa_045)
-        .case("WA-047", wa_047);
+        .case("WA-020", a_transaction_is_one_response)
+        .case("WA-021", a_key_created_again_has_no_previous_value)
+        .case("WA-022", a_deleted_range_is_one_response)
+        .case("WA-043", each_watcher_gets_its_own_response)
+        .case("WA-044", a_revoke_is_one_sorted_response)
+        .case("WA-045", putting_the_same_value_is_an_event)
+        .case("WA-047", a_thousand_watchers_share_a_stream);
     let large = Group::fresh("five large keys")
         .setup(large_keys)
-        .case("WA-039", wa_039)
-        .case("WA-040", wa_040)
-        .case("WA-071", wa_071);
-    let long =
-        Group::fresh("a long history").setup(long_history).case("WA-041", wa_041).case("WA-042", wa_042);
+        .case("WA-039", large_responses_come_in_fragments)
+        .case("WA-040", without_the_flag_there_are_no_fragments)
+        .case("WA-071", fragments_of_two_watchers_do_not_mix);
+    let long = Group::fresh("a long history")
+        .setup(long_history)
+        .case("WA-041", long_history_comes_in_thousands)
+        .case("WA-042", progress_never_overtakes_history);
     vec![long, large, live]
 }
 
-async fn wa_020(t: &Target) -> Outcome {
+async fn a_transaction_is_one_response(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.opens(watch("m", "p", 0), 0).await?;
     let r = t.revision().await?;
@@ -38,7 +40,7 @@ async fn wa_020(t: &Target) -> Outcome {
     s.quiet().await
 }
 
-async fn wa_021(t: &Target) -> Outcome {
+async fn a_key_created_again_has_no_previous_value(t: &Target) -> Outcome {
     t.ok(put("v21", "0")).await?;
     let r = t.revision().await?;
     let mut s = t.watchers();
@@ -51,7 +53,7 @@ async fn wa_021(t: &Target) -> Outcome {
     s.says(&format!("0 v21=2@{0} @{0}", r + 3)).await
 }
 
-async fn wa_022(t: &Target) -> Outcome {
+async fn a_deleted_range_is_one_response(t: &Target) -> Outcome {
     for key in ["r1", "r2", "r3"] {
         t.ok(put(key, "x")).await?;
     }
@@ -63,7 +65,7 @@ async fn wa_022(t: &Target) -> Outcome {
     s.quiet().await
 }
 
-async fn wa_043(t: &Target) -> Outcome {
+async fn each_watcher_gets_its_own_response(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.opens(watch("d43", "", 0), 0).await?;
     s.opens(watch("d43", "", 0), 1).await?;
@@ -75,7 +77,7 @@ async fn wa_043(t: &Target) -> Outcome {
     s.quiet().await
 }
 
-async fn wa_044(t: &Target) -> Outcome {
+async fn a_revoke_is_one_sorted_response(t: &Target) -> Outcome {
     t.ok(grant(44, 600)).await?;
     t.ok(put("le2", "2").lease(44)).await?;
     t.ok(put("le1", "1").lease(44)).await?;
@@ -87,7 +89,7 @@ async fn wa_044(t: &Target) -> Outcome {
     s.quiet().await
 }
 
-async fn wa_045(t: &Target) -> Outcome {
+async fn putting_the_same_value_is_an_event(t: &Target) -> Outcome {
     t.ok(put("sv", "1")).await?;
     let r = t.revision().await?;
     let mut s = t.watchers();
@@ -96,7 +98,7 @@ async fn wa_045(t: &Target) -> Outcome {
     s.says(&format!("0 sv=1@{0}v2c{r} @{0}", r + 1)).await
 }
 
-async fn wa_047(t: &Target) -> Outcome {
+async fn a_thousand_watchers_share_a_stream(t: &Target) -> Outcome {
     const WATCHERS: i64 = 1000;
     let mut s = t.watchers();
     for _ in 0..WATCHERS {
@@ -136,7 +138,7 @@ fn parts(answers: &[WatchResponse]) -> Vec<(usize, bool, i64)> {
     answers.iter().map(|answer| (answer.events.len(), answer.fragment, rev(&answer.header))).collect()
 }
 
-async fn wa_039(t: &Target) -> Outcome {
+async fn large_responses_come_in_fragments(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.opens(watch("big", "bih", 2).fragments(), 0).await?;
     let answers = [s.message().await?, s.message().await?, s.message().await?];
@@ -146,7 +148,7 @@ async fn wa_039(t: &Target) -> Outcome {
     s.quiet().await
 }
 
-async fn wa_040(t: &Target) -> Outcome {
+async fn without_the_flag_there_are_no_fragments(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.opens(watch("big", "bih", 2), 0).await?;
     same("parts", parts(&[s.message().await?]), vec![(5, false, 6)])?;
@@ -154,7 +156,7 @@ async fn wa_040(t: &Target) -> Outcome {
 }
 
 /// Go's client puts parts together that follow each other. Once it got those of two watchers by turns, and lost events.
-async fn wa_071(t: &Target) -> Outcome {
+async fn fragments_of_two_watchers_do_not_mix(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.opens(watch("big", "bih", 0).prev().fragments(), 0).await?;
     s.opens(watch("big", "bih", 0).prev().fragments(), 1).await?;
@@ -178,7 +180,7 @@ async fn long_history(t: &Target) -> Outcome {
     t.flood(LONG, |number| put("bt", number.to_string())).await
 }
 
-async fn wa_041(t: &Target) -> Outcome {
+async fn long_history_comes_in_thousands(t: &Target) -> Outcome {
     let current = LONG as i64 + 1;
     let mut s = t.watchers();
     s.creates(watch("bt", "", 2), &format!("0 created @{current}")).await?;
@@ -197,7 +199,7 @@ fn mod_revisions(answer: &WatchResponse) -> impl Iterator<Item = i64> {
     answer.events.iter().filter_map(|event| event.kv.as_ref()).map(|kv| kv.mod_revision)
 }
 
-async fn wa_042(t: &Target) -> Outcome {
+async fn progress_never_overtakes_history(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.send(create(watch("bt", "", 2)));
     s.ask_progress();

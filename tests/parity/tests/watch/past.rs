@@ -10,12 +10,16 @@ pub(super) fn groups() -> Vec<Group> {
     let compacted = Group::fresh("compacted at 6")
         .setup(ten_writes)
         .cases(&["WA-028", "WA-029"], killed)
-        .case("WA-030", wa_030)
-        .case("WA-031", wa_031)
-        .case("WA-032", wa_032)
-        .case("WA-033", wa_033);
-    let tombstones = Group::fresh("compacted at a tombstone").case("WA-049", wa_049).case("WA-050", wa_050);
-    let restarts = Group::fresh("over a restart").case("WA-052", wa_052).case("WA-053", wa_053);
+        .case("WA-030", a_compacted_watcher_keeps_its_id)
+        .case("WA-031", a_watch_may_start_at_the_compact_revision)
+        .case("WA-032", compacted_previous_values_are_left_out)
+        .case("WA-033", a_compacted_watcher_holds_progress_back);
+    let tombstones = Group::fresh("compacted at a tombstone")
+        .case("WA-049", a_deletion_at_the_compact_revision_is_told)
+        .case("WA-050", a_put_at_the_compact_revision_is_told);
+    let restarts = Group::fresh("over a restart")
+        .case("WA-052", history_survives_a_restart)
+        .case("WA-053", the_compact_revision_survives_a_restart);
     vec![restarts, compacted, tombstones]
 }
 
@@ -36,7 +40,7 @@ async fn killed(t: &Target) -> Outcome {
     s.says("0 canceled @11").await.at("WA-029")
 }
 
-async fn wa_030(t: &Target) -> Outcome {
+async fn a_compacted_watcher_keeps_its_id(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.creates(watch("k", "", 5).id(9), "9 created @11").await?;
     s.says("9 canceled compacted 6 @0").await?;
@@ -46,13 +50,13 @@ async fn wa_030(t: &Target) -> Outcome {
     s.creates(watch("k", "", 0).id(9), "9 created @11").await
 }
 
-async fn wa_031(t: &Target) -> Outcome {
+async fn a_watch_may_start_at_the_compact_revision(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.creates(watch("k", "", 6), "0 created @11").await?;
     s.says("0 k=4@6v5c2 k=5@7v6c2 k=6@8v7c2 k=7@9v8c2 k=8@10v9c2 k=9@11v10c2 @11").await
 }
 
-async fn wa_032(t: &Target) -> Outcome {
+async fn compacted_previous_values_are_left_out(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.creates(watch("k", "", 6).prev().filters(&[1]), "0 created @11").await?;
     let expected = "0 k=4@6v5c2 k=5@7v6c2<k=4@6v5c2 k=6@8v7c2<k=5@7v6c2 k=7@9v8c2<k=6@8v7c2 \
@@ -60,7 +64,7 @@ async fn wa_032(t: &Target) -> Outcome {
     s.says(expected).await
 }
 
-async fn wa_033(t: &Target) -> Outcome {
+async fn a_compacted_watcher_holds_progress_back(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.creates(watch("k", "", 5), "0 created @11").await?;
     s.says("0 canceled compacted 6 @0").await?;
@@ -70,7 +74,7 @@ async fn wa_033(t: &Target) -> Outcome {
     s.says("0 canceled @11").await
 }
 
-async fn wa_049(t: &Target) -> Outcome {
+async fn a_deletion_at_the_compact_revision_is_told(t: &Target) -> Outcome {
     t.ok(put("wt", "x")).await?;
     t.ok(delete("wt")).await?;
     t.ok(compact_physical(3)).await?;
@@ -79,7 +83,7 @@ async fn wa_049(t: &Target) -> Outcome {
     s.says("0 wt-@3 @3").await
 }
 
-async fn wa_050(t: &Target) -> Outcome {
+async fn a_put_at_the_compact_revision_is_told(t: &Target) -> Outcome {
     t.ok(put("cd", "x")).await?;
     t.ok(delete("cd")).await?;
     t.ok(compact_physical(4)).await?;
@@ -88,7 +92,7 @@ async fn wa_050(t: &Target) -> Outcome {
     s.says("0 cd=x@4 cd-@5 @5").await
 }
 
-async fn wa_052(t: &Target) -> Outcome {
+async fn history_survives_a_restart(t: &Target) -> Outcome {
     for value in 0..12 {
         t.ok(put("k0", value.to_string())).await?;
     }
@@ -104,7 +108,7 @@ async fn wa_052(t: &Target) -> Outcome {
     s.says(history).await
 }
 
-async fn wa_053(t: &Target) -> Outcome {
+async fn the_compact_revision_survives_a_restart(t: &Target) -> Outcome {
     t.ok(compact_physical(6)).await?;
     t.stop_and_start().await;
     let mut s = t.watchers();

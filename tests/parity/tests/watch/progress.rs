@@ -20,22 +20,26 @@ pub(super) fn groups() -> Vec<Group> {
         .cases(&["WA-034", "WA-035", "WA-036"], periodic);
     let idle = Group::fresh("a start that is not reached yet")
         .flags(EVERY_SECOND)
-        .case("WA-067", wa_067)
-        .case("WA-070", wa_070);
+        .case("WA-067", progress_begins_at_the_start_revision)
+        .case("WA-070", a_watcher_of_the_next_revision_waits_for_a_write);
     let asked = Group::shared("progress asked for")
-        .case("WA-037", wa_037)
-        .case("WA-038", wa_038)
-        .case("WA-066", wa_066);
+        .case("WA-037", a_stream_without_watchers_is_told_no_progress)
+        .case("WA-038", progress_is_told_once_for_the_stream)
+        .case("WA-066", a_future_watcher_holds_progress_back);
     vec![busy, idle, asked]
 }
 
 /// Runs three cases at the same time, because each of them mostly waits.
 async fn periodic(t: &Target) -> Outcome {
-    let (told, not_told, busy) = tokio::join!(wa_034(t), wa_035(t), wa_036(t));
+    let (told, not_told, busy) = tokio::join!(
+        an_idle_watcher_is_told_progress(t),
+        progress_needs_the_flag(t),
+        a_busy_watcher_is_told_no_progress(t)
+    );
     told.at("WA-034").and(not_told.at("WA-035")).and(busy.at("WA-036"))
 }
 
-async fn wa_034(t: &Target) -> Outcome {
+async fn an_idle_watcher_is_told_progress(t: &Target) -> Outcome {
     let opened = Instant::now();
     let mut s = t.watchers();
     s.opens(watch("other", "", 0).notify(), 0).await?;
@@ -55,13 +59,13 @@ async fn wa_034(t: &Target) -> Outcome {
     Ok(())
 }
 
-async fn wa_035(t: &Target) -> Outcome {
+async fn progress_needs_the_flag(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.opens(watch("other", "", 0), 0).await?;
     s.silent(TWO_TICKS).await
 }
 
-async fn wa_036(t: &Target) -> Outcome {
+async fn a_busy_watcher_is_told_no_progress(t: &Target) -> Outcome {
     // The last event was sent after this.
     let mut last = Instant::now();
     let mut s = t.watchers();
@@ -87,7 +91,7 @@ async fn wa_036(t: &Target) -> Outcome {
     Ok(())
 }
 
-async fn wa_037(t: &Target) -> Outcome {
+async fn a_stream_without_watchers_is_told_no_progress(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.ask_progress();
     s.quiet().await?;
@@ -95,7 +99,7 @@ async fn wa_037(t: &Target) -> Outcome {
     s.opens(watch("p37", "", 0), 0).await
 }
 
-async fn wa_038(t: &Target) -> Outcome {
+async fn progress_is_told_once_for_the_stream(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.opens(watch("p38", "", 0), 0).await?;
     s.opens(watch("q38", "q39", 0), 1).await?;
@@ -105,7 +109,7 @@ async fn wa_038(t: &Target) -> Outcome {
     s.quiet().await
 }
 
-async fn wa_066(t: &Target) -> Outcome {
+async fn a_future_watcher_holds_progress_back(t: &Target) -> Outcome {
     let mut s = t.watchers();
     s.opens(watch("p66", "", 0), 0).await?;
     let r = t.revision().await?;
@@ -118,7 +122,7 @@ async fn wa_066(t: &Target) -> Outcome {
     s.says(&format!("-1 @{r}")).await
 }
 
-async fn wa_067(t: &Target) -> Outcome {
+async fn progress_begins_at_the_start_revision(t: &Target) -> Outcome {
     let mut s = t.watchers();
     let r = t.revision().await?;
     s.opens(watch("w67", "", r + 2).notify(), 0).await?;
@@ -130,7 +134,7 @@ async fn wa_067(t: &Target) -> Outcome {
     holds("progress with the next tick", since.elapsed() < Duration::from_millis(3000), since.elapsed())
 }
 
-async fn wa_070(t: &Target) -> Outcome {
+async fn a_watcher_of_the_next_revision_waits_for_a_write(t: &Target) -> Outcome {
     let mut s = t.watchers();
     let r = t.revision().await?;
     s.opens(watch("w70", "", r + 1).notify(), 0).await?;
