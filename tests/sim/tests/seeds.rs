@@ -69,6 +69,11 @@ const STORIES: &[(u64, &str)] = &[
         "the checker for room took for an alarm without a reason one that was on its way already, and one by a member whose \
          neighbour was busy for a moment when it was asked about its disk",
     ),
+    (
+        555165,
+        "requests that were on their way together added a seventeenth member, for which the simulator had no place, and \
+         the checker waited for it to start",
+    ),
 ];
 
 /// Seeds with settings that the others lack: seven members, no pre-vote, directories of 3.5, no faults, and each of the

@@ -467,11 +467,11 @@ impl World {
         }
         let voters = records.iter().filter(|record| !record.is_learner).count();
         let learner = records.iter().find(|record| record.is_learner).map(|record| record.id);
+        // Those that have left count, too. Requests that are still on their way may add a few more.
+        let may_grow = records.len() < 7 && self.members.len() < 14;
         match self.clients.random.below(10) {
-            0 | 1 if records.len() < 7 && self.members.len() < 14 => {
-                Some((member, self.make_add(ConfChangeType::ConfChangeAddLearnerNode)))
-            }
-            2 if records.len() < 7 && self.members.len() < 14 && cluster.may_add_voter() => {
+            0 | 1 if may_grow => Some((member, self.make_add(ConfChangeType::ConfChangeAddLearnerNode))),
+            2 if may_grow && cluster.may_add_voter() => {
                 Some((member, self.make_add(ConfChangeType::ConfChangeAddNode)))
             }
             0..=5 => Some((self.leader()?, Request::Promote(learner?))),

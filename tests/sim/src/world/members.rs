@@ -13,9 +13,6 @@ use super::{Event, World};
 use crate::failure::{Checker, fail};
 use crate::member::{Died, Machine, Promise, Tuning, Turn, disk_of};
 
-/// Most members that a run may have, including those that have left.
-const MEMBERS_MAX: usize = 16;
-
 impl World {
     /// A member that has no directory yet.
     pub(super) fn new_member(&mut self, name: &str, founders: Vec<(String, Vec<String>)>) -> Machine {
@@ -78,10 +75,7 @@ impl World {
     }
 
     /// A member was added to the cluster. Its process is set up, as an operator would do, and starts soon.
-    pub(super) fn member_added(&mut self, record: &Record) {
-        if self.by_id.contains_key(&record.id) || self.members.len() >= MEMBERS_MAX {
-            return;
-        }
+    fn member_added(&mut self, record: &Record) {
         let name = record.peer_urls[0].trim_start_matches("http://").trim_end_matches(":2380").to_owned();
         let mut member = self.new_member(&name, Vec::new());
         member.id = record.id;
