@@ -26,8 +26,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
     if Cmd::cargo(["afl", "--version"]).output().is_err() {
         Cmd::cargo(["install", "cargo-afl", "--locked"]).run()?;
     }
-    // A separate target folder, because everything is compiled with coverage counters, and with overflow
-    // checks.
+    // A separate target folder, because everything is compiled with coverage counters, with overflow
+    // checks, and with panics that a target can catch.
     let folder = target_dir().join("afl");
     let target = folder.to_string_lossy();
     Cmd::cargo([
@@ -42,6 +42,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
         &target,
     ])
     .env("CARGO_PROFILE_RELEASE_OVERFLOW_CHECKS", "true")
+    .env("CARGO_PROFILE_RELEASE_PANIC", "unwind")
     .env("CARGO_PROFILE_RELEASE_LTO", "off")
     .env("CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "16")
     .run()?;

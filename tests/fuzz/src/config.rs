@@ -11,8 +11,16 @@ mod reader;
 #[allow(dead_code, unreachable_pub, unused_imports, reason = "values of flags are read by the server")]
 mod value;
 
+/// What the YAML library panics with at a comma right behind a tag, inside brackets or braces.
+const COMMA_BEHIND_TAG: &str = concat!("TO", "DO: What is expected here?");
+
+/// The server turns that one panic into a refusal of the file (`read_file` in its `main.rs`). Any other is a finding.
 pub(crate) fn yaml(input: &[u8]) {
-    drop(reader::read(input));
+    if let Err(panic) = std::panic::catch_unwind(|| drop(reader::read(input)))
+        && panic.downcast_ref::<&str>() != Some(&COMMA_BEHIND_TAG)
+    {
+        std::panic::resume_unwind(panic);
+    }
 }
 
 pub(crate) fn yaml_seeds() -> Vec<Vec<u8>> {
