@@ -21,6 +21,7 @@ use harness::Binaries;
 use self::cluster::Three;
 use self::rows::{CLUSTER_ROWS, ROWS, Row};
 use self::server::{Measured, Result, Server};
+use crate::procfs::Ticks;
 
 /// How to compare.
 #[derive(Args, Clone)]
@@ -89,8 +90,10 @@ pub(crate) fn run(options: &Options) -> ExitCode {
 fn compare(options: &Options) -> Result<()> {
     let go = harness::go_release("3.7").ok_or("Go etcd 3.7.4 is missing: run `cargo xtask peers`")?;
     let binaries = [go, harness::ours()];
+    let at_start = Ticks::now()?;
+    let stolen = || Ticks::now().map(|now| report::stolen(now.stolen_since(at_start)));
     if options.access {
-        let section = report::access(options, &access::measure(options, &binaries)?);
+        let section = report::access(options, &access::measure(options, &binaries)?) + &stolen()?;
         print!("{section}");
         return match &options.write {
             Some(path) => report::replace_access(path, &section),
@@ -129,6 +132,7 @@ fn compare(options: &Options) -> Result<()> {
     if !access.is_empty() {
         text.push_str(&report::access(options, &access));
     }
+    text.push_str(&stolen()?);
     print!("{text}");
     match &options.write {
         Some(path) => report::replace(path, &text),

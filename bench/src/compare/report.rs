@@ -11,8 +11,8 @@ use super::{Options, Pair};
 /// The head of a table of rows; `wanted` names what the ratios are compared with.
 fn head(wanted: &str) -> String {
     format!(
-        "| workload | CPU Go | CPU Mainstay | ratio | {wanted} | ops/s Go / Mainstay | p50 ms | p99 ms |\n\
-         |---|---|---|---|---|---|---|---|\n"
+        "| workload | CPU Go | CPU Mainstay | ratio | spread | {wanted} | ops/s Go / Mainstay | p50 ms | p99 ms |\n\
+         |---|---|---|---|---|---|---|---|---|\n"
     )
 }
 
@@ -30,7 +30,8 @@ pub(super) fn write(
         text,
         "Written by `cargo xtask bench`. Both servers with fsync on the same disk, each started afresh, in turn, by the \
          same load generator on the same cores; {} rounds of {} s per row, medians. CPU is the server's, user and system, \
-         in microseconds per operation; the ratio is Go's over ours. Machine: {}.\n",
+         in microseconds per operation; the ratio is Go's over ours, and the spread runs from the lowest ratio of a round to \
+         the highest. Machine: {}.\n",
         options.rounds,
         options.seconds,
         machine()
@@ -137,6 +138,14 @@ pub(super) fn access(options: &Options, measured: &Measurements) -> String {
     text
 }
 
+/// How much a virtual machine was disturbed. Work that waits for the disk or for other threads suffers most from it.
+pub(super) fn stolen(share: f64) -> String {
+    format!(
+        "\nDuring this run the machine's host took {:.1} % of the processor time for others.\n",
+        100.0 * share
+    )
+}
+
 /// Puts that section in the place of the one that a report has, or at its end.
 pub(super) fn replace_access(path: &Path, section: &str) -> Result<()> {
     rewrite(path, |old| with_section(old, section))
@@ -189,16 +198,23 @@ impl Pair {
     fn ratio(&self) -> f64 {
         self.median(0, |m| m.cpu) / self.median(1, |m| m.cpu)
     }
+
+    /// The lowest and the highest ratio of a single round.
+    fn spread(&self) -> (f64, f64) {
+        let [go, ours] = &self.sides;
+        let ratios = go.iter().zip(ours).map(|(go, ours)| go.cpu / ours.cpu);
+        ratios.fold((f64::NAN, f64::NAN), |(lowest, highest), ratio| (lowest.min(ratio), highest.max(ratio)))
+    }
 }
 
 fn row(text: &mut String, title: &str, pair: &Pair, target: Option<f64>) {
     let both = |of: fn(&Measured) -> f64| (pair.median(0, of), pair.median(1, of));
     let (cpu, ops) = (both(|m| m.cpu), both(|m| m.throughput));
     let (p50, p99) = (both(|m| m.p50), both(|m| m.p99));
-    let ratio = pair.ratio();
+    let (ratio, (lowest, highest)) = (pair.ratio(), pair.spread());
     let _ = writeln!(
         text,
-        "| {} | {:.2} | {:.2} | {ratio:.1} | {} | {:.0} / {:.0} | {:.2} / {:.2} | {:.1} / {:.1} |",
+        "| {} | {:.2} | {:.2} | {ratio:.1} | {lowest:.1}-{highest:.1} | {} | {:.0} / {:.0} | {:.2} / {:.2} | {:.1} / {:.1} |",
         title,
         cpu.0,
         cpu.1,
@@ -314,7 +330,25 @@ fn machine() -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{ACCESS, replace, with_section};
+    use super::{ACCESS, Measured, Pair, replace, row, with_section};
+    use crate::compare::rows::ROWS;
+
+    #[test]
+    fn a_row_shows_the_ratio_of_the_medians_and_the_spread_of_the_rounds() {
+        let round = |cpu| Measured {
+            cpu,
+            throughput: 1.0,
+            p50: 1.0,
+            p99: 1.0,
+            max: 1.0,
+            sleeps: 0.0,
+            kinds: Vec::new(),
+        };
+        let sides = [[100.0, 120.0, 90.0], [10.0, 8.0, 12.0]].map(|rounds| rounds.map(round).to_vec());
+        let mut text = String::new();
+        row(&mut text, "put", &Pair { row: &ROWS[0], sides }, None);
+        assert!(text.starts_with("| put | 100.00 | 10.00 | 10.0 | 7.5-15.0 | - |"), "{text}");
+    }
 
     #[test]
     fn a_new_run_keeps_what_was_measured_by_hand() {
