@@ -91,9 +91,10 @@ fn compare(options: &Options) -> Result<()> {
     let go = harness::go_release("3.7").ok_or("Go etcd 3.7.4 is missing: run `cargo xtask peers`")?;
     let binaries = [go, harness::ours()];
     let at_start = Ticks::now()?;
-    let stolen = || Ticks::now().map(|now| report::stolen(now.stolen_since(at_start)));
+    let machine = || Ticks::now().map(|now| report::machine(now.stolen_since(at_start)));
     if options.access {
-        let section = report::access(options, &access::measure(options, &binaries)?) + &stolen()?;
+        let access = access::measure(options, &binaries)?;
+        let section = report::access(options, &machine()?, &access);
         print!("{section}");
         return match &options.write {
             Some(path) => report::replace_access(path, &section),
@@ -127,12 +128,12 @@ fn compare(options: &Options) -> Result<()> {
             }
         }
     }
-    let mut text = report::write(options, &pairs, &stores, &cluster_pairs, &leaderless);
     let access = access::measure(options, &binaries)?;
+    let machine = machine()?;
+    let mut text = report::write(options, &machine, &pairs, &stores, &cluster_pairs, &leaderless);
     if !access.is_empty() {
-        text.push_str(&report::access(options, &access));
+        text.push_str(&report::access(options, &machine, &access));
     }
-    text.push_str(&stolen()?);
     print!("{text}");
     match &options.write {
         Some(path) => report::replace(path, &text),

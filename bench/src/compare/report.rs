@@ -20,6 +20,7 @@ const FIRST_VERSION: &str = "target";
 
 pub(super) fn write(
     options: &Options,
+    machine: &str,
     pairs: &[Pair],
     stores: &[Store],
     cluster_pairs: &[Pair],
@@ -31,10 +32,8 @@ pub(super) fn write(
         "Written by `cargo xtask bench`. Both servers with fsync on the same disk, each started afresh, in turn, by the \
          same load generator on the same cores; {} rounds of {} s per row, medians. CPU is the server's, user and system, \
          in microseconds per operation; the ratio is Go's over ours, and the spread runs from the lowest ratio of a round to \
-         the highest. Machine: {}.\n",
-        options.rounds,
-        options.seconds,
-        machine()
+         the highest. Machine: {machine}.\n",
+        options.rounds, options.seconds
     );
     if !pairs.is_empty() {
         text.push_str(&head(FIRST_VERSION));
@@ -89,14 +88,12 @@ const ACCESS: &str = "## With TLS, users, the JSON gateway and proxies\n";
 const SHARE: f64 = 0.75;
 
 /// The section about how clients get at a server.
-pub(super) fn access(options: &Options, measured: &Measurements) -> String {
+pub(super) fn access(options: &Options, machine: &str, measured: &Measurements) -> String {
     let mut text = format!("\n{ACCESS}\n");
     let _ = writeln!(
         text,
-        "Written by `cargo xtask bench --access`: {} rounds of {} s per row, medians, otherwise as above. Machine: {}.",
-        options.rounds,
-        options.seconds,
-        machine()
+        "Written by `cargo xtask bench --access`: {} rounds of {} s per row, medians, otherwise as above. Machine: {machine}.",
+        options.rounds, options.seconds
     );
     if measured.kinds.iter().any(|(_, pairs)| !pairs.is_empty()) {
         text.push_str(
@@ -136,14 +133,6 @@ pub(super) fn access(options: &Options, measured: &Measurements) -> String {
         measured.proxies.iter().for_each(|pair| row(&mut text, pair.row.title, pair, pair.row.target));
     }
     text
-}
-
-/// How much a virtual machine was disturbed. Work that waits for the disk or for other threads suffers most from it.
-pub(super) fn stolen(share: f64) -> String {
-    format!(
-        "\nDuring this run the machine's host took {:.1} % of the processor time for others.\n",
-        100.0 * share
-    )
 }
 
 /// Puts that section in the place of the one that a report has, or at its end.
@@ -317,15 +306,21 @@ fn store(text: &mut String, options: &Options, go: &Store, ours: &Store) {
     line("longest wait of any request beside it", |s| s.pause, "ms", &below(50.0));
 }
 
-/// Cores, memory and kernel.
-fn machine() -> String {
+/// Cores, memory and kernel, and the share of the processor time that the host of a virtual machine took. Work that
+/// waits for the disk or for other threads suffers most from that.
+pub(super) fn machine(stolen: f64) -> String {
     let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let memory: u64 =
         read("/proc/meminfo").split_whitespace().nth(1).and_then(|kb| kb.parse().ok()).unwrap_or(0);
     let kernel = read("/proc/sys/kernel/osrelease");
     let kernel: Vec<&str> = kernel.trim().splitn(3, '.').collect();
-    format!("{cores} cores, {} GiB, Linux {}", memory >> 20, kernel[..kernel.len().min(2)].join("."))
+    format!(
+        "{cores} cores, {} GiB, Linux {}; during the run its host took {:.1} % of the processor time for others",
+        memory >> 20,
+        kernel[..kernel.len().min(2)].join("."),
+        100.0 * stolen
+    )
 }
 
 #[cfg(test)]
