@@ -2,7 +2,7 @@
 //! packages for Debian and Red Hat, a list of the dependencies, and the checksums of all these files.
 //!
 //! ```text
-//! etcd-v3.7.4-linux-amd64/
+//! etcd-v3.7.5-linux-amd64/
 //!   etcd  etcdctl  etcdutl
 //!   README.md  COMPAT.md  LICENSE ...
 //!   docs/...  Documentation -> docs  deploy/...

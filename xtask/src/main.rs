@@ -79,7 +79,7 @@ fn sim(arguments: &[String]) -> Result<()> {
 /// Runs the load generator. It compares what we release with Go's programs, so both are built first.
 fn bench(arguments: &[String]) -> Result<()> {
     let programs = dist::build()?;
-    peers::ensure("3.7.4")?;
+    peers::ensure("3.7.5")?;
     let compare = Cmd::cargo(["run", "--release", "--package", "bench", "--", "compare"])
         .env("MAINSTAY_BIN_DIR", &programs.to_string_lossy());
     if arguments.is_empty() {

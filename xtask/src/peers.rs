@@ -14,12 +14,12 @@ struct Peer {
 }
 
 const PEERS: &[Peer] = &[
-    Peer { version: "3.7.4", bbolt: Some("1.5.0") },
-    Peer { version: "3.6.17", bbolt: Some("1.4.3") },
+    Peer { version: "3.7.5", bbolt: Some("1.5.1") },
+    Peer { version: "3.6.18", bbolt: Some("1.4.4") },
     Peer { version: "3.5.35", bbolt: None },
     // Tests of upgrades start with these, and replace their members one by one.
-    Peer { version: "3.7.3", bbolt: Some("1.5.0") },
-    Peer { version: "3.6.16", bbolt: Some("1.4.3") },
+    Peer { version: "3.7.4", bbolt: Some("1.5.0") },
+    Peer { version: "3.6.17", bbolt: Some("1.4.3") },
 ];
 
 /// The release that Debian packages (`etcd-server`, `etcd-client`). It is not built here.

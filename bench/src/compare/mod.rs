@@ -88,7 +88,7 @@ pub(crate) fn run(options: &Options) -> ExitCode {
 }
 
 fn compare(options: &Options) -> Result<()> {
-    let go = harness::go_release("3.7").ok_or("Go etcd 3.7.4 is missing: run `cargo xtask peers`")?;
+    let go = harness::go_release("3.7").ok_or("Go etcd 3.7.5 is missing: run `cargo xtask peers`")?;
     let binaries = [go, harness::ours()];
     let at_start = Ticks::now()?;
     let machine = || Ticks::now().map(|now| report::machine(now.stolen_since(at_start)));

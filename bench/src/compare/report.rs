@@ -26,7 +26,7 @@ pub(super) fn write(
     cluster_pairs: &[Pair],
     leaderless: &[Vec<f64>],
 ) -> String {
-    let mut text = String::from("# Measured beside Go etcd 3.7.4\n\n");
+    let mut text = String::from("# Measured beside Go etcd 3.7.5\n\n");
     let _ = writeln!(
         text,
         "Written by `cargo xtask bench`. Both servers with fsync on the same disk, each started afresh, in turn, by the \

@@ -277,7 +277,7 @@ fn version() -> String {
         "etcd Version: {}\nGit SHA: {}\nGo Version: none (Mainstay {})\nGo OS/Arch: {}/{}\n",
         api::version::TRACKED,
         env!("MAINSTAY_COMMIT"),
-        env!("CARGO_PKG_VERSION"),
+        api::version::MAINSTAY,
         std::env::consts::OS,
         system::go_arch()
     )

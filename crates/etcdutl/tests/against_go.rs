@@ -184,7 +184,7 @@ fn report(wrong: &[String]) {
 fn migrations() {
     let Some(bench) = Bench::new() else { return };
     let mut wrong = Vec::new();
-    for release in ["3.5.35", "3.6.17", "3.7.4"] {
+    for release in ["3.5.35", "3.6.18", "3.7.5"] {
         let Some(release) = go_release(release) else { return };
         let dir = bench.directory(&release);
         for target in ["3.5", "3.6", "3.7", "3.8", "4.0"] {
@@ -194,7 +194,7 @@ fn migrations() {
             }
         }
     }
-    let dir = bench.path().join("made-by-3.7.4");
+    let dir = bench.path().join("made-by-3.7.5");
     for line in [
         "migrate",
         "migrate --data-dir c",
@@ -281,7 +281,7 @@ fn files(folder: &Path) -> String {
 fn restores() {
     let Some(bench) = Bench::new() else { return };
     let dir = bench.directory(&bench.go);
-    let saved = bench.path().join("3.7.4.db");
+    let saved = bench.path().join("3.7.5.db");
     let damaged = bench.path().join("damaged.db");
     let mut bytes = std::fs::read(&saved).expect("it was saved");
     let middle = bytes.len() - 100;

@@ -2,7 +2,7 @@
 //! script, and against ours, in the clear and through TLS with users. The scripts are in `tests/clients`, each with a
 //! `setup` for what it needs.
 //!
-//! Go: the client of etcd 3.7.4. Python: the packages `etcd3` and `etcd3gw`, which speaks with the JSON gateway. Node: the
+//! Go: the client of etcd 3.7.5. Python: the packages `etcd3` and `etcd3gw`, which speaks with the JSON gateway. Node: the
 //! package `etcd3`. Java: jetcd. Rust: the crate `etcd-client`, and tonic on our messages.
 
 // Tests of processes wait and watch the clock.

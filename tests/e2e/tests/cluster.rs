@@ -46,7 +46,7 @@ fn any_of_three_members_serves() {
             && cluster.ctl_on(b, &["get", "/leased"]).ok().is_empty()
     });
     let table = cluster.ctl_on(0, &["endpoint", "status", "--cluster", "-w", "table"]).ok();
-    assert_eq!(table.matches("3.7.4").count(), 3, "{table}");
+    assert_eq!(table.matches("3.7.5").count(), 3, "{table}");
     let hashes = cluster.ctl_on(0, &["endpoint", "hashkv", "--cluster"]).ok();
     assert_eq!(hashes.lines().count(), 3, "{hashes}");
     assert!(cluster.ctl_on(a, &["endpoint", "health", "--cluster"]).ok().contains("is healthy"));

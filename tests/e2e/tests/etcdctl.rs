@@ -1,4 +1,4 @@
-//! Go's own etcdctl, 3.7.4 and 3.5.35, against Go's server and against ours: what it prints is the same but for
+//! Go's own etcdctl, 3.7.5 and 3.5.35, against Go's server and against ours: what it prints is the same but for
 //! numbers that differ from run to run. Then what our tools do where a command does not come to its end.
 
 // Tests of processes wait and watch the clock.
@@ -142,7 +142,7 @@ fn script(etcdctl: &Path, member: &Member, scratch: &Path) -> String {
     session.run("endpoint hashkv");
     session.run("member list -w simple");
     let status = session.run("endpoint status");
-    assert!(status.contains(", 3.7.4, "), "{status}");
+    assert!(status.contains(", 3.7.5, "), "{status}");
     let file = scratch.join("saved.db");
     let saved = session.etcdctl;
     let words = [endpoint.as_str(), "snapshot", "save", &file.display().to_string()].map(str::to_owned);
@@ -175,7 +175,7 @@ fn same(tool: &str) {
 
 #[test]
 fn etcdctl_3_7_prints_the_same() {
-    same("3.7.4");
+    same("3.7.5");
 }
 
 #[test]

@@ -20,7 +20,7 @@ const LOCK: [&str; 2] = ["lock", "--ttl=60"];
 
 /// Our `etcdctl`, and Go's if it is available.
 fn tools() -> Vec<(&'static str, Binaries)> {
-    let go = go_release("3.7.4").map(|go| ("go", go));
+    let go = go_release("3.7.5").map(|go| ("go", go));
     [Some(("ours", ours())), go].into_iter().flatten().collect()
 }
 

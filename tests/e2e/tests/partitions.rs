@@ -82,7 +82,7 @@ fn members_beside_gos_lose_nothing() {
         Fault::FollowerMute,
     ];
     let mut trials: Vec<Box<dyn FnOnce() + Send>> = Vec::new();
-    for (nth, release) in ["3.7.4", "3.6.17", "3.5.35"].into_iter().enumerate() {
+    for (nth, release) in ["3.7.5", "3.6.18", "3.5.35"].into_iter().enumerate() {
         for go in [1, 2] {
             trials.push(Box::new(move || drop(trial(Some(release), go, 3, &faults, (10 * nth + go) as u64))));
         }

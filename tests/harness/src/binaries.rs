@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 /// The programs of one release.
 #[derive(Clone, Debug)]
 pub struct Binaries {
-    /// What to call it in messages: `ours`, `3.7.4`.
+    /// What to call it in messages: `ours`, `3.7.5`.
     pub label: String,
     /// The server.
     pub etcd: PathBuf,
@@ -49,7 +49,7 @@ fn built_dir() -> PathBuf {
 }
 
 /// The newest patch of each minor that tests compare with.
-const NEWEST: [&str; 4] = ["3.7.4", "3.6.17", "3.5.35", "3.4.23"];
+const NEWEST: [&str; 4] = ["3.7.5", "3.6.18", "3.5.35", "3.4.23"];
 
 /// The programs of a Go release that `cargo xtask peers` has built. `3.7` means its newest patch, `3.7.3`
 /// exactly that one.

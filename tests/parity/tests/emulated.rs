@@ -161,7 +161,7 @@ fn same_reports(release: &str, minor: &str, storage: &str) {
 
 #[test]
 fn a_member_that_speaks_as_3_6_reports_as_3_6() {
-    same_reports("3.6.17", "3.6", "3.6.0");
+    same_reports("3.6.18", "3.6", "3.6.0");
 }
 
 #[test]

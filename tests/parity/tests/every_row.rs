@@ -132,7 +132,7 @@ fn flag(side: &mut Side, row: &Row) -> String {
     format!(
         "{:?} {}",
         ended.status.code(),
-        String::from_utf8_lossy(&ended.stdout).contains("etcd Version: 3.7.4")
+        String::from_utf8_lossy(&ended.stdout).contains("etcd Version: 3.7.5")
     )
 }
 

@@ -341,7 +341,7 @@ fn pages_of_the_go_runtime_say_what_to_use_instead() {
 fn raft(method: &'static str, path: &'static str, cluster: &str) -> Probe {
     with(method, path).headers(&[
         "X-Server-From: 1234",
-        "X-Server-Version: 3.7.4",
+        "X-Server-Version: 3.7.5",
         "X-Min-Cluster-Version: 3.0.0",
         &format!("X-Etcd-Cluster-ID: {cluster}"),
     ])
@@ -380,10 +380,10 @@ fn peer_probes(cluster: &str, member: u64) -> Vec<Probe> {
         with("POST", "/raft"),
         raft("POST", "/raft/"),
         said("2.3.0", "3.0.0", cluster),
-        said("3.7.4", "3.9.0", cluster),
-        said("3.7.4", "3.0.0", "deadbeef"),
+        said("3.7.5", "3.9.0", cluster),
+        said("3.7.5", "3.0.0", "deadbeef"),
         said("4.0.0", "3.0.0", cluster).body(&heartbeat_answer(member)),
-        said("3.7.4", "3.7.0", cluster),
+        said("3.7.5", "3.7.0", cluster),
         raft("POST", "/raft"),
         raft("POST", "/raft").body(&[0xff; 3]),
         raft("POST", "/raft").body(&heartbeat_answer(999)),
@@ -391,7 +391,7 @@ fn peer_probes(cluster: &str, member: u64) -> Vec<Probe> {
         raft("POST", "/raft/stream/message/1234"),
         with("GET", "/raft/stream/message/1234"),
         with("GET", "/raft/stream/message/1234")
-            .headers(&["X-Server-Version: 3.7.4", "X-Min-Cluster-Version: 3.0.0"]),
+            .headers(&["X-Server-Version: 3.7.5", "X-Min-Cluster-Version: 3.0.0"]),
         raft("GET", "/raft/stream/msgapp/1234").headers(&["X-Raft-To: 77"]),
         raft("GET", "/raft/snapshot"),
         with("POST", "/raft/snapshot"),

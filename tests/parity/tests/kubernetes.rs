@@ -1,4 +1,4 @@
-//! What Kubernetes asks of etcd, by number, on Go 3.7.4 and on ours.
+//! What Kubernetes asks of etcd, by number, on Go 3.7.5 and on ours.
 
 #![allow(clippy::disallowed_methods, reason = "processes are waited for")]
 
@@ -108,7 +108,7 @@ fn objects() -> Group {
                 HealthCheckResponse::decode(answer).map_err(|error| Difference::new(error.to_string()))?;
             same("status", answer.status, ServingStatus::Serving as i32)
         })
-        .case("K8-021", async |t| same("version", t.ok(StatusRequest {}).await?.version, "3.7.4"))
+        .case("K8-021", async |t| same("version", t.ok(StatusRequest {}).await?.version, "3.7.5"))
 }
 
 /// An API server's attempt to compact: it succeeds if the key still has the version that this server saw

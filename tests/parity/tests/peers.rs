@@ -52,7 +52,7 @@ impl Pair {
     fn headers(&self, to: &str) -> Vec<String> {
         let mut headers = vec![
             format!("X-Server-From: {:x}", self.learner),
-            "X-Server-Version: 3.7.4".to_string(),
+            "X-Server-Version: 3.7.5".to_string(),
             "X-Min-Cluster-Version: 3.0.0".to_string(),
             format!("X-Etcd-Cluster-ID: {}", self.cluster),
         ];

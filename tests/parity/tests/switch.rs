@@ -105,5 +105,5 @@ fn a_directory_of_3_4_opens_and_goes_forward() {
     let ctl = Ctl::new(&new.etcdctl, &member);
     assert_eq!(ctl.everything(), before);
     ctl.ok("put /new 1");
-    assert!(ctl.ok("endpoint status").contains(", 3.7.4, "));
+    assert!(ctl.ok("endpoint status").contains(", 3.7.5, "));
 }

@@ -101,7 +101,7 @@ fn game(seed: u64, options: &Options, writer: &Path, checker: &Path) {
 #[test]
 fn a_file_goes_back_and_forth_between_us_and_go() {
     let programs = tempfile::tempdir().unwrap();
-    for (release, modfile) in [("3.6.17", "bbolt-1.4.3.mod"), ("3.7.4", "go.mod")] {
+    for (release, modfile) in [("3.6.18", "bbolt-1.4.3.mod"), ("3.7.5", "go.mod")] {
         let Some(checker) = harness::go_release(release).and_then(|release| release.bbolt) else {
             return skip(&format!("the bbolt tool of Go etcd {release} is missing"));
         };

@@ -414,7 +414,7 @@ mod tests {
         };
         assert_eq!((explained("3.7.0", "3.0.0"), explained("4.0.0", "3.7.0")), (None, None));
         let words = |lower: &str, theirs: &str| {
-            Some(format!("{lower} version is too low: remote[a1]={theirs}, local=3.7.4"))
+            Some(format!("{lower} version is too low: remote[a1]={theirs}, local=3.7.5"))
         };
         assert_eq!(explained("2.3.8", "3.0.0"), words("remote", "2.3.8"));
         assert_eq!(explained("", "3.0.0"), words("remote", "2.0.0"));

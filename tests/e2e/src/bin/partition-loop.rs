@@ -10,7 +10,7 @@ use rand::{Rng, SeedableRng};
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
     let (mut members, mut go, mut rounds, mut seed) = (3, 0, 50, 1);
-    let mut release = "3.7.4".to_owned();
+    let mut release = "3.7.5".to_owned();
     while let Some(argument) = arguments.next() {
         let Some(value) = arguments.next() else { return usage() };
         let number = match argument.as_str() {

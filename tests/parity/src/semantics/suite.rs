@@ -146,7 +146,7 @@ impl Suite {
         self.groups.iter().flat_map(Group::ids).collect()
     }
 
-    /// Runs every case on Go 3.7.4 and on ours.
+    /// Runs every case on Go 3.7.5 and on ours.
     ///
     /// Panics with the list of all differences.
     pub fn run(&self) {

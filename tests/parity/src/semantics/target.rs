@@ -34,7 +34,7 @@ const TURN_LIMIT: Duration = Duration::from_secs(300);
 /// Which server a case runs on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// Go etcd 3.7.4.
+    /// Go etcd 3.7.5.
     Go,
     /// Ours.
     Ours,

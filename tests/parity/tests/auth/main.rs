@@ -1,4 +1,4 @@
-//! The cases `AU-*` of users, roles and logins, by number, on Go 3.7.4 and on ours; and those of other tables that need
+//! The cases `AU-*` of users, roles and logins, by number, on Go 3.7.5 and on ours; and those of other tables that need
 //! users.
 //!
 //! Reading order: this file (who asks, and the users that most cases share), `management.rs`, `logins.rs`, `rights.rs`,

@@ -84,7 +84,7 @@ fn perform(binaries: &Binaries, folder: &Path, tables: Option<&Binaries>) -> Vec
     let mut done = Vec::new();
     for (recording, text) in RECORDINGS {
         // Apart from the version, the recorded release prints the same as the tracked one.
-        let text = text.replace(RECORDED, env!("CARGO_PKG_VERSION"));
+        let text = text.replace(RECORDED, api::version::TRACKED);
         for mut step in before(recording).into_iter().chain(transcript::read(&text)) {
             let line = step.command.replace("WORKDIR", &workdir).replace("LEASEID", &lease);
             step.recorded = mask::left(&step.command, "WORKDIR", &step.recorded);

@@ -120,7 +120,7 @@ fn is_index_of_list(before: &str) -> bool {
     let line = before.rsplit('\n').next().unwrap_or_default();
     let cells =
         if line.starts_with('|') { line.matches('|').count() } else { line.matches(", ").count() + 1 };
-    line.contains("3.7.4") && (cells == 12 || cells == 13)
+    line.contains("3.7.5") && (cells == 12 || cells == 13)
 }
 
 /// Whether a hash stands after this text: first in a line or behind the endpoint, or under its name. It has no certain

@@ -1,4 +1,4 @@
-//! The cases of the KV service, by number, on Go 3.7.4 and on ours.
+//! The cases of the KV service, by number, on Go 3.7.5 and on ours.
 //!
 //! Reading order: this file (what is covered, data that several groups share), `range.rs`, `write.rs`, `txn.rs`,
 //! `compare.rs`, `compaction.rs`, `limits.rs`, `stream.rs`; then `random.rs`, for what no table thinks of.

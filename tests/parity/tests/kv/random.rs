@@ -489,12 +489,12 @@ fn alike(version: &str, our_flags: &[&str]) {
 
 #[test]
 fn random_requests_are_answered_alike() {
-    alike("3.7.4", &[]);
+    alike("3.7.5", &[]);
 }
 
 #[test]
 fn random_requests_are_answered_as_by_3_6() {
-    alike("3.6.17", &["--emulated-version=3.6"]);
+    alike("3.6.18", &["--emulated-version=3.6"]);
 }
 
 #[test]

@@ -46,7 +46,7 @@ async fn hash_kv(t: &Target, revision: i64) -> Result<(u32, i64, i64), Differenc
 async fn the_status_describes_a_lone_leader(t: &Target) -> Outcome {
     let answer = status(t).await?;
     let header = answer.header.unwrap_or_default();
-    same("version", answer.version.as_str(), "3.7.4")?;
+    same("version", answer.version.as_str(), "3.7.5")?;
     holds("itself as leader", answer.leader == header.member_id && answer.leader != 0, &answer)?;
     holds("a cluster", header.cluster_id != 0, header)?;
     same("revision", header.revision, 1)?;

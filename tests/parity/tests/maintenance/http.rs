@@ -72,7 +72,7 @@ async fn livez_and_readyz_say_ok(t: &Target) -> Outcome {
 }
 
 async fn version_tells_server_cluster_and_storage(t: &Target) -> Outcome {
-    let expected = "{\"etcdserver\":\"3.7.4\",\"etcdcluster\":\"3.7.0\",\"storage\":\"3.7.0\"}";
+    let expected = "{\"etcdserver\":\"3.7.5\",\"etcdcluster\":\"3.7.0\",\"storage\":\"3.7.0\"}";
     let mut answer = get(t, "/version");
     // Go decides on the stored version a moment after it serves.
     for _ in 0..100 {

@@ -157,7 +157,7 @@ async fn a_keepalive_is_one_line(t: &Target) -> Outcome {
 
 async fn maintenance_and_members_are_served(t: &Target) -> Outcome {
     let status = ok(t, "/v3/maintenance/status", "{}")?;
-    same("version", &status["version"], &json!("3.7.4"))?;
+    same("version", &status["version"], &json!("3.7.5"))?;
     same("leader", &status["leader"], &status["header"]["member_id"])?;
     let hash = ok(t, "/v3/maintenance/hash", "{}")?;
     holds("a number", hash["hash"].is_u64(), &hash)?;
