@@ -16,6 +16,7 @@ mod history;
 mod inspect;
 pub mod json;
 mod log;
+pub mod ownership;
 pub mod progress;
 pub mod restore;
 pub mod table;
