@@ -20,12 +20,14 @@ mod changes;
 mod feed;
 mod keep;
 pub(crate) mod past;
+mod s3;
 mod store;
 
 pub(crate) use changes::Change;
 pub(crate) use keep::{Keep, keep};
 pub(crate) use past::{Past, Wanted};
-pub(crate) use store::{Local, Settings, Store};
+pub(crate) use s3::Settings;
+pub(crate) use store::{Local, Store};
 
 /// One history of a cluster, and the directory that holds it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -3,51 +3,25 @@
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
-use client::{TlsSettings, http};
 use etcdutl::cli::{Exit, err};
 use futures_util::TryStreamExt;
-use hyper::body::{Body, Frame, Incoming, SizeHint};
-use object_store::aws::AmazonS3Builder;
-use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody,
-    HttpService,
-};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as Name;
-use object_store::{ClientOptions, ObjectStore, ObjectStoreExt, WriteMultipart};
-use tokio::time::{Instant, Sleep};
+use object_store::{ObjectStore, ObjectStoreExt, WriteMultipart};
 
+use super::s3::{Settings, bucket_of};
 use super::{Changes, Full, life_of};
 
 /// Size of one part of a large upload.
 const PART: usize = 8 << 20;
 /// Parts that are uploaded at the same time.
 const PARTS: usize = 4;
-/// Longest wait for the head of an answer, and for anything more of it.
-const ANSWER_WAIT: Duration = Duration::from_secs(60);
-/// Bytes of a request that must get through in a second. Four large ones can share a slow line.
-const PACE: usize = 32 << 10;
 /// Whoever has not written to an unfinished file for this long has ended.
 const UNFINISHED_WAIT: Duration = Duration::from_secs(600);
-
-/// How a bucket is reached.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Settings {
-    /// URL of the service; Amazon's if `None`.
-    pub(crate) endpoint: Option<String>,
-    pub(crate) region: Option<String>,
-    /// Certificates that are trusted in place of the system's.
-    pub(crate) ca: Option<PathBuf>,
-    /// Ask the machine's metadata service for credentials if the environment has none.
-    pub(crate) asks_instance: bool,
-}
 
 /// A place for files.
 #[derive(Clone, Debug)]
@@ -269,7 +243,7 @@ fn is_unfinished(name: &str) -> bool {
 }
 
 /// The innermost cause of an error says the most.
-fn root_of(error: &dyn std::error::Error) -> String {
+pub(super) fn root_of(error: &dyn std::error::Error) -> String {
     let mut last = error;
     while let Some(source) = last.source() {
         last = source;
@@ -277,118 +251,10 @@ fn root_of(error: &dyn std::error::Error) -> String {
     last.to_string()
 }
 
-fn bucket_of(bucket: &str, settings: &Settings) -> Result<impl ObjectStore, Exit> {
-    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let mut builder = AmazonS3Builder::new()
-        .with_bucket_name(bucket)
-        // Not every S3 service supports bulk deletion.
-        .with_disable_bulk_delete(true)
-        .with_client_options(ClientOptions::new().with_allow_http(true))
-        .with_http_connector(Connector {
-            tls: TlsSettings { ca: settings.ca.clone(), ..TlsSettings::default() },
-            wait: ANSWER_WAIT,
-        });
-    let region =
-        settings.region.clone().or_else(|| variable("AWS_REGION")).or_else(|| variable("AWS_DEFAULT_REGION"));
-    if let Some(region) = region {
-        builder = builder.with_region(region);
-    }
-    if let Some(endpoint) = settings.endpoint.clone().or_else(|| variable("AWS_ENDPOINT_URL")) {
-        builder = builder.with_endpoint(endpoint);
-    }
-    match (variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY")) {
-        (Some(id), Some(secret)) => {
-            builder = builder.with_access_key_id(id).with_secret_access_key(secret);
-            if let Some(token) = variable("AWS_SESSION_TOKEN") {
-                builder = builder.with_token(token);
-            }
-        }
-        // Without credentials the library would query the metadata service on its own. That must be asked
-        // for.
-        _ if !settings.asks_instance => {
-            return Err(Exit::arguments(
-                "no credentials for the bucket: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give \
-                 --instance-credentials to ask the metadata service of this machine",
-            ));
-        }
-        _ => {}
-    }
-    builder.build().map_err(|error| Exit::arguments(root_of(&error)))
-}
-
-/// Reaches buckets through our own HTTP client, so that TLS works as it does for clusters.
-#[derive(Clone, Debug)]
-struct Connector {
-    tls: TlsSettings,
-    /// Longest wait for the head of an answer to a small request, and for anything more of any answer.
-    wait: Duration,
-}
-
-impl HttpConnector for Connector {
-    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(self.clone()))
-    }
-}
-
-#[async_trait]
-impl HttpService for Connector {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let failed = |why: String| HttpError::new(HttpErrorKind::Connect, std::io::Error::other(why));
-        let sending = Duration::from_secs((request.body().content_length() / PACE) as u64);
-        let until = Instant::now() + self.wait + sending;
-        let answer = http::send(&self.tls, request, until).await.map_err(failed)?;
-        let (head, body) = answer.response.into_parts();
-        let body = Answer { body, wait: self.wait, silence: None };
-        Ok(HttpResponse::from_parts(head, HttpResponseBody::new(body)))
-    }
-}
-
-/// The body of an answer. It fails when nothing more comes: a connection that was cut off in silence would be waited
-/// for for hours.
-struct Answer {
-    body: Incoming,
-    wait: Duration,
-    /// Ends when there has been nothing for too long.
-    silence: Option<Pin<Box<Sleep>>>,
-}
-
-impl Body for Answer {
-    type Data = Bytes;
-    type Error = HttpError;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, HttpError>>> {
-        if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) {
-            self.silence = None;
-            let failed = |error| HttpError::new(HttpErrorKind::Interrupted, error);
-            return Poll::Ready(frame.map(|frame| frame.map_err(failed)));
-        }
-        let wait = self.wait;
-        let silence = self.silence.get_or_insert_with(|| Box::pin(tokio::time::sleep(wait)));
-        silence.as_mut().poll(cx).map(|()| {
-            let why = std::io::Error::other("nothing more of the answer comes");
-            Some(Err(HttpError::new(HttpErrorKind::Timeout, why)))
-        })
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs::File;
     use std::time::SystemTime;
-
-    use object_store::client::HttpRequestBody;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
 
@@ -408,24 +274,6 @@ mod tests {
         // Reading this one fails.
         std::os::unix::fs::symlink("loop", folder.path().join("loop")).unwrap();
         assert_eq!(store.list().await.unwrap(), [format!("{life}/{file}")]);
-    }
-
-    /// A connection that was cut off in the middle of an answer stopped the backup for two hours.
-    #[tokio::test]
-    async fn an_answer_that_stops_in_the_middle_is_not_waited_for() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let request = hyper::Request::get(format!("http://{}/", listener.local_addr().unwrap()));
-        let request = request.body(HttpRequestBody::empty()).unwrap();
-        let answering = async {
-            let (mut socket, _) = listener.accept().await.unwrap();
-            assert_ne!(socket.read(&mut [0; 1024]).await.unwrap(), 0);
-            socket.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf").await.unwrap();
-            socket
-        };
-        let connector = Connector { tls: TlsSettings::default(), wait: Duration::from_secs(2) };
-        let (answer, _open) = tokio::join!(connector.call(request), answering);
-        let error = answer.unwrap().into_body().bytes().await.unwrap_err();
-        assert_eq!(error.kind(), HttpErrorKind::Timeout);
     }
 
     /// Each can be as large as the database. Another process may be writing one just now.
