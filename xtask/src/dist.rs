@@ -16,9 +16,11 @@ mod manual;
 mod packages;
 mod parts;
 pub(crate) mod profile;
+mod release;
 
 use std::path::{Path, PathBuf};
 
+use self::release::Release;
 use crate::shell::{Cmd, Doing, Failure, Result, root, target_dir};
 
 const PROGRAMS: [&str; 3] = ["etcd", "etcdctl", "etcdutl"];
@@ -58,7 +60,8 @@ fn build_with(mut flags: Vec<String>) -> Result<PathBuf> {
 /// Everything but the build, from a folder with the programs.
 pub(crate) fn pack(programs: &Path) -> Result<()> {
     let built = target_dir().join("dist");
-    let name = name()?;
+    let release = Release::of_checkout()?;
+    let name = release.name();
     let folder = built.join(&name);
     if folder.exists() {
         std::fs::remove_dir_all(&folder).doing(folder.display())?;
@@ -76,7 +79,6 @@ pub(crate) fn pack(programs: &Path) -> Result<()> {
     std::os::unix::fs::symlink("docs", folder.join("Documentation")).doing("Documentation")?;
 
     // The same commit gives the same bytes: files are sorted, owned by user 0, and dated by the commit.
-    let date = Cmd::new("git").args(["log", "-1", "--format=%ct"]).output()?;
     let tarball = format!("{name}.tar.gz");
     Cmd::new("tar")
         .dir(&built)
@@ -85,17 +87,16 @@ pub(crate) fn pack(programs: &Path) -> Result<()> {
             "--owner=0",
             "--group=0",
             "--numeric-owner",
-            &format!("--mtime=@{}", date.trim()),
+            &format!("--mtime=@{}", release.seconds),
         ])
         .args(["--use-compress-program=gzip -n9", "-cf", &tarball, &name])
         .run()?;
-    let words = Cmd::new("git").args(["log", "-1", "--format=%cI"]).output()?;
     let mut made = vec![
         built.join(tarball),
-        image::make(&built, &name, &folder, processor()?, (date.trim(), words.trim()))?,
-        parts::write(&built, &name, words.trim())?,
+        image::make(&built, &folder, &release)?,
+        parts::write(&built, &name, &release.time)?,
     ];
-    made.extend(packages::make(&built, &folder, processor()?, date.trim())?);
+    made.extend(packages::make(&built, &folder, &release)?);
     let mut sums = String::new();
     for path in &made {
         let file = path.file_name().unwrap_or_default().to_string_lossy();
@@ -112,20 +113,6 @@ fn target() -> Result<String> {
         return Err(Failure::new("releases are built on Linux"));
     }
     Ok(format!("{}-unknown-linux-gnu", std::env::consts::ARCH))
-}
-
-/// The name of the release, formed like those of etcd.
-fn name() -> Result<String> {
-    Ok(format!("etcd-v{}-{}-{}", env!("CARGO_PKG_VERSION"), std::env::consts::OS, processor()?))
-}
-
-/// Go's word for the processor.
-fn processor() -> Result<&'static str> {
-    match std::env::consts::ARCH {
-        "x86_64" => Ok("amd64"),
-        "aarch64" => Ok("arm64"),
-        other => Err(Failure::new(format!("etcd has no releases for {other}"))),
-    }
 }
 
 fn copy(from: &Path, to: &Path) -> Result<()> {

@@ -5,10 +5,9 @@
 
 use std::path::{Path, PathBuf};
 
+use super::release::Release;
 use super::{PROGRAMS, copy};
 use crate::shell::{Cmd, Doing, Result};
-
-const TAG: &str = concat!("v", env!("CARGO_PKG_VERSION"));
 
 /// Files that the programs look for.
 const FILES: [(&str, &str); 3] = [
@@ -23,16 +22,9 @@ struct Blob {
     bytes: u64,
 }
 
-/// Makes `NAME.image.tar` from the programs in `folder`. `date` is that of the commit, as Unix time and as
-/// text.
-pub(super) fn make(
-    built: &Path,
-    name: &str,
-    folder: &Path,
-    processor: &str,
-    date: (&str, &str),
-) -> Result<PathBuf> {
-    let (seconds, words) = date;
+/// Makes `NAME.image.tar` from the binaries in `folder`.
+pub(super) fn make(built: &Path, folder: &Path, release: &Release) -> Result<PathBuf> {
+    let (name, seconds) = (release.name(), &release.seconds);
     let work = built.join("image");
     if work.exists() {
         std::fs::remove_dir_all(&work).doing(work.display())?;
@@ -57,7 +49,7 @@ pub(super) fn make(
     Cmd::new("gzip").dir(&work).args(["-n9", "layer.tar"]).run()?;
     let layer = store(&work.join("layer.tar.gz"), &blobs)?;
 
-    describe(&work, &layout, &content, &layer, (processor, words))?;
+    describe(&work, &layout, &content, &layer, release)?;
     let image = built.join(format!("{name}.image.tar"));
     tar(&layout, &image, seconds, &["blobs", "index.json", "manifest.json", "oci-layout"])?;
     std::fs::remove_dir_all(&work).doing(work.display())?;
@@ -65,13 +57,8 @@ pub(super) fn make(
 }
 
 /// Writes the files that describe a layer: configuration, manifest, and the two lists of images.
-fn describe(
-    work: &Path,
-    layout: &Path,
-    content: &str,
-    layer: &Blob,
-    (processor, words): (&str, &str),
-) -> Result<()> {
+fn describe(work: &Path, layout: &Path, content: &str, layer: &Blob, release: &Release) -> Result<()> {
+    let (processor, words, tag) = (release.architecture, &release.time, format!("v{}", release.tracked));
     let blobs = layout.join("blobs/sha256");
     let config = work.join("config.json");
     write(
@@ -101,14 +88,14 @@ fn describe(
     write(
         &layout.join("index.json"),
         &format!(
-            r#"{{"schemaVersion":2,"mediaType":"application/vnd.oci.image.index.v1+json","manifests":[{{"mediaType":"application/vnd.oci.image.manifest.v1+json","digest":"sha256:{}","size":{},"annotations":{{"io.containerd.image.name":"docker.io/mainstay/etcd:{TAG}","org.opencontainers.image.ref.name":"{TAG}"}}}}]}}"#,
+            r#"{{"schemaVersion":2,"mediaType":"application/vnd.oci.image.index.v1+json","manifests":[{{"mediaType":"application/vnd.oci.image.manifest.v1+json","digest":"sha256:{}","size":{},"annotations":{{"io.containerd.image.name":"docker.io/mainstay/etcd:{tag}","org.opencontainers.image.ref.name":"{tag}"}}}}]}}"#,
             manifest.digest, manifest.bytes
         ),
     )?;
     write(
         &layout.join("manifest.json"),
         &format!(
-            r#"[{{"Config":"blobs/sha256/{}","RepoTags":["mainstay/etcd:{TAG}"],"Layers":["blobs/sha256/{}"]}}]"#,
+            r#"[{{"Config":"blobs/sha256/{}","RepoTags":["mainstay/etcd:{tag}"],"Layers":["blobs/sha256/{}"]}}]"#,
             config.digest, layer.digest
         ),
     )

@@ -3,11 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
+use super::release::{EPOCH, Release, upstream_version};
 use super::{PROGRAMS, copy, copy_tree, manual};
 use crate::shell::{Cmd, Doing, Failure, Result, root};
 
 const NAME: &str = "mainstay-etcd";
-const VERSION: &str = env!("CARGO_PKG_VERSION");
 const SUMMARY: &str = "distributed and reliable key-value store, a drop-in for etcd";
 /// Shells, and where each looks for completions of a program.
 const SHELLS: [(&str, &str); 3] = [
@@ -18,7 +18,7 @@ const SHELLS: [(&str, &str); 3] = [
 
 /// Makes both packages from the programs in `folder`. Without `rpmbuild` the one for Red Hat is left out; in
 /// CI that is an error.
-pub(super) fn make(built: &Path, folder: &Path, processor: &str, seconds: &str) -> Result<Vec<PathBuf>> {
+pub(super) fn make(built: &Path, folder: &Path, release: &Release) -> Result<Vec<PathBuf>> {
     let work = built.join("packages");
     if work.exists() {
         std::fs::remove_dir_all(&work).doing(work.display())?;
@@ -27,10 +27,10 @@ pub(super) fn make(built: &Path, folder: &Path, processor: &str, seconds: &str) 
     lay_out(folder, &tree)?;
     let mut made = Vec::new();
     if has("dpkg-deb", "dpkg")? {
-        made.push(deb(built, &work, &tree, processor, seconds)?);
+        made.push(deb(built, &work, &tree, release)?);
     }
     if has("rpmbuild", "rpm")? {
-        made.push(rpm(built, &work, &tree, seconds)?);
+        made.push(rpm(built, &work, &tree, release)?);
     }
     std::fs::remove_dir_all(&work).doing(work.display())?;
     Ok(made)
@@ -86,12 +86,13 @@ fn lay_out(folder: &Path, tree: &Path) -> Result<()> {
     Cmd::new("chmod").args(["-R".as_ref(), "u=rwX,go=rX".as_ref(), tree.as_os_str()]).run()
 }
 
-fn deb(built: &Path, work: &Path, tree: &Path, processor: &str, seconds: &str) -> Result<PathBuf> {
+fn deb(built: &Path, work: &Path, tree: &Path, release: &Release) -> Result<PathBuf> {
+    let (version, processor) = (release.package_version(), release.architecture);
     let (root_dir, control) = (work.join("deb"), work.join("deb/DEBIAN"));
     copy_tree(tree, &root_dir)?;
     std::fs::create_dir_all(&control).doing(control.display())?;
     let text = format!(
-        "Package: {NAME}\nVersion: {VERSION}\nArchitecture: {processor}\nSection: net\nPriority: optional\n\
+        "Package: {NAME}\nVersion: {EPOCH}:{version}\nArchitecture: {processor}\nSection: net\nPriority: optional\n\
          Maintainer: The Mainstay authors <mainstay@localhost>\nPre-Depends: coreutils, sed, grep\n\
          Provides: etcd, etcd-server, etcd-client\nConflicts: etcd, etcd-server, etcd-client\n\
          Replaces: etcd, etcd-server, etcd-client\nDescription: {SUMMARY}\n \
@@ -104,26 +105,27 @@ fn deb(built: &Path, work: &Path, tree: &Path, processor: &str, seconds: &str) -
         copy(&root().join("deploy/package").join(script), &control.join(name))?;
     }
     Cmd::new("chmod").dir(&control).args(["755", "preinst", "postinst", "prerm"]).run()?;
-    let package = built.join(format!("{NAME}_{VERSION}_{processor}.deb"));
+    let package = built.join(format!("{NAME}_{version}_{processor}.deb"));
     Cmd::new("dpkg-deb")
         .args(["--root-owner-group".as_ref(), "--build".as_ref(), root_dir.as_os_str(), package.as_os_str()])
-        .env("SOURCE_DATE_EPOCH", seconds)
+        .env("SOURCE_DATE_EPOCH", &release.seconds)
         .run()?;
     Ok(package)
 }
 
-fn rpm(built: &Path, work: &Path, tree: &Path, seconds: &str) -> Result<PathBuf> {
+fn rpm(built: &Path, work: &Path, tree: &Path, release: &Release) -> Result<PathBuf> {
     let script = |name: &str| {
         let path = root().join("deploy/package").join(name);
         let text = std::fs::read_to_string(&path).doing(path.display())?;
         // rpm adds the interpreter itself, and takes a percent sign for the start of a macro.
         Ok::<_, Failure>(text.replace("#!/bin/sh\n", "").replace('%', "%%"))
     };
+    let (version, revision, tracked) = (upstream_version(), &release.revision, &release.tracked);
     let spec = format!(
         "%global debug_package %{{nil}}\n%global __os_install_post %{{nil}}\n%global _build_id_links none\n\
          %global use_source_date_epoch_as_buildtime 1\n%global clamp_mtime_to_source_date_epoch 1\n\
-         Name: {NAME}\nVersion: {VERSION}\nRelease: 1\nSummary: {SUMMARY}\nLicense: Apache-2.0\n\
-         Provides: etcd = {VERSION}\nConflicts: etcd\nAutoReqProv: no\n\
+         Name: {NAME}\nEpoch: {EPOCH}\nVersion: {version}\nRelease: {revision}\nSummary: {SUMMARY}\nLicense: Apache-2.0\n\
+         Provides: etcd = {tracked}\nConflicts: etcd\nAutoReqProv: no\n\
          %description\nThe programs etcd, etcdctl and etcdutl.\n\
          %install\ncp -a '{}'/. %{{buildroot}}/\n\
          %pre\n{}\n%post\n{}\n%preun\n{}\n\
@@ -140,9 +142,9 @@ fn rpm(built: &Path, work: &Path, tree: &Path, seconds: &str) -> Result<PathBuf>
     Cmd::new("rpmbuild")
         .args(["-bb", "--quiet", "--define", &define])
         .args([&file])
-        .env("SOURCE_DATE_EPOCH", seconds)
+        .env("SOURCE_DATE_EPOCH", &release.seconds)
         .run()?;
-    let name = format!("{NAME}-{VERSION}-1.{}.rpm", std::env::consts::ARCH);
+    let name = format!("{NAME}-{version}-{revision}.{}.rpm", std::env::consts::ARCH);
     let package = built.join(&name);
     copy(&work.join("rpm/RPMS").join(std::env::consts::ARCH).join(&name), &package)?;
     Ok(package)
