@@ -101,13 +101,7 @@ impl From<disk::Error> for Error {
 
 impl fmt::Display for Corruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{} is damaged at byte {}: {}; restore it from a snapshot, or remove this member and add it anew",
-            self.path.display(),
-            self.offset,
-            self.what
-        )
+        write!(f, "{} is corrupt at byte {}: {}", self.path.display(), self.offset, self.what)
     }
 }
 

@@ -233,9 +233,9 @@ fn open(
     let (member_id, cluster_id) = (report.member_id, report.cluster_id);
     let applier =
         Applier::new(Settings::new(core), recovered.store, recovered.attachments, recovered.cluster)
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| repair::with_remedy(&error, &**disk, core))?;
     let mut node = Node::new(core, recovered.start, now_since(start))
-        .map_err(|error| repair::with_copy(error.to_string(), &**disk, core))?;
+        .map_err(|error| repair::raft_failed(&error, &**disk, core))?;
     for line in node.take_lines() {
         logger.named("raft", raft_level(&line), &line.text, &[]);
     }

@@ -12,20 +12,21 @@
 //!    newest snapshot record, unless an entry has changed it since.
 //! 4. Entries up to the consistent index are not applied again. Raft starts with the configuration of the
 //!    members at that index.
-//! 5. A directory that cannot be trusted is refused with an explanation. Nothing is guessed.
+//! 5. A lost database is rebuilt from the WAL if that provably holds every entry (`rebuild.rs`).
+//! 6. A directory that cannot be trusted is refused with an explanation. Nothing is guessed.
 
 mod alone;
+mod error;
 mod founding;
 mod joining;
+mod rebuild;
 pub(crate) mod reconcile;
 mod versions;
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use api::etcdserverpb::Metadata;
-use api::version::Minor;
 use api::{leasepb, raftpb, walpb};
 use bolt::Db;
 use bytes::Bytes;
@@ -35,12 +36,13 @@ use mvcc::{KeyReader, Store};
 use prost::Message;
 use wal::{Replay, Wal};
 
+pub use error::Error;
 pub use founding::{Founding, check_founding};
 pub use joining::{Existing, check_joining};
 
 use crate::apply::request::Envelope;
 use crate::config::Config;
-use crate::membership::{Cluster, Fault};
+use crate::membership::Cluster;
 use crate::raft::Start;
 
 /// Everything that the lanes of a member start from.
@@ -113,195 +115,6 @@ impl Default for StorageOptions {
     }
 }
 
-/// Why a member does not start.
-#[derive(Debug)]
-pub enum Error {
-    /// An error of the file system.
-    Disk(disk::Error),
-    /// An error of the log.
-    Wal(wal::Error),
-    /// An error of the database file.
-    Database(bolt::Error),
-    /// An error in the contents of the database.
-    Store(mvcc::Error),
-    /// A membership record that cannot be read.
-    Membership(Fault),
-    /// Another record in the database that cannot be read.
-    Record {
-        /// Its bucket.
-        bucket: Bucket,
-        /// Its key, as text.
-        key: String,
-        /// What is wrong.
-        reason: String,
-    },
-    /// The log does not say which member wrote it.
-    Metadata(PathBuf),
-    /// The cluster settings contradict each other.
-    Founding(String),
-    /// The directory does not hold a member, or one that cannot be continued.
-    Directory(String),
-    /// The database has applied entries, but there is no log beside it.
-    DatabaseWithoutLog {
-        /// The database.
-        path: PathBuf,
-        /// Its consistent index.
-        index: u64,
-        /// Where the log should be.
-        wal_dir: PathBuf,
-    },
-    /// The log has a snapshot that the database does not cover, and the database that came with it is gone.
-    SnapshotDatabase {
-        /// Index of the snapshot.
-        snapshot: u64,
-        /// The consistent index of the database.
-        consistent: u64,
-    },
-    /// The database that came with a snapshot is older than the snapshot.
-    SnapshotMismatch {
-        /// The database.
-        path: PathBuf,
-        /// Its consistent index.
-        consistent: u64,
-        /// Index of the snapshot.
-        snapshot: u64,
-    },
-    /// A member is to continue alone, but its log ends before what its database has applied. Part of the log
-    /// is lost.
-    CommitAhead {
-        /// The commit index, raised to the consistent index of the database.
-        commit: u64,
-        /// Index of the last log entry.
-        last: u64,
-    },
-    /// This member is to continue alone, but it has no vote. The text says why.
-    NoVote(u64, &'static str),
-    /// The end of the log was repaired, and then another error occurred.
-    AfterRepair {
-        /// What was cut off.
-        repair: wal::Repair,
-        /// The later error.
-        error: Box<Error>,
-    },
-    /// A newer release wrote the database.
-    StorageVersion(String),
-    /// The cluster version is newer than this member.
-    LowerThanCluster {
-        /// The version that this member speaks.
-        server: Minor,
-        /// The cluster version.
-        cluster: Minor,
-    },
-}
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Error::Disk(error) => error.fmt(f),
-            Error::Wal(error) => error.fmt(f),
-            Error::Database(error) => error.fmt(f),
-            Error::Store(error) => error.fmt(f),
-            Error::Membership(fault) => write!(f, "the database holds a record that cannot be read: {fault}"),
-            Error::Record { bucket, key, reason } => {
-                let bucket = String::from_utf8_lossy(bucket.name());
-                write!(
-                    f,
-                    "the database holds a record that cannot be read: bucket {bucket}, key {key}: {reason}"
-                )
-            }
-            Error::Metadata(dir) => {
-                write!(f, "the log in {} does not say which member of which cluster wrote it", dir.display())
-            }
-            Error::Founding(text) | Error::Directory(text) => f.write_str(text),
-            Error::DatabaseWithoutLog { path, index, wal_dir } => write!(
-                f,
-                "the database {} holds applied entries (up to index {index}), but there is no log in {}; put the log \
-                 back, or move the data directory away and restore it from a snapshot",
-                path.display(),
-                wal_dir.display()
-            ),
-            Error::SnapshotDatabase { snapshot, consistent } => write!(
-                f,
-                "failed to recover v3 backend from snapshot: failed to find database snapshot file (snap: snapshot \
-                 file doesn't exist): the log begins at snapshot {snapshot}, the database is at index {consistent}; put \
-                 its database back, remove the member from its cluster and add it again empty, or restore a backup"
-            ),
-            Error::SnapshotMismatch { path, consistent, snapshot } => write!(
-                f,
-                "database file ({} index {consistent}) does not match with snapshot (index {snapshot})",
-                path.display()
-            ),
-            Error::CommitAhead { commit, last } => {
-                write!(f, "adjusted commit index {commit} exceeds the last WAL entry index {last}")
-            }
-            Error::NoVote(id, why) => write!(
-                f,
-                "--force-new-cluster: member {id:x} {why} and could never lead; restore a new cluster from its \
-                 database instead (etcdutl snapshot restore --skip-hash-check)"
-            ),
-            Error::AfterRepair { error, .. } => error.fmt(f),
-            Error::StorageVersion(text) => write!(f, "version {text:?} is not supported"),
-            Error::LowerThanCluster { server, cluster } => write!(
-                f,
-                "invalid downgrade; server version is lower than determined cluster version: server {server}, \
-                 cluster {cluster}"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for Error {}
-
-impl Error {
-    /// The repair of the log before this error, if there was one.
-    pub fn repair(&self) -> Option<&wal::Repair> {
-        match self {
-            Error::AfterRepair { repair, .. } | Error::Wal(wal::Error::AfterRepair { repair, .. }) => {
-                Some(repair)
-            }
-            _ => None,
-        }
-    }
-
-    /// The error itself, without a repair that came before it.
-    pub fn cause(&self) -> &Error {
-        match self {
-            Error::AfterRepair { error, .. } => error.cause(),
-            error => error,
-        }
-    }
-}
-
-impl From<disk::Error> for Error {
-    fn from(error: disk::Error) -> Error {
-        Error::Disk(error)
-    }
-}
-
-impl From<wal::Error> for Error {
-    fn from(error: wal::Error) -> Error {
-        Error::Wal(error)
-    }
-}
-
-impl From<bolt::Error> for Error {
-    fn from(error: bolt::Error) -> Error {
-        Error::Database(error)
-    }
-}
-
-impl From<mvcc::Error> for Error {
-    fn from(error: mvcc::Error) -> Error {
-        Error::Store(error)
-    }
-}
-
-impl From<Fault> for Error {
-    fn from(fault: Fault) -> Error {
-        Error::Membership(fault)
-    }
-}
-
 const DIR_MODE: u32 = 0o700;
 
 /// Starts a member from its directory, new or not.
@@ -336,6 +149,9 @@ pub fn create(disk: &Arc<dyn Disk>, config: &Config, options: &StorageOptions) -
             index: restored.consistent_index,
             wal_dir: config.wal_path(),
         });
+    }
+    if let Some(path) = snapshot_file_after(&**disk, config, 0)? {
+        return Err(Error::SnapshotWithoutLog { path, wal_dir: config.wal_path() });
     }
     let (wal, entries, hard_state) = founding.create_log(disk, config, options.wal)?;
     let start = Start {
@@ -379,14 +195,16 @@ fn read_directory(
     report: &mut Report,
 ) -> Result<Recovered, Error> {
     report.cleaned = prepare_directories(&**disk, config)?;
-    let records = wal::snapshot_records(&**disk, &config.wal_path())?;
-    let (db, keys) = open_database(disk, config, options, &records, report)?;
+    let survey = wal::survey(&**disk, &config.wal_path())?;
+    let records = &survey.snapshots;
+    let (db, keys) = open_database(disk, config, options, &survey, report)?;
     let (mut store, restored) = Store::restore_with(db.reader().view(), keys)?;
     report.consistent_index = restored.consistent_index;
     report.current_revision = restored.current_revision;
     versions::check_storage(&store, config.version, report)?;
+    check_log_end(&**disk, config, survey.highest_index, report)?;
 
-    let from = newest_covered(&records, restored.consistent_index);
+    let from = newest_covered(records, restored.consistent_index);
     report.snapshot_index = from.index();
     let (mut wal, mut replay) = Wal::open_with(disk, &config.wal_path(), &from, options.wal)?;
     report.log_repaired = replay.repaired.take();
@@ -403,8 +221,7 @@ fn read_directory(
         store.side_iter(bucket).map(|(key, value)| (key.clone(), value.clone())).collect()
     })?;
     if versions::is_before_3_6(&store) {
-        let covered =
-            reconcile::Log { disk, config, records: &records, from: &from, entries: &replay.entries };
+        let covered = reconcile::Log { disk, config, records, from: &from, entries: &replay.entries };
         let changes = covered.reconcile(&mut cluster, restored.consistent_index, report);
         report.reconciled = changes.len();
         for change in changes {
@@ -446,29 +263,73 @@ fn prepare_directories(disk: &dyn Disk, config: &Config) -> Result<Vec<String>, 
     Ok(wal::snap::clean(disk, &config.snap_dir())?)
 }
 
+/// Rejects a WAL that ends before the database does. This comes before the WAL is opened for writing, which would
+/// erase everything after the first unreadable record, including entries that the database does not have yet.
+fn check_log_end(disk: &dyn Disk, config: &Config, last: u64, report: &mut Report) -> Result<(), Error> {
+    let applied = report.consistent_index;
+    if applied > last && config.force_new_cluster {
+        return Err(Error::CommitAhead { commit: applied, last });
+    }
+    if applied > last {
+        return Err(Error::LogBehindDatabase { applied, last });
+    }
+    // Only a warning, because a crash while a snapshot from the leader is saved leaves such a file too.
+    if let Some(path) = snapshot_file_after(disk, config, last)? {
+        report.warnings.push(format!(
+            "{} is newer than the last WAL entry (index {last}): either a snapshot from the leader was \
+             interrupted, or the WAL has lost its most recent entries",
+            path.display()
+        ));
+    }
+    Ok(())
+}
+
+/// A `.snap` or `.snap.db` file whose index is above `index`, if there is one.
+fn snapshot_file_after(disk: &dyn Disk, config: &Config, index: u64) -> Result<Option<PathBuf>, Error> {
+    let dir = config.snap_dir();
+    let is_after = |name: &String| wal::snap::index_of(name).is_some_and(|found| found > index);
+    Ok(disk.read_dir(&dir)?.into_iter().rfind(is_after).map(|name| dir.join(name)))
+}
+
 /// Opens the database. If the log has a snapshot that it does not cover, the received database replaces it
-/// first.
+/// first. A lost database is rebuilt up to that snapshot.
 fn open_database(
     disk: &Arc<dyn Disk>,
     config: &Config,
     options: &StorageOptions,
-    records: &[walpb::Snapshot],
+    survey: &wal::Survey,
     report: &mut Report,
 ) -> Result<(Db, KeyReader), Error> {
     let path = config.db_path();
+    let newest = survey.snapshots.iter().map(walpb::Snapshot::index).max().unwrap_or(0);
+    let is_lost = disk.metadata(&path)?.is_none_or(|file| file.len == 0);
+    // Decided before the file is created: an empty database would look like a new member's to the next start.
+    if is_lost && newest == 0 && !rebuild::has_intact_end(&**disk, config, survey)? {
+        return Err(Error::DatabaseMissing(path));
+    }
     let (db, keys) = open_and_read(disk, &path, &options.db)?;
     let consistent = consistent_index(&db)?;
-    let newest = records.iter().map(walpb::Snapshot::index).max().unwrap_or(0);
+    if is_lost && newest == 0 {
+        report.warnings.push(rebuild::warning(config));
+    }
     if newest <= consistent {
         return Ok((db, keys));
     }
-    let Some(received) = wal::snap::received_db(&**disk, &config.snap_dir(), newest)? else {
+    let replacement = if let Some(received) = wal::snap::received_db(&**disk, &config.snap_dir(), newest)? {
+        report.swapped_database = Some(newest);
+        received
+    } else if consistent == 0
+        && !has_keys(&db)?
+        && let Some(history) = rebuild::complete_history(&**disk, config, survey)?
+    {
+        report.warnings.push(rebuild::warning(config));
+        rebuild::build(disk, config, &options.db, history)?
+    } else {
         return Err(Error::SnapshotDatabase { snapshot: newest, consistent });
     };
     db.close()?;
-    disk.rename(&received, &path)?;
+    disk.rename(&replacement, &path)?;
     disk.sync_dir(&config.snap_dir())?;
-    report.swapped_database = Some(newest);
     let (db, keys) = open_and_read(disk, &path, &options.db)?;
     let consistent = consistent_index(&db)?;
     if consistent < newest {
@@ -493,6 +354,12 @@ fn consistent_index(db: &Db) -> Result<u64, Error> {
     let Some(meta) = view.bucket(Bucket::Meta.name())? else { return Ok(0) };
     let value = meta.get(schema::CONSISTENT_INDEX)?;
     Ok(value.and_then(schema::read_u64).unwrap_or(0))
+}
+
+fn has_keys(db: &Db) -> Result<bool, Error> {
+    let view = db.reader().view();
+    let Some(keys) = view.bucket(Bucket::Key.name())? else { return Ok(false) };
+    Ok(keys.cursor().next()?.is_some())
 }
 
 fn newest_covered(records: &[walpb::Snapshot], consistent_index: u64) -> walpb::Snapshot {

@@ -26,6 +26,7 @@ pub mod membership;
 pub mod now;
 pub mod raft;
 pub mod read;
+pub mod remedy;
 pub mod side;
 pub mod snapshot;
 pub mod version;

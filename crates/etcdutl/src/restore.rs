@@ -161,12 +161,10 @@ fn has_joined(saved: &bolt::View, founder: u64, token: &str) -> Result<bool, Exi
 /// Turns an error about the contents of the copy into one about the file that was given. If the copy cannot be written,
 /// its own disk is the one to look at.
 fn about_snapshot(exit: Exit, copy: &Path, file: &Path) -> Exit {
-    let damaged = format!("{} is damaged", copy.display());
+    let damaged = format!("{} is corrupt", copy.display());
     let named = |text: String| {
         let Some(rest) = text.strip_prefix(&damaged) else { return text };
-        // Advice for the database of a member does not apply to a snapshot.
-        let what = rest.split_once("; restore it from a snapshot").map_or(rest, |(what, _)| what);
-        format!("{} is damaged{what}", file.display())
+        format!("{} is corrupt{rest}", file.display())
     };
     Exit { message: exit.message.map(named), ..exit }
 }
@@ -427,7 +425,7 @@ mod tests {
         assert_eq!(told(full), "no space on the device to grow /data/member/snap/db to 9 bytes");
         let damage = bolt::Corruption { path: copy.to_path_buf(), offset: 4096, what: "no page".into() };
         let damaged = bolt::Error::Corrupt(Box::new(damage));
-        assert_eq!(told(damaged), "/backup/saved is damaged at byte 4096: no page");
+        assert_eq!(told(damaged), "/backup/saved is corrupt at byte 4096: no page");
     }
 
     /// The power failed when the log was durable and the name of the database was not. The member started without any

@@ -58,16 +58,7 @@ pub fn moment(text: &str) -> Option<i64> {
     i64::try_from(at.unix_timestamp_nanos() / 1_000_000).ok()
 }
 
-/// A word for a command line, in quotes if a shell would otherwise split or interpret it.
-#[must_use]
-pub fn for_shell(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,=@%+".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', "'\\''"))
-    }
-}
+pub use etcdserver::remedy::for_shell;
 
 #[cfg(test)]
 mod tests {

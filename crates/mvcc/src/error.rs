@@ -31,11 +31,7 @@ impl fmt::Display for Error {
             Error::FutureRevision => f.write_str("mvcc: required revision is a future revision"),
             Error::File(error) => error.fmt(f),
             Error::Corrupt(what) => {
-                write!(
-                    f,
-                    "the database does not hold a valid store: {what}; restore it from a snapshot, or remove this \
-                     member and add it anew"
-                )
+                write!(f, "the database does not hold a valid store: {what}")
             }
         }
     }

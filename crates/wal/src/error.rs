@@ -74,6 +74,24 @@ impl Error {
         Error::Corrupt { path: path.to_path_buf(), offset, what: what.into() }
     }
 
+    /// Whether files are corrupt or missing.
+    pub fn is_data_fault(&self) -> bool {
+        match self {
+            Error::AfterRepair { error, .. } => error.is_data_fault(),
+            Error::NotFound(_)
+            | Error::NoSegment { .. }
+            | Error::Missing { .. }
+            | Error::Torn { .. }
+            | Error::Corrupt { .. } => true,
+            Error::Disk(_)
+            | Error::NoSpace(_)
+            | Error::Failed
+            | Error::Exists(_)
+            | Error::Foreign(_)
+            | Error::Locked(_) => false,
+        }
+    }
+
     /// Whether the disk was full.
     pub fn is_no_space(&self) -> bool {
         matches!(self, Error::NoSpace(_)) || matches!(self, Error::Disk(error) if error.is_no_space())
@@ -93,27 +111,20 @@ impl fmt::Display for Error {
                 write!(f, "wal: {} stands where the log is to be created; remove it first", path.display())
             }
             Error::NotFound(dir) => write!(f, "wal: no log in {}", dir.display()),
-            Error::NoSegment { dir, index } => write!(
-                f,
-                "wal: no segment in {} reaches back to index {index}; restore the missing files or a backup",
-                dir.display()
-            ),
-            Error::Missing { dir, sequence } => write!(
-                f,
-                "wal: segment {sequence:016x} is missing in {}; restore the missing file or a backup",
-                dir.display()
-            ),
+            Error::NoSegment { dir, index } => {
+                write!(f, "wal: no segment in {} reaches back to index {index}", dir.display())
+            }
+            Error::Missing { dir, sequence } => {
+                write!(f, "wal: segment {sequence:016x} is missing in {}", dir.display())
+            }
             Error::Locked(path) => write!(f, "wal: {} is locked by another process", path.display()),
             Error::Torn { path, offset, what } => {
                 write!(f, "wal: {}: last write incomplete at offset {offset}: {what}", path.display())
             }
             Error::AfterRepair { error, .. } => error.fmt(f),
-            Error::Corrupt { path, offset, what } => write!(
-                f,
-                "wal: {}: damaged at offset {offset}: {what}; keep a copy, then restore a backup, or remove the \
-                 member from its cluster and add it again empty",
-                path.display()
-            ),
+            Error::Corrupt { path, offset, what } => {
+                write!(f, "wal: {}: corrupt at offset {offset}: {what}", path.display())
+            }
         }
     }
 }

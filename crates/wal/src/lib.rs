@@ -25,7 +25,7 @@ mod wal;
 
 pub use ahead::PrepareJob;
 pub use error::{Error, Result};
-pub use open::{Replay, read, recorded_snapshots, snapshot_records};
+pub use open::{Replay, Survey, is_zero, read, recorded_snapshots, snapshot_records, survey};
 pub use repair::{Repair, copies};
 pub use segment::{exists, purge};
 pub use verify::{Problem, Report, SegmentReport, verify};

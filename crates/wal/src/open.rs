@@ -1,6 +1,6 @@
 //! Opens and reads a log at start.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use api::raftpb::{Entry, HardState};
@@ -158,7 +158,7 @@ fn replay(sources: Vec<Source>, start: &walpb::Snapshot, may_be_torn: bool) -> R
         }
     }
     if !collector.has_metadata {
-        return Err(Error::corrupt(&reader.source().path, 0, "the log does not say whose it is"));
+        return Err(Error::corrupt(&reader.source().path, 0, "the WAL has no metadata record"));
     }
     Ok(Outcome { collector, crc: reader.crc(), end: reader.offset() })
 }
@@ -180,6 +180,7 @@ struct Snapshots {
     commit: u64,
     /// Whether no entry has followed the last record yet.
     is_last: bool,
+    highest_entry: u64,
 }
 
 impl Snapshots {
@@ -213,6 +214,7 @@ impl Snapshots {
                 _ => {}
             }
         }
+        self.highest_entry = self.highest_entry.max(index);
         let has_taken = |last: &walpb::Snapshot| {
             last.index.unwrap_or(0).checked_add(1) == Some(index) && last.term.unwrap_or(0) <= term
         };
@@ -229,9 +231,35 @@ impl Snapshots {
 /// # Errors
 /// There is no log, or it is damaged.
 pub fn snapshot_records(disk: &dyn Disk, dir: &Path) -> Result<Vec<walpb::Snapshot>> {
-    let Snapshots { mut records, commit, .. } = read_snapshots(disk, dir)?;
+    Ok(survey(disk, dir)?.snapshots)
+}
+
+/// What one read-only pass over all segments finds.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Survey {
+    /// As returned by [`snapshot_records`].
+    pub snapshots: Vec<walpb::Snapshot>,
+    /// The highest index of any entry or of these snapshots. The raft log ends at or below it.
+    pub highest_index: u64,
+    /// The newest segment.
+    pub last_segment: PathBuf,
+    /// The offset at which its last valid record ends.
+    pub end: u64,
+}
+
+/// Reads all segments without locking or changing them.
+///
+/// # Errors
+/// There is no WAL, or it is corrupt.
+pub fn survey(disk: &dyn Disk, dir: &Path) -> Result<Survey> {
+    let (Snapshots { mut records, commit, highest_entry, .. }, reader) = read_snapshots(disk, dir)?;
     records.retain(|snapshot| snapshot.index.unwrap_or(0) <= commit);
-    Ok(records)
+    Ok(Survey {
+        highest_index: records.iter().map(walpb::Snapshot::index).fold(highest_entry, u64::max),
+        snapshots: records,
+        last_segment: reader.source().path.clone(),
+        end: reader.offset(),
+    })
 }
 
 /// Indexes of all snapshots that count or may still do so, once the log has gone on that far. Another thread may be
@@ -240,11 +268,11 @@ pub fn snapshot_records(disk: &dyn Disk, dir: &Path) -> Result<Vec<walpb::Snapsh
 /// # Errors
 /// There is no log, it is damaged, or it was changed in the meantime.
 pub fn recorded_snapshots(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>> {
-    let records = read_snapshots(disk, dir)?.records;
+    let records = read_snapshots(disk, dir)?.0.records;
     Ok(records.iter().map(|snapshot| snapshot.index.unwrap_or(0)).collect())
 }
 
-fn read_snapshots(disk: &dyn Disk, dir: &Path) -> Result<Snapshots> {
+fn read_snapshots(disk: &dyn Disk, dir: &Path) -> Result<(Snapshots, LogReader)> {
     let names = segment::list(disk, dir)?;
     if names.is_empty() {
         return Err(Error::NotFound(dir.to_path_buf()));
@@ -261,7 +289,7 @@ fn read_snapshots(disk: &dyn Disk, dir: &Path) -> Result<Snapshots> {
             return Err(Error::corrupt(&reader.source().path, offset, what));
         }
     }
-    Ok(snapshots)
+    Ok((snapshots, reader))
 }
 
 impl Wal {
@@ -346,8 +374,8 @@ impl Wal {
     }
 }
 
-/// Compares with a constant, which is many times faster than checking byte by byte.
-fn is_zero(bytes: &[u8]) -> bool {
+/// Whether all bytes are zero. Compares with a constant, which is many times faster than checking byte by byte.
+pub fn is_zero(bytes: &[u8]) -> bool {
     const ZEROS: [u8; 4096] = [0; 4096];
     bytes.chunks(ZEROS.len()).all(|chunk| *chunk == ZEROS[..chunk.len()])
 }

@@ -56,8 +56,8 @@ pub fn parse_db_file_name(name: &str) -> Option<u64> {
     parse_hex(name.strip_suffix(DB_SUFFIX)?)
 }
 
-/// Index in the name of either.
-fn index_of(name: &str) -> Option<u64> {
+/// Index in the name of a raft snapshot or a received database.
+pub fn index_of(name: &str) -> Option<u64> {
     parse_db_file_name(name).or_else(|| parse_file_name(name).map(|at| at.1))
 }
 

@@ -186,14 +186,13 @@ fn the_log_may_have_a_file_system_of_its_own() {
     assert_eq!(names, ["0000000000000000-0000000000000000.wal", "lost+found"]);
 }
 
-/// A log that is cut at a damaged record must be reported, together with the name of the copy that
-/// is kept. With `--force-new-cluster` further starts must not write removals of members to it
-/// that nobody has asked for.
+/// A start that fails because the WAL ends before the database must not change the WAL, also with
+/// `--force-new-cluster`. A torn write after the last record is repaired and logged.
 #[test]
-fn a_log_that_was_cut_too_short_is_reported_and_left_alone() {
+fn a_wal_that_ends_too_early_is_reported_and_left_alone() {
     let dir = scratch();
     let (data, client, peer) = (dir.path().join("data"), url(), url());
-    let mut flags = lone_member(&data, &client, &peer);
+    let flags = lone_member(&data, &client, &peer);
     let mut member = Process::start(&ours().etcd, &flags, &dir.path().join("first"));
     member.wait_for(READY, LIMIT);
     (0..20).for_each(|i| put(&client, &format!("k{i}")));
@@ -201,40 +200,41 @@ fn a_log_that_was_cut_too_short_is_reported_and_left_alone() {
     assert_eq!(member.wait(LIMIT), 0);
 
     let segment = data.join("member/wal/0000000000000000-0000000000000000.wal");
-    let mut bytes = std::fs::read(&segment).expect("the log is there");
+    let intact = std::fs::read(&segment).expect("the WAL exists");
+    let mut bytes = intact.clone();
     bytes[60..76].fill(b'X');
-    std::fs::write(&segment, bytes).expect("the log is writable");
-    let mut start = |name: &str, more: &str| {
-        flags.extend((!more.is_empty()).then(|| more.to_owned()));
-        let mut member = Process::start(&ours().etcd, &flags, &dir.path().join(name));
+    std::fs::write(&segment, &bytes).expect("the WAL is writable");
+    for (flag, text) in [
+        ("--force-new-cluster=false", "Was the raft log corrupted, truncated, or lost?"),
+        ("--force-new-cluster", "adjusted commit index 24 exceeds the last WAL entry index 0"),
+    ] {
+        let flags = [&flags[..], &[flag.to_owned()]].concat();
+        let mut member = Process::start(&ours().etcd, &flags, &dir.path().join(flag));
         assert_eq!(member.wait(LIMIT), 1, "{}", member.log());
-        member.log()
-    };
-    let log = start("second", "");
+        let log = member.log();
+        let last = log.lines().last().unwrap_or_default();
+        assert!(
+            last.contains(text) && last.contains(&format!("`etcdutl repair {}`", data.display())),
+            "{log}"
+        );
+        assert!(std::fs::read(&segment).expect("the WAL exists") == bytes, "{flag} changes the WAL");
+    }
+
+    let mut bytes = intact;
+    let end = (bytes.iter().rposition(|byte| *byte != 0).expect("it has records") + 1).next_multiple_of(8);
+    bytes[end..end + 16].fill(b'X');
+    std::fs::write(&segment, bytes).expect("the WAL is writable");
+    let mut member = Process::start(&ours().etcd, &flags, &dir.path().join("torn"));
+    member.wait_for(READY, LIMIT);
+    let log = member.log();
     let place = |text: &str| log.find(text).unwrap_or_else(|| panic!("no {text}:\n{log}"));
     assert!(place("\"msg\":\"repairing\"") < place("\"msg\":\"repaired\""), "{log}");
     assert!(
         place("\"msg\":\"repaired\"") < place("\"msg\":\"repaired WAL\",\"error\":\"unexpected EOF: "),
         "{log}"
     );
-    let copy = segment.with_extension("wal.broken").display().to_string();
-    let last = |log: &str| log.lines().last().unwrap_or_default().to_owned();
-    assert!(
-        last(&log).contains("Was the raft log corrupted, truncated, or lost?") && last(&log).contains(&copy),
-        "{log}"
-    );
-    assert!(last(&start("third", "")).contains(&copy), "also where there is nothing left to repair");
-
-    let before = std::fs::read(&segment).expect("the log is there");
-    for name in ["fourth", "fifth", "sixth"] {
-        let more = if name == "fourth" { "--force-new-cluster" } else { "" };
-        let log = start(name, more);
-        assert!(last(&log).contains("adjusted commit index 24 exceeds the last WAL entry index 0"), "{log}");
-        assert!(
-            std::fs::read(&segment).expect("the log is there") == before,
-            "{name} start writes to the log"
-        );
-    }
+    assert!(log.contains(&segment.with_extension("wal.broken").display().to_string()), "{log}");
+    assert_eq!(get(&client, "k19"), "v\n");
 }
 
 /// `etcd --version | true` must not end with a panic.

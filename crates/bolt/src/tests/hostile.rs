@@ -106,7 +106,7 @@ fn judge<T>(result: Result<T, Error>) -> Option<T> {
         Ok(value) => Some(value),
         Err(Error::Corrupt(corruption)) => {
             let text = Error::Corrupt(corruption).to_string();
-            assert!(text.starts_with("/db is damaged at byte "), "{text}");
+            assert!(text.starts_with("/db is corrupt at byte "), "{text}");
             None
         }
         Err(Error::IncompatibleValue { .. }) => None,
@@ -229,7 +229,7 @@ fn the_error_says_why_a_file_is_not_a_database() {
     };
     let original = originals().swap_remove(0);
     let text = open_bytes(b"this is a text file, and a rather short one");
-    assert!(text.contains("damaged at byte 0: no meta page found; this is not a database file"), "{text}");
+    assert!(text.contains("corrupt at byte 0: no meta page found; this is not a database file"), "{text}");
     let text = open_bytes(&original[..original.len() - 4096]);
     assert!(text.contains("it was cut short"), "{text}");
     let mut later = original.clone();

@@ -275,7 +275,11 @@ impl Committer {
     }
 
     fn fail(&self, what: &str, error: &bolt::Error) -> ! {
-        self.shared.logger.fatal(what, &fields_of_end(error, error.is_no_space()))
+        let fields = match error {
+            bolt::Error::Corrupt(_) => super::lines::fields_of_corruption(error, &self.shared.core),
+            _ => fields_of_end(error, error.is_no_space()),
+        };
+        self.shared.logger.fatal(what, &fields)
     }
 }
 

@@ -339,7 +339,11 @@ impl Lane {
 
 /// Ends the process: the member cannot go on.
 fn end(shared: &Shared, error: &Error) -> ! {
-    shared.logger.fatal(error.what(), &[("error", error.to_string().into())])
+    let fields = match error {
+        Error::Raft(_) => super::lines::fields_of_end(error, false),
+        Error::Apply(_) | Error::Compact(_) => super::lines::fields_of_corruption(error, &shared.core),
+    };
+    shared.logger.fatal(error.what(), &fields)
 }
 
 /// Moves the rows into the mail as one item, if there are any.

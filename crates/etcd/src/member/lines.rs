@@ -38,6 +38,22 @@ pub(crate) fn fields_of_end(error: &dyn std::fmt::Display, is_no_space: bool) ->
     fields
 }
 
+/// The commands that recover this member's data directory. The paths are absolute, because the operator's shell is
+/// rarely in the service's working directory.
+pub(crate) fn data_remedy(config: &etcdserver::Config) -> String {
+    let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_path_buf());
+    let wal_dir = config.wal_dir.as_deref().map(absolute);
+    etcdserver::remedy::check_and_repair(&absolute(&config.data_dir), wal_dir.as_deref())
+}
+
+/// Fields of the fatal message when a running member finds its files corrupt.
+pub(crate) fn fields_of_corruption(
+    error: &dyn std::fmt::Display,
+    config: &etcdserver::Config,
+) -> Vec<Field<'static>> {
+    vec![("error", error.to_string().into()), ("remedy", data_remedy(config).into())]
+}
+
 /// Sizes of the database file, as fields of a log line.
 pub(crate) fn size_fields(sizes: bolt::Sizes) -> [Field<'static>; 4] {
     [

@@ -1,10 +1,13 @@
-//! Log lines about a repaired log, and the place of its copy when the member does not start.
+//! Log messages about a repaired WAL, and what to do when the data directory cannot be opened.
+
+use std::fmt::Display;
 
 use disk::Disk;
-use etcdserver::Config;
 use etcdserver::bootstrap::Error;
+use etcdserver::{Config, raft};
 
 use crate::logging::Logger;
+use crate::member::lines::data_remedy;
 
 /// Logs in etcd's words that the log was repaired and why, and where the copy from before the repair is.
 pub(super) fn say(repair: &wal::Repair, logger: &Logger) {
@@ -27,20 +30,24 @@ pub(super) fn say_failed(error: &Error, disk: &dyn Disk, config: &Config, logger
         let fields = [("adjusted-commit-index", (*commit).into()), ("last-wal-entry-index", (*last).into())];
         logger.error("adjusted commit index is ahead of the last WAL entry", &fields);
     }
-    let text = error.to_string();
-    match error.cause() {
-        Error::Wal(_) | Error::CommitAhead { .. } | Error::Metadata(_) | Error::SnapshotDatabase { .. } => {
-            with_copy(text, disk, config)
-        }
-        _ => text,
+    if error.is_data_fault() { with_remedy(error, disk, config) } else { error.to_string() }
+}
+
+/// The text of the final error when raft cannot start.
+pub(super) fn raft_failed(error: &raft::Error, disk: &dyn Disk, config: &Config) -> String {
+    match error {
+        raft::Error::Settings(_) => error.to_string(),
+        _ => with_remedy(error, disk, config),
     }
 }
 
-/// Adds the newest copy of a repaired log to an error, if there is one: it may hold what the log lacks. Later
-/// starts fail too, but have nothing to repair, so they would not mention the copy otherwise.
-pub(super) fn with_copy(text: String, disk: &dyn Disk, config: &Config) -> String {
-    match wal::copies(disk, &config.wal_path()).unwrap_or_default().last() {
-        Some(copy) => format!("{text} (the log was repaired; {} holds it as it was before)", copy.display()),
-        None => text,
+/// Adds the recovery commands to an error about the data directory. Also names the newest copy of a repaired WAL
+/// segment, if there is one, because it may hold entries that the WAL lacks.
+pub(super) fn with_remedy(error: &dyn Display, disk: &dyn Disk, config: &Config) -> String {
+    let mut text = error.to_string();
+    if let Some(copy) = wal::copies(disk, &config.wal_path()).unwrap_or_default().last() {
+        text += &format!(" (a WAL segment was truncated by a start; the original is {})", copy.display());
     }
+    let stop = if text.ends_with('?') { "" } else { "." };
+    format!("{text}{stop} {}", data_remedy(config))
 }

@@ -304,7 +304,8 @@ impl Services {
 
     /// Ends the process, because history cannot be read from the file: to go on would leave events out.
     fn unreadable(&self, error: &mvcc::Error) -> ! {
-        self.shared.logger.fatal("failed to read history", &[("error", error.to_string().into())])
+        let fields = crate::member::lines::fields_of_corruption(error, &self.shared.core);
+        self.shared.logger.fatal("failed to read history", &fields)
     }
 
     /// Turns the output of the hub into messages.

@@ -108,15 +108,11 @@ impl fmt::Display for Error {
             Error::Entry { index, reason } => {
                 write!(
                     f,
-                    "log entry {index} {reason}; it was written by a newer release, or the log is damaged"
+                    "log entry {index} {reason}; it was written by a newer release, or the WAL is corrupt"
                 )
             }
             Error::Record { reason } => {
-                write!(
-                    f,
-                    "the database holds a record that cannot be read: {reason}; restore it from a snapshot, or remove \
-                     this member and add it anew"
-                )
+                write!(f, "the database holds a record that cannot be read: {reason}")
             }
         }
     }

@@ -154,11 +154,7 @@ pub(crate) fn follow_snapshot(
     if own == wanted {
         return Ok(());
     }
-    Err(Error::Directory(format!(
-        "database file does not match with snapshot (index {index}): its voters are {:x?} and its learners {:x?}, \
-         those of the snapshot are {:x?} and {:x?}",
-        own.0, own.1, wanted.0, wanted.1
-    )))
+    Err(Error::MembersMismatch { snapshot: index, found: own, expected: wanted })
 }
 
 /// The limit of learners may have been another one when the entries were applied. The database knows the id of

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use api::version::Minor;
 use disk::mem::MemDisk;
 use disk::{Disk, LockKind, OpenMode};
 
@@ -13,6 +14,7 @@ use crate::effect::RaftInput;
 use crate::membership::Member;
 use crate::raft::Role;
 
+mod lost_files;
 mod machine;
 
 fn start(disk: &MemDisk, config: &Config) -> Machine {
@@ -446,12 +448,10 @@ fn force_new_cluster_is_refused_if_the_log_ends_before_the_database() {
         Err(Broken::Bootstrap(error)) => error,
         _ => panic!("it starts"),
     };
+    let before = log().1;
     let first = error(&disk);
     let text = first.to_string();
     assert!(text.starts_with("adjusted commit index 14 exceeds the last WAL entry index "), "{text}");
-    let repair = first.repair().expect("it was repaired first");
-    assert_eq!((repair.path.as_path(), &repair.copy), (path, &Some(path.with_extension("wal.broken"))));
-    let before = log().1;
     for _ in 0..3 {
         let again = error(&disk);
         assert_eq!((again.to_string(), again.repair()), (text.clone(), None));
@@ -567,23 +567,6 @@ fn a_new_limit_of_learners_does_not_change_the_members() {
     assert_eq!(why, "membership: too many learner members in cluster");
     let again = start(&disk, &Config { max_learners: 2, ..config });
     assert_eq!((again.report.consistent_index, again.applier.cluster().members().len()), (3, 2));
-}
-
-#[test]
-fn a_missing_database_is_rebuilt_from_a_whole_log_or_refused() {
-    let disk = unpack("datadir-v2wal-3.5.30");
-    disk.remove_file(Path::new("/data/member/snap/db")).unwrap();
-    let machine = start(&disk, &config());
-    assert_eq!(machine.report.consistent_index, 0);
-    assert!(machine.node.status().applied >= 5, "the log is whole: all is built again from it");
-    assert_eq!(machine.node.status().voters.len(), 1);
-
-    let disk = unpack("datadir-single-3.7.1");
-    disk.remove_file(Path::new("/data/member/snap/db")).unwrap();
-    let why = refused(&disk, &config());
-    assert!(why.contains("failed to recover v3 backend from snapshot"), "{why}");
-    assert!(why.contains("snap: snapshot file doesn't exist"), "{why}");
-    assert!(why.contains("add it again empty"), "what to do: {why}");
 }
 
 #[test]
@@ -775,7 +758,7 @@ fn a_log_without_metadata_is_refused() {
     disk::create_dir_durable(&disk, Path::new("/data/member"), 0o700).unwrap();
     let handle: Arc<dyn Disk> = Arc::new(disk.clone());
     drop(wal::Wal::create_with(&handle, Path::new("/data/member/wal"), b"", options().wal).unwrap());
-    assert!(refused(&disk, &config()).contains("does not say which member"));
+    assert!(refused(&disk, &config()).contains("has no member and cluster id"));
 }
 
 /// Lets all disk operations fail from the n-th on during the first run, for every n until the run succeeds,

@@ -91,7 +91,7 @@ fn unreadable_snapshots_are_renamed_and_an_older_one_is_loaded() {
     );
     let error =
         snap::load(&disk, &snap_dir().join("0000000000000001-0000000000000014.snap.broken")).unwrap_err();
-    assert!(error.to_string().contains(".snap.broken: damaged at offset 0: crc mismatch"), "{error}");
+    assert!(error.to_string().contains(".snap.broken: corrupt at offset 0: crc mismatch"), "{error}");
 }
 
 #[test]

@@ -1,0 +1,137 @@
+//! Rebuilds a lost database by applying the WAL from its first entry.
+//!
+//! The result is right only if the WAL holds the member's entire history, so all of these must be true:
+//! 1. The entries are contiguous from index 1, and each snapshot record names one of them by index and term. A
+//!    snapshot from a leader leaves a gap, or names an entry that differs.
+//! 2. No snapshot record has term 1. A restore writes such a record, and the restored keys are in no entry.
+//! 3. The WAL shows no sign of having lost its end. Normally the database reveals that.
+//!
+//! The database is built under a temporary name up to the newest snapshot, so an interrupted rebuild starts over.
+//! The entries after that snapshot are applied as at any other start.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use api::etcdserverpb::Metadata;
+use api::{raftpb, walpb};
+use bolt::Db;
+use disk::{Disk, OpenMode};
+use mvcc::{CompactionProgress, Store};
+use prost::Message;
+
+use super::{Error, open_and_read, snapshot_file_after};
+use crate::apply::{Applier, Settings};
+use crate::config::Config;
+use crate::effect::{Committed, Outcome};
+use crate::membership::Cluster;
+use crate::now::Now;
+
+/// Every start removes leftover files whose names begin with `tmp`, also a start of upstream etcd.
+const TEMPORARY_NAME: &str = "tmp.rebuilt-db";
+/// The term of the entries that create a cluster. The first leader has a higher one.
+const BOOTSTRAP_TERM: u64 = 1;
+/// Bytes of entries that are applied between two commits.
+const BATCH_BYTES: usize = 16 << 20;
+/// Records that one compaction step looks at.
+const COMPACTION_STEP: usize = 10_000;
+/// Bytes that are read at once from the unused part of a segment.
+const READ_BYTES: u64 = 1 << 20;
+
+/// All entries of a member from the first one to its newest snapshot.
+pub(super) struct History {
+    metadata: Metadata,
+    entries: Vec<raftpb::Entry>,
+}
+
+/// The log message about a rebuild.
+pub(super) fn warning(config: &Config) -> String {
+    format!("the database {} was missing or empty and is rebuilt from the WAL", config.db_path().display())
+}
+
+/// Whether the last segment ends as a member leaves it: with a complete record, followed by preallocated space that
+/// holds only zeros. A truncated segment has no such space, and neither has one whose successor is missing.
+pub(super) fn has_intact_end(disk: &dyn Disk, config: &Config, survey: &wal::Survey) -> Result<bool, Error> {
+    let file = disk.open(&survey.last_segment, OpenMode::Read, 0)?;
+    let len = file.len()?;
+    if survey.end == 0
+        || survey.end == len
+        || snapshot_file_after(disk, config, survey.highest_index)?.is_some()
+    {
+        return Ok(false);
+    }
+    let mut buffer = Vec::new();
+    for offset in (survey.end..len).step_by(READ_BYTES as usize) {
+        buffer.resize((len - offset).min(READ_BYTES) as usize, 0);
+        file.read_exact_at(&mut buffer, offset)?;
+        if !wal::is_zero(&buffer) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// The entries up to the newest snapshot, or `None` if they may not be the whole history.
+pub(super) fn complete_history(
+    disk: &dyn Disk,
+    config: &Config,
+    survey: &wal::Survey,
+) -> Result<Option<History>, Error> {
+    if !has_intact_end(disk, config, survey)? {
+        return Ok(None);
+    }
+    let mut replay = match wal::read(disk, &config.wal_path(), &walpb::Snapshot::default()) {
+        Ok(replay) => replay,
+        // The survey has read every record, so this is a gap: a purged segment or a snapshot from a leader.
+        Err(error) if error.is_data_fault() => return Ok(None),
+        Err(error) => return Err(error.into()),
+    };
+    let mut newest = 0;
+    for record in survey.snapshots.iter().filter(|record| record.index() > 0) {
+        let entry = usize::try_from(record.index() - 1).ok().and_then(|at| replay.entries.get(at));
+        if record.term() <= BOOTSTRAP_TERM || entry.is_none_or(|entry| entry.term() != record.term()) {
+            return Ok(None);
+        }
+        newest = newest.max(record.index());
+    }
+    replay.entries.retain(|entry| entry.index() <= newest);
+    let metadata = Metadata::decode(replay.metadata).map_err(|_| Error::Metadata(config.wal_path()))?;
+    Ok(Some(History { metadata, entries: replay.entries }))
+}
+
+/// Applies the history to a new database, makes that durable, and returns its temporary path.
+pub(super) fn build(
+    disk: &Arc<dyn Disk>,
+    config: &Config,
+    options: &bolt::Options,
+    history: History,
+) -> Result<PathBuf, Error> {
+    let path = config.snap_dir().join(TEMPORARY_NAME);
+    let (mut db, keys) = open_and_read(disk, &path, options)?;
+    let (store, restored) = Store::restore_with(db.reader().view(), keys)?;
+    let cluster = Cluster::new(history.metadata.cluster_id(), history.metadata.node_id());
+    let mut applier =
+        Applier::new(Settings::new(config), store, restored.attachments, cluster).map_err(Error::Rebuild)?;
+    let mut pending = 0;
+    for entry in history.entries {
+        pending += entry.encoded_len();
+        let work = Committed { snapshot: None, entries: vec![entry] };
+        applier.apply(Now::default(), work, &mut Outcome::default()).map_err(Error::Rebuild)?;
+        if pending >= BATCH_BYTES {
+            commit(applier.store_mut(), &mut db)?;
+            pending = 0;
+        }
+    }
+    commit(applier.store_mut(), &mut db)?;
+    db.close()?;
+    Ok(path)
+}
+
+/// Finishes compactions first, so that the file grows no larger than the lost one had to.
+fn commit(store: &mut Store, db: &mut Db) -> Result<(), Error> {
+    while store.compaction_step(COMPACTION_STEP)? != CompactionProgress::Idle {}
+    if let Some(batch) = store.freeze_all() {
+        db.commit(&batch)?;
+        store.committed(db.reader().view());
+    }
+    Ok(())
+}
