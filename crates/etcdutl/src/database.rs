@@ -9,7 +9,7 @@ use disk::Disk;
 use disk::os::OsDisk;
 use gotext::quantity;
 
-use crate::cli::Exit;
+use crate::cli::{Exit, err};
 use crate::target::failed;
 
 /// Time between two attempts to take the lock.
@@ -46,14 +46,28 @@ pub(crate) fn lock_wait(timeout: &str) -> Duration {
     }
 }
 
+/// Explains on standard error why the command does not go on.
+fn announce_wait(path: &Path, wait: Duration) {
+    let limit = if wait.is_zero() { String::new() } else { format!(" up to {}", quantity::duration(wait)) };
+    err(&format!(
+        "{} is in use by another process, probably a running member. Waiting{limit} for it to be released. Stop \
+         the member, or save a copy with `etcdctl snapshot save` and use that.\n",
+        path.display()
+    ));
+}
+
 /// Opens an existing file, and waits for its lock at most `wait`. Zero means forever.
 pub(crate) fn open(path: &Path, read_only: bool, wait: Duration) -> Result<Db, Exit> {
     exists(path)?;
     let started = Instant::now();
+    let mut is_announced = false;
     loop {
         let options = Options { read_only, ..Options::default() };
         match Db::open(&disk(), path, options) {
             Err(bolt::Error::Locked { .. }) if wait.is_zero() || started.elapsed() < wait => {
+                if !std::mem::replace(&mut is_announced, true) {
+                    announce_wait(path, wait);
+                }
                 std::thread::sleep(LOCK_POLL);
             }
             Err(bolt::Error::Locked { .. }) => {

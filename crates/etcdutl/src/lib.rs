@@ -15,6 +15,7 @@ mod database;
 mod history;
 mod inspect;
 pub mod json;
+mod locate;
 mod log;
 pub mod ownership;
 pub mod progress;

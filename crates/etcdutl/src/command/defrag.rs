@@ -5,8 +5,10 @@ use std::time::{Duration, Instant};
 
 use etcdserver::bootstrap::database_path;
 
-use crate::cli::{Command, Exit, Flag, Invocation, Outcome};
+use crate::cli::{Command, Exit, Flag, Invocation, Outcome, out};
 use crate::database::{lock_wait, open};
+use crate::json::Writer;
+use crate::locate;
 use crate::log::{Value, info};
 use crate::progress::Busy;
 use gotext::quantity;
@@ -16,15 +18,29 @@ pub(super) static COMMAND: Command = Command {
     short: "Gives back the space that a database does not use",
     flags: &[Flag::text("data-dir", "", "Required. The directory of a member that does not run.")],
     required: &["data-dir"],
-    run: Some(defrag_dir),
+    run: Some(run),
     ..Command::EMPTY
 };
+
+fn run(invocation: &Invocation) -> Outcome {
+    let sizes = defragment_data_dir(invocation)?;
+    if invocation.text("write-out") != "json" {
+        return Ok(());
+    }
+    let mut object = Writer::object();
+    object.field("size", sizes.total).field("size_in_use", sizes.in_use);
+    out(object.end() + "\n")
+}
 
 /// Defragments the database in the directory that `--data-dir` names.
 ///
 /// # Errors
 /// There is none, a member uses it, it is damaged, or the disk refuses.
 pub fn defrag_dir(invocation: &Invocation) -> Outcome {
+    defragment_data_dir(invocation).map(drop)
+}
+
+fn defragment_data_dir(invocation: &Invocation) -> Result<bolt::Sizes, Exit> {
     let dir = invocation.text("data-dir");
     defragment(Path::new(dir), lock_wait(invocation.text("timeout"))).map_err(|exit| {
         let why = exit.message.unwrap_or_default();
@@ -32,9 +48,9 @@ pub fn defrag_dir(invocation: &Invocation) -> Outcome {
     })
 }
 
-fn defragment(dir: &Path, wait: Duration) -> Outcome {
+fn defragment(dir: &Path, wait: Duration) -> Result<bolt::Sizes, Exit> {
     let started = Instant::now();
-    let path = database_path(dir);
+    let path = database_path(&locate::data_dir(dir)?);
     let mut db = open(&path, false, wait)?;
     let before = db.sizes();
     let shown = path.display().to_string();
@@ -69,5 +85,5 @@ fn defragment(dir: &Path, wait: Duration) -> Outcome {
         ("took", Value::Text(&took)),
     ];
     info("etcdutl/defrag.rs", "finished defragmenting directory", &fields);
-    Ok(())
+    Ok(after)
 }

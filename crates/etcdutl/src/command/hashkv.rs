@@ -6,7 +6,7 @@ use super::snapshot::{Format, unsupported};
 use crate::cli::{Command, Exit, Flag, Invocation, Outcome, out, path_of};
 use crate::database::{lock_wait, open};
 use crate::json::Writer;
-use crate::table;
+use crate::{locate, table};
 
 pub(super) static COMMAND: Command = Command {
     name: "hashkv",
@@ -23,7 +23,7 @@ fn run(invocation: &Invocation) -> Outcome {
         return Err(Exit::arguments("one file is hashed"));
     };
     let format = Format::of(invocation)?;
-    let db = open(&path_of(file), true, lock_wait(invocation.text("timeout")))?;
+    let db = open(&locate::database(&path_of(file))?, true, lock_wait(invocation.text("timeout")))?;
     let (store, _) = Store::restore(db.reader().view()).map_err(Exit::error)?;
     let hash = store.view().hash_kv(invocation.int("rev")).map_err(Exit::error)?;
     let row = vec![hash.hash.to_string(), hash.revision.to_string(), hash.compact_revision.to_string()];

@@ -1,15 +1,16 @@
-//! `inspect`: what is in the files of a member.
+//! `inspect`: shows the contents of a member's files.
 
 use std::path::PathBuf;
 
 use super::snapshot::Format;
-use crate::cli::{Command, Exit, Flag, Invocation, Kind, Outcome, path_of};
+use crate::cli::{Command, Exit, Flag, Invocation, Kind, Outcome, err, path_of};
 use crate::database::{lock_wait, open};
-use crate::inspect::{Wanted, entries, history, snap, space, typed_key, value, within};
+use crate::inspect::{KeyQuery, Output, Wanted, entries, history, snapshots, space, typed_key, value};
+use crate::locate::{self, FileKind};
 
 pub(super) static COMMAND: Command = Command {
     name: "inspect",
-    short: "Shows what is in the files of a member, without changing them",
+    short: "Shows the contents of a member's files without changing them",
     children: &[&DB, &SNAP, &WAL],
     is_new: true,
     ..Command::EMPTY
@@ -17,14 +18,14 @@ pub(super) static COMMAND: Command = Command {
 
 static DB: Command = Command {
     name: "db",
-    usage: "<database, snapshot or data directory>",
-    short: "Shows buckets, revisions, and which prefixes and keys take the space",
+    usage: "<data directory, database or snapshot file>",
+    short: "Shows buckets, revisions, and the prefixes and keys that use the most space",
     flags: &[
-        Flag::new(Kind::Uint, "depth", "3", "parts between slashes that make a prefix"),
-        Flag::text("key", "", "show the history of this key instead; quoted if it is shown so"),
-        Flag::int("rev", "with --value: the key as of this revision, 0 for the newest"),
-        Flag::new(Kind::Uint, "top", "10", "how many prefixes and keys are shown"),
-        Flag::switch("value", "with --key: show its value alone, objects of Kubernetes as YAML"),
+        Flag::new(Kind::Uint, "depth", "3", "number of slash-separated key components that form a prefix"),
+        Flag::text("key", "", "show the history of this key instead; quote a binary key as the output does"),
+        Flag::int("rev", "with --key: ignore changes after this revision (0 for the latest)"),
+        Flag::new(Kind::Uint, "top", "10", "number of prefixes and keys to show"),
+        Flag::switch("value", "with --key: print only the value, with Kubernetes objects as YAML"),
     ],
     run: Some(db),
     ..Command::EMPTY
@@ -32,11 +33,11 @@ static DB: Command = Command {
 
 static WAL: Command = Command {
     name: "wal",
-    usage: "<segment, log or data directory>",
-    short: "Shows the entries of a log in words",
+    usage: "<data directory, WAL directory or segment>",
+    short: "Shows the entries of a WAL",
     flags: &[
-        Flag::new(Kind::Uint, "from", "0", "index of the first entry"),
-        Flag::new(Kind::Uint, "limit", "0", "how many entries are shown, 0 for all"),
+        Flag::new(Kind::Uint, "from", "0", "index of the first entry to show"),
+        Flag::new(Kind::Uint, "limit", "0", "maximum number of entries to show (0 for all)"),
     ],
     run: Some(wal),
     ..Command::EMPTY
@@ -44,41 +45,69 @@ static WAL: Command = Command {
 
 static SNAP: Command = Command {
     name: "snap",
-    usage: "<.snap file>",
-    short: "Shows index, term and members of a raft snapshot",
-    run: Some(|invocation| snap(&path(invocation)?)),
+    usage: "<data directory or .snap file>",
+    short: "Shows the index, term and members of raft snapshots",
+    run: Some(snap),
     ..Command::EMPTY
 };
 
 fn path(invocation: &Invocation) -> Result<PathBuf, Exit> {
     match &invocation.arguments[..] {
         [path] => Ok(path_of(path)),
-        _ => Err(Exit::arguments("one path is expected")),
+        _ => Err(Exit::arguments("expected exactly one path: a data directory or a file")),
+    }
+}
+
+fn output(invocation: &Invocation) -> Result<Output, Exit> {
+    match Format::of(invocation)? {
+        Format::Simple => Ok(Output::Text),
+        Format::Json => Ok(Output::Json),
+        Format::Fields | Format::Table | Format::Protobuf => {
+            Err(Exit::arguments("inspect supports only --write-out=simple and --write-out=json"))
+        }
     }
 }
 
 fn db(invocation: &Invocation) -> Outcome {
-    let format = Format::of(invocation)?;
-    if !matches!(format, Format::Simple | Format::Json) {
-        return Err(Exit::arguments("inspect writes the formats simple and json"));
+    let output = output(invocation)?;
+    let (has_key, revision) = (invocation.is_given("key"), invocation.int("rev"));
+    if !has_key && (invocation.switch("value") || revision != 0) {
+        return Err(Exit::arguments("--value and --rev require --key"));
     }
-    let file = within(&path(invocation)?, "member/snap/db");
-    let db = open(&file, true, lock_wait(invocation.text("timeout")))?;
+    if revision < 0 {
+        return Err(Exit::arguments("--rev must not be negative"));
+    }
+    let db = open(&locate::database(&path(invocation)?)?, true, lock_wait(invocation.text("timeout")))?;
     let view = db.reader().view();
-    if invocation.switch("value") {
-        if !invocation.is_given("key") {
-            return Err(Exit::arguments("--value wants to know which --key"));
-        }
-        return value(&view, &typed_key(invocation.text("key")), invocation.int("rev"));
-    }
-    if invocation.is_given("key") {
-        return history(&view, &typed_key(invocation.text("key")));
+    if has_key {
+        let query = KeyQuery { key: typed_key(invocation.text("key")), revision, output };
+        return if invocation.switch("value") { value(&view, &query) } else { history(&view, &query) };
     }
     let number = |name| usize::try_from(invocation.uint(name)).unwrap_or(usize::MAX);
-    space(&view, Wanted { top: number("top"), depth: number("depth").max(1), json: format == Format::Json })
+    space(&view, Wanted { top: number("top"), depth: number("depth").max(1), output })
 }
 
 fn wal(invocation: &Invocation) -> Outcome {
+    let (output, path) = (output(invocation)?, path(invocation)?);
+    let segments = locate::files(&path, FileKind::Segment)?;
+    if segments.is_empty() {
+        return Err(Exit::error(format!(
+            "found no WAL in {}; if the member uses --wal-dir, give that directory",
+            path.display()
+        )));
+    }
     let limit = usize::try_from(invocation.uint("limit")).ok().filter(|limit| *limit > 0);
-    entries(&within(&path(invocation)?, "member/wal"), invocation.uint("from"), limit.unwrap_or(usize::MAX))
+    entries(&segments, invocation.uint("from"), limit.unwrap_or(usize::MAX), output)
+}
+
+fn snap(invocation: &Invocation) -> Outcome {
+    let (output, path) = (output(invocation)?, path(invocation)?);
+    let files = locate::files(&path, FileKind::RaftSnapshot)?;
+    if files.is_empty() {
+        err(&format!(
+            "Found no .snap files in {}. A member writes the first one after --snapshot-count entries.\n",
+            path.display()
+        ));
+    }
+    snapshots(&files, output)
 }

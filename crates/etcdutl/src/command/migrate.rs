@@ -1,6 +1,6 @@
 //! `migrate`: brings the database of a stopped member to the form of another minor version.
 
-use std::path::PathBuf;
+use std::path::Path;
 
 use api::etcdserverpb::{InternalRaftRequest, Request};
 use api::raftpb::EntryType;
@@ -11,8 +11,10 @@ use etcdserver::Config;
 use mvcc::schema::{self, Bucket, Detected, StorageVersion};
 use prost::Message;
 
-use crate::cli::{Command, Exit, Flag, Invocation, Outcome, parse_int};
+use crate::cli::{Command, Exit, Flag, Invocation, Outcome, out, parse_int};
 use crate::database::{disk, lock_wait, open};
+use crate::json::Writer;
+use crate::locate;
 use crate::log::{Value, info, line};
 use crate::progress::Busy;
 
@@ -40,7 +42,16 @@ const FIRST_WRITTEN: Minor = Minor::new(3, 6);
 
 fn run(invocation: &Invocation) -> Outcome {
     let target = target(invocation.text("target-version"))?;
-    let config = Config { data_dir: PathBuf::from(invocation.text("data-dir")), ..Config::default() };
+    migrate_data_dir(invocation, target)?;
+    if invocation.text("write-out") != "json" {
+        return Ok(());
+    }
+    out(Writer::object().text("storage_version", &target.to_string()).end() + "\n")
+}
+
+fn migrate_data_dir(invocation: &Invocation, target: Minor) -> Outcome {
+    let data_dir = locate::data_dir(Path::new(invocation.text("data-dir")))?;
+    let config = Config { data_dir, ..Config::default() };
     let mut db = open(&config.db_path(), false, lock_wait(invocation.text("timeout")))?;
     let Some(current) = current(&db)? else {
         let message = "failed to detect storage version. \

@@ -151,7 +151,7 @@ fn run_status(invocation: &Invocation) -> Outcome {
     // A missing file is reported before anything else.
     exists(&path)?;
     let format = Format::of(invocation)?;
-    let status = read_status(&path, invocation)?;
+    let status = read_status(&crate::locate::database(&path)?, invocation)?;
     let row = vec![
         format!("{:x}", status.hash),
         status.revision.to_string(),

@@ -8,9 +8,9 @@ use mvcc::Revision;
 use mvcc::schema::{self, Bucket};
 use prost::Message;
 
-use super::object;
+use super::{Output, object};
 use crate::cli::{Exit, Outcome, out};
-use crate::json::{Writer, quoted};
+use crate::json::{Writer, base64, quoted};
 use gotext::quantity;
 use gotext::{quote, unquote};
 
@@ -21,7 +21,7 @@ pub(crate) struct Wanted {
     pub(crate) top: usize,
     /// Parts between slashes that make a prefix.
     pub(crate) depth: usize,
-    pub(crate) json: bool,
+    pub(crate) output: Output,
 }
 
 /// The space that one key or one prefix takes.
@@ -102,7 +102,7 @@ pub(crate) fn space(view: &bolt::View, wanted: Wanted) -> Outcome {
     let live: u64 = counts.keys.values().map(|share| share.keys).sum();
     let (prefixes, keys) = (largest(prefixes, wanted.top), largest(counts.keys, wanted.top));
     let sizes = view.sizes();
-    if wanted.json {
+    if wanted.output == Output::Json {
         let list = |shares: &[(Bytes, Share)]| {
             let items = shares.iter().map(|(name, share)| {
                 let mut object = Writer::object();
@@ -170,46 +170,87 @@ pub(crate) fn typed_key(text: &str) -> Vec<u8> {
     }
 }
 
-/// Prints every version of a key that is still stored.
-pub(crate) fn history(view: &bolt::View, wanted: &[u8]) -> Outcome {
-    let Some(bucket) = view.bucket(Bucket::Key.name()).map_err(Exit::error)? else { return Ok(()) };
-    let (mut cursor, mut found) = (bucket.cursor(), false);
-    while let Some((key, value)) = cursor.next().map_err(Exit::error)? {
-        let (revision, is_gone, kv) = record(key, value)?;
-        if kv.key != wanted {
-            continue;
+/// Which versions of a key to print, and how.
+#[derive(Clone, Debug)]
+pub(crate) struct KeyQuery {
+    pub(crate) key: Vec<u8>,
+    /// Later versions are ignored. 0 means no limit.
+    pub(crate) revision: i64,
+    pub(crate) output: Output,
+}
+
+/// A stored version of a key.
+struct KeyVersion {
+    revision: i64,
+    /// `None` for a deletion.
+    kv: Option<KeyValue>,
+}
+
+impl KeyVersion {
+    /// Keys and values are in base64, as in the JSON of `etcdctl get`.
+    fn json(&self, key: &[u8]) -> String {
+        let mut object = Writer::object();
+        object.field("key", base64(key)).field("revision", self.revision).field("deleted", self.kv.is_none());
+        if let Some(kv) = &self.kv {
+            object.field("create_revision", kv.create_revision).field("version", kv.version);
+            object.number("lease", kv.lease).field("value", base64(&kv.value));
         }
-        found = true;
-        if is_gone {
-            out(format!("revision {}: deleted\n", revision.main))?;
-            continue;
-        }
+        object.end() + "\n"
+    }
+
+    fn text(&self) -> String {
+        let Some(kv) = &self.kv else { return format!("revision {}: deleted\n", self.revision) };
         let lease = if kv.lease == 0 { String::new() } else { format!(", lease {:x}", kv.lease) };
         let size = quantity::bytes(kv.value.len() as u64);
         let what = object::name(&kv.value).unwrap_or_else(|| beginning(&kv.value));
-        out(format!("revision {}: version {}, {size}{lease}: {what}\n", revision.main, kv.version))?;
+        format!("revision {}: version {}, {size}{lease}: {what}\n", self.revision, kv.version)
     }
-    if found { Ok(()) } else { Err(Exit::error(format!("no version of {} is there", quote(wanted)))) }
 }
 
-/// Prints the value that a key had at a revision, and nothing else. Revision 0 means the newest.
-pub(crate) fn value(view: &bolt::View, wanted: &[u8], at: i64) -> Outcome {
+/// Calls `visit` with each version that the query selects, oldest first.
+fn versions(view: &bolt::View, query: &KeyQuery, mut visit: impl FnMut(KeyVersion) -> Outcome) -> Outcome {
     let Some(bucket) = view.bucket(Bucket::Key.name()).map_err(Exit::error)? else { return Ok(()) };
-    let (mut cursor, mut last) = (bucket.cursor(), None);
+    let mut cursor = bucket.cursor();
     while let Some((key, value)) = cursor.next().map_err(Exit::error)? {
         let (revision, is_gone, kv) = record(key, value)?;
-        if at != 0 && revision.main > at {
+        if query.revision != 0 && revision.main > query.revision {
             break;
         }
-        if kv.key == wanted {
-            last = (!is_gone).then_some(kv.value);
+        if kv.key == query.key {
+            visit(KeyVersion { revision: revision.main, kv: (!is_gone).then_some(kv) })?;
         }
     }
-    let last = last.ok_or_else(|| match at {
-        0 => Exit::error(format!("{} does not exist", quote(wanted))),
-        _ => Exit::error(format!("{} does not exist at revision {at}, or is compacted there", quote(wanted))),
+    Ok(())
+}
+
+/// Prints every version of a key that is still stored.
+pub(crate) fn history(view: &bolt::View, query: &KeyQuery) -> Outcome {
+    let mut found = false;
+    versions(view, query, |version| {
+        found = true;
+        out(if query.output == Output::Json { version.json(&query.key) } else { version.text() })
     })?;
-    out(object::readable(&last).map_err(Exit::error)?)
+    if found { Ok(()) } else { Err(Exit::error(format!("found no version of {}", quote(&query.key)))) }
+}
+
+/// Prints the value that a key had at a revision, and nothing else.
+pub(crate) fn value(view: &bolt::View, query: &KeyQuery) -> Outcome {
+    let mut last = None;
+    versions(view, query, |version| {
+        last = Some(version);
+        Ok(())
+    })?;
+    let Some(version @ KeyVersion { kv: Some(kv), .. }) = &last else {
+        let key = quote(&query.key);
+        return Err(Exit::error(match query.revision {
+            0 => format!("{key} does not exist"),
+            at => format!("{key} does not exist at revision {at}, or that revision has been compacted"),
+        }));
+    };
+    match query.output {
+        Output::Json => out(version.json(&query.key)),
+        Output::Text => out(object::readable(&kv.value).map_err(Exit::error)?),
+    }
 }
 
 /// The first bytes of a value, quoted.

@@ -1,6 +1,6 @@
 //! Prints the log of a member in words, entry by entry.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use api::etcdserverpb as pb;
 use api::etcdserverpb::request_op::Request as Operation;
@@ -10,24 +10,17 @@ use prost::Message;
 use wal::decoder::{Decoder, Fault, Frame};
 use wal::record::Kind;
 
+use super::Output;
 use crate::cli::{Exit, Outcome, out};
+use crate::json::Writer;
+use crate::target::failed;
 use gotext::quote;
 
 /// Prints up to `limit` entries from index `from` on, and the other records between them.
-pub(crate) fn entries(path: &Path, from: u64, limit: usize) -> Outcome {
-    let mut files = vec![path.to_owned()];
-    if path.is_dir() {
-        let listed = std::fs::read_dir(path).map_err(|error| failed(path, &error))?;
-        files = listed.filter_map(|entry| Some(entry.ok()?.path())).collect::<Vec<PathBuf>>();
-        files.retain(|file| file.extension().is_some_and(|extension| extension == "wal"));
-        files.sort();
-        if files.is_empty() {
-            return Err(Exit::error(format!("{}: there is no log here", path.display())));
-        }
-    }
+pub(crate) fn entries(files: &[PathBuf], from: u64, limit: usize, output: Output) -> Outcome {
     let (mut crc, mut shown) = (0, 0);
     for (nth, file) in files.iter().enumerate() {
-        let bytes = std::fs::read(file).map_err(|error| failed(file, &error))?;
+        let bytes = std::fs::read(file).map_err(|error| failed("read", file, &error))?;
         let mut decoder = Decoder::new(crc, bytes.len() as u64, nth + 1 == files.len());
         loop {
             let at = decoder.offset();
@@ -38,12 +31,13 @@ pub(crate) fn entries(path: &Path, from: u64, limit: usize) -> Outcome {
             let rest = &bytes[at as usize..];
             let Frame::Whole { record, len } = decoder.frame(rest).map_err(wrong)? else { break };
             let record = decoder.take(&rest[..len], record).map_err(wrong)?;
-            let Some((index, line)) = line(record.kind, record.data) else { continue };
-            if index.is_some_and(|index| index < from) {
+            let line =
+                line(record.kind, record.data).map_err(|error| wrong(Fault::Corrupt(error.to_string())))?;
+            let Some(line) = line.filter(|line| line.index.is_none_or(|index| index >= from)) else {
                 continue;
-            }
-            out(line + "\n")?;
-            shown += usize::from(index.is_some());
+            };
+            shown += usize::from(line.index.is_some());
+            out(if output == Output::Json { line.json } else { line.text } + "\n")?;
             if shown == limit {
                 return Ok(());
             }
@@ -53,35 +47,47 @@ pub(crate) fn entries(path: &Path, from: u64, limit: usize) -> Outcome {
     Ok(())
 }
 
-fn failed(path: &Path, error: &std::io::Error) -> Exit {
-    Exit::error(format!("read {}: {}", path.display(), gotext::os_words(error)))
+/// A record in both output formats.
+struct Line {
+    /// The index, if it is an entry.
+    index: Option<u64>,
+    text: String,
+    json: String,
 }
 
-/// A record in words, and its index if it is an entry.
-fn line(kind: Kind, data: &[u8]) -> Option<(Option<u64>, String)> {
-    match kind {
+/// `None` for a checksum record, which is not shown.
+fn line(kind: Kind, data: &[u8]) -> Result<Option<Line>, prost::DecodeError> {
+    let (mut object, mut index) = (Writer::object(), None);
+    let text = match kind {
         Kind::Entry => {
-            let entry = Entry::decode(data).ok()?;
-            let head = format!("entry {} term {}", entry.index(), entry.term());
-            Some((Some(entry.index()), format!("{head}: {}", of_entry(&entry))))
+            let entry = Entry::decode(data)?;
+            let summary = of_entry(&entry);
+            index = Some(entry.index());
+            object.text("type", "entry").field("index", entry.index()).field("term", entry.term());
+            object.text("summary", &summary);
+            format!("entry {} term {}: {summary}", entry.index(), entry.term())
         }
         Kind::State => {
-            let state = HardState::decode(data).ok()?;
-            let (term, vote, commit) = (state.term(), state.vote(), state.commit());
-            Some((None, format!("state: term {term}, vote {vote:x}, committed up to {commit}")))
+            let state = HardState::decode(data)?;
+            let (term, vote, commit) = (state.term(), format!("{:x}", state.vote()), state.commit());
+            object.text("type", "state").field("term", term).text("vote", &vote).field("commit", commit);
+            format!("state: term {term}, vote {vote}, committed up to {commit}")
         }
         Kind::Snapshot => {
-            let snapshot = walpb::Snapshot::decode(data).ok()?;
-            let (index, term) = (snapshot.index.unwrap_or(0), snapshot.term.unwrap_or(0));
-            Some((None, format!("snapshot: index {index}, term {term}")))
+            let snapshot = walpb::Snapshot::decode(data)?;
+            object.text("type", "snapshot").field("index", snapshot.index()).field("term", snapshot.term());
+            format!("snapshot: index {}, term {}", snapshot.index(), snapshot.term())
         }
         Kind::Metadata => {
-            let metadata = pb::Metadata::decode(data).ok()?;
-            let (member, cluster) = (metadata.node_id.unwrap_or(0), metadata.cluster_id.unwrap_or(0));
-            Some((None, format!("member {member:x} of cluster {cluster:x}")))
+            let metadata = pb::Metadata::decode(data)?;
+            let (member, cluster) =
+                (format!("{:x}", metadata.node_id()), format!("{:x}", metadata.cluster_id()));
+            object.text("type", "metadata").text("member_id", &member).text("cluster_id", &cluster);
+            format!("member {member} of cluster {cluster}")
         }
-        Kind::Crc => None,
-    }
+        Kind::Crc => return Ok(None),
+    };
+    Ok(Some(Line { index, text, json: object.end() }))
 }
 
 fn of_entry(entry: &Entry) -> String {
@@ -188,7 +194,7 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         let file = scratch.path().join("0.wal");
         std::fs::write(&file, [1; 64]).unwrap();
-        let why = entries(scratch.path(), 0, 1).unwrap_err().message.unwrap();
+        let why = entries(std::slice::from_ref(&file), 0, 1, Output::Text).unwrap_err().message.unwrap();
         assert!(why.starts_with(&format!("{} at byte 0: a record of ", file.display())), "{why}");
     }
 }

@@ -1,0 +1,132 @@
+//! Finds the file or directory that a command needs from the path that the user gave.
+//!
+//! Any of a data directory, its `member` directory, and the `snap` or `wal` directory in that is accepted. A file of
+//! another kind gets an error that names the command that reads it.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use crate::cli::Exit;
+use crate::database::exists;
+use crate::text::for_shell;
+
+/// The magic number of bbolt, and its offset in the first page.
+const BOLT_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
+const BOLT_MAGIC_OFFSET: u64 = 16;
+
+/// The kinds of files in a data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FileKind {
+    Database,
+    Segment,
+    RaftSnapshot,
+}
+
+impl FileKind {
+    /// `None` if the kind is unknown. Reading the file then reports what is wrong with it.
+    fn of(file: &Path) -> Option<FileKind> {
+        let mut magic = [0; 4];
+        let is_read = file.is_file()
+            && File::open(file).and_then(|file| file.read_exact_at(&mut magic, BOLT_MAGIC_OFFSET)).is_ok();
+        if is_read && magic == BOLT_MAGIC {
+            return Some(FileKind::Database);
+        }
+        // Only the names that etcd gives count, because users also call their backups `NAME.snap`.
+        let name = file.file_name()?.to_str()?;
+        (wal::segment::SegmentName::parse(name).map(|_| FileKind::Segment))
+            .or_else(|| wal::snap::parse_file_name(name).map(|_| FileKind::RaftSnapshot))
+    }
+
+    fn description(self) -> &'static str {
+        match self {
+            FileKind::Database => "a database",
+            FileKind::Segment => "a WAL segment",
+            FileKind::RaftSnapshot => "a raft snapshot",
+        }
+    }
+
+    fn subcommand(self) -> &'static str {
+        match self {
+            FileKind::Database => "db",
+            FileKind::Segment => "wal",
+            FileKind::RaftSnapshot => "snap",
+        }
+    }
+
+    /// Fails if the file is known to be of another kind.
+    fn require(self, file: &Path) -> Result<PathBuf, Exit> {
+        match FileKind::of(file).filter(|found| *found != self) {
+            None => Ok(file.to_owned()),
+            Some(found) => Err(Exit::error(format!(
+                "{} is {}, not {}; to read it, run: etcdutl inspect {} {}",
+                file.display(),
+                found.description(),
+                self.description(),
+                found.subcommand(),
+                for_shell(&file.to_string_lossy())
+            ))),
+        }
+    }
+}
+
+/// The `member` directory that `dir` contains, is, or is directly in.
+fn member_dir(dir: &Path) -> Option<PathBuf> {
+    let is_member = |dir: &PathBuf| dir.join("snap").is_dir() || dir.join("wal").is_dir();
+    let is_inside = dir.ends_with("snap") || dir.ends_with("wal");
+    let parent = dir.parent().filter(|_| is_inside).map(Path::to_owned);
+    [Some(dir.join("member")), Some(dir.to_owned()), parent].into_iter().flatten().find(is_member)
+}
+
+/// The database file that a path names or contains.
+pub(crate) fn database(path: &Path) -> Result<PathBuf, Exit> {
+    if !path.is_dir() {
+        return FileKind::Database.require(path);
+    }
+    let file = member_dir(path).map_or_else(|| path.join("db"), |member| member.join("snap/db"));
+    match file.try_exists() {
+        Ok(false) => Err(Exit::error(format!(
+            "{} is a directory that contains no database; give a snapshot file, or a data directory with the file \
+             member/snap/db",
+            path.display()
+        ))),
+        // Opening the file reports a missing permission.
+        Ok(true) | Err(_) => Ok(file),
+    }
+}
+
+/// The files of a kind that a path names or contains, oldest first. A directory may have none.
+pub(crate) fn files(path: &Path, kind: FileKind) -> Result<Vec<PathBuf>, Exit> {
+    exists(path)?;
+    if !path.is_dir() {
+        return Ok(vec![kind.require(path)?]);
+    }
+    // The directory and the extension are both named like the subcommand.
+    let name = kind.subcommand();
+    let dir = member_dir(path).map(|member| member.join(name)).filter(|dir| dir.is_dir());
+    let dir = dir.as_deref().unwrap_or(path);
+    let listed = std::fs::read_dir(dir).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    let mut files: Vec<PathBuf> = listed.map_err(|error| crate::target::failed("read", dir, &error))?;
+    files.retain(|file| file.extension().is_some_and(|extension| extension == name));
+    files.sort();
+    Ok(files)
+}
+
+/// The data directory for the `--data-dir` of a command that changes the database.
+pub(crate) fn data_dir(path: &Path) -> Result<PathBuf, Exit> {
+    if path.is_file() {
+        return Err(Exit::error(format!(
+            "{} is a file; --data-dir must be the directory that contains member/snap/db",
+            path.display()
+        )));
+    }
+    let member = member_dir(path).filter(|member| member.ends_with("member"));
+    let dir = member.as_deref().and_then(Path::parent).unwrap_or(path);
+    let file = etcdserver::bootstrap::database_path(dir);
+    // Opening it for writing would create a valid database without keys, which hides the loss from the next start.
+    if file.metadata().is_ok_and(|found| found.len() == 0) {
+        let remedy = etcdserver::remedy::check_and_repair(dir, None);
+        return Err(Exit::error(format!("{} is empty. {remedy}", file.display())));
+    }
+    Ok(dir.to_owned())
+}
