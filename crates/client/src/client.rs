@@ -12,6 +12,7 @@ use crate::connection::Dial;
 use crate::endpoint::{Endpoint, Scheme};
 use crate::error::Error;
 use crate::pool::Pool;
+use crate::proxy::Proxy;
 use crate::tls;
 
 /// How long a ping may stay unanswered where nothing else is said, as in gRPC.
@@ -179,6 +180,8 @@ impl Client {
             server_name: config.tls.as_ref().and_then(|tls| tls.server_name.clone()),
             keepalive_time: config.keepalive_time,
             keepalive_timeout: config.ping_limit(),
+            // As in grpc-go, no endpoint uses the proxy if the first one does not.
+            may_use_proxy: Proxy::for_grpc(&first.authority()).is_some(),
         };
         let token = match &config.credentials {
             Some(Credentials::Token(token)) => Some(token.clone()),

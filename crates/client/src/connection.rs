@@ -24,7 +24,8 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use crate::endpoint::{Endpoint, Target};
-use crate::{tcp, tls};
+use crate::proxy::{self, Proxy};
+use crate::tls;
 
 /// Settings for opening connections and keeping them alive.
 #[derive(Clone, Debug)]
@@ -33,6 +34,8 @@ pub(crate) struct Dial {
     pub(crate) server_name: Option<String>,
     pub(crate) keepalive_time: Option<Duration>,
     pub(crate) keepalive_timeout: Duration,
+    /// Whether `HTTPS_PROXY` applies to the endpoints that `NO_PROXY` does not exclude.
+    pub(crate) may_use_proxy: bool,
 }
 
 /// Time limit for one attempt to connect, as in gRPC, independent of the caller's deadline.
@@ -194,7 +197,8 @@ fn limit_silence(stream: &TcpStream, dial: &Dial) {
 }
 
 async fn connect_tcp(address: &str, dial: &Dial, until: Instant) -> Result<(Box<dyn Stream>, Ends), String> {
-    let stream = tcp::connect(address, until, None).await?;
+    let proxy = Proxy::for_grpc(address).filter(|_| dial.may_use_proxy);
+    let stream = proxy::connect_grpc(proxy, address, until).await?;
     limit_silence(&stream, dial);
     let ends =
         stream.peer_addr().and_then(|remote| Ok((remote.to_string(), stream.local_addr()?.to_string())));
@@ -260,7 +264,7 @@ async fn over(endpoint: &Endpoint, dial: &Dial, stream: Observed) -> Result<Chan
     settings.connect_with_connector(connector).await.map_err(|error| format!("transport: {error}"))
 }
 
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// Follows the frames of a server.

@@ -6,9 +6,9 @@
 //! from the caller ([`Context`]). By default there is none.
 //!
 //! Reading order: [`Config`] and [`Client`] (`client.rs`), one call with its retries (`call.rs`). Then the
-//! layers below a call: `pool.rs` (chooses a connection), `connection.rs` (opens one), `tcp.rs` (hosts with
-//! several addresses), `lookup.rs`, `endpoint.rs`, `tls.rs`. Then the layers above: `watch.rs`, `lease.rs`,
-//! `concurrency.rs`. Independent of these are `http.rs` (single HTTP/1.1 requests), `srv.rs` (endpoints from
+//! layers below a call: `pool.rs` (chooses a connection), `connection.rs` (opens one), `proxy.rs`, `tcp.rs` (hosts
+//! with several addresses), `lookup.rs`, `endpoint.rs`, `tls.rs`. Then the layers above: `watch.rs`, `lease.rs`,
+//! `concurrency.rs`. Independent of these are `http.rs` (HTTP/1.1 requests), `srv.rs` (endpoints from
 //! DNS) and `names.rs` (name lookups in static programs).
 
 // The client waits for sockets and deadlines, so it needs a clock.
@@ -25,6 +25,7 @@ mod lease;
 pub mod lookup;
 pub mod names;
 mod pool;
+pub mod proxy;
 pub mod srv;
 pub mod tcp;
 mod tls;

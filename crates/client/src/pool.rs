@@ -225,7 +225,13 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = Endpoint::parse(&listener.local_addr().unwrap().to_string());
         let keepalive_timeout = Duration::from_secs(20);
-        let dial = Dial { tls: None, server_name: None, keepalive_time: None, keepalive_timeout };
+        let dial = Dial {
+            tls: None,
+            server_name: None,
+            keepalive_time: None,
+            keepalive_timeout,
+            may_use_proxy: false,
+        };
         let pool = Pool::new(vec![endpoint], dial);
         let (first, _server) = tokio::join!(pool.pick(None, true), accept(&listener, &FOUR_CALLS));
         let (first, _place) = first.unwrap();

@@ -24,7 +24,7 @@ pub(crate) async fn ask(
     };
     let url = format!("{scheme}://{}/metrics", target.authority());
     let request = Request::get(url).body(Empty::<Bytes>::new()).map_err(|error| error.to_string())?;
-    http::send(&tls.cloned().unwrap_or_default(), request, until).await
+    http::send_via(http::Route::LikeGrpc, &tls.cloned().unwrap_or_default(), request, until).await
 }
 
 /// The text of an answer.

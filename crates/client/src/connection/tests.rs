@@ -37,7 +37,8 @@ async fn connected() -> (Connection, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = Endpoint::parse(&listener.local_addr().unwrap().to_string());
     let keepalive_timeout = Duration::from_secs(20);
-    let settings = Dial { tls: None, server_name: None, keepalive_time: None, keepalive_timeout };
+    let settings =
+        Dial { tls: None, server_name: None, keepalive_time: None, keepalive_timeout, may_use_proxy: false };
     let (connection, server) = tokio::join!(dial(&endpoint, &settings), accept(&listener, &[]));
     (connection.unwrap(), server)
 }
@@ -64,7 +65,13 @@ async fn the_system_ends_connections_with_keepalives_that_are_not_acknowledged()
     let (listener, limit) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Duration::from_secs(6));
     for (keepalive_time, expected) in [(None, None), (Some(limit), Some(limit))] {
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let settings = Dial { tls: None, server_name: None, keepalive_time, keepalive_timeout: limit };
+        let settings = Dial {
+            tls: None,
+            server_name: None,
+            keepalive_time,
+            keepalive_timeout: limit,
+            may_use_proxy: false,
+        };
         limit_silence(&stream, &settings);
         assert_eq!(SockRef::from(&stream).tcp_user_timeout().unwrap(), expected);
     }

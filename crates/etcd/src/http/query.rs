@@ -32,24 +32,7 @@ impl Query {
 }
 
 fn unescape(text: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((first, tail)) = rest.split_first() {
-        rest = tail;
-        match first {
-            b'+' => bytes.push(b' '),
-            b'%' => {
-                let digits = std::str::from_utf8(tail.get(..2)?).ok()?;
-                // `from_str_radix` also takes a sign.
-                if digits.starts_with('+') {
-                    return None;
-                }
-                bytes.push(u8::from_str_radix(digits, 16).ok()?);
-                rest = &tail[2..];
-            }
-            byte => bytes.push(*byte),
-        }
-    }
+    let bytes = ::client::http::percent_decode(&text.replace('+', " "))?;
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 

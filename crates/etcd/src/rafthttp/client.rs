@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use ::client::proxy::{self, Proxy, Target};
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Method, Request, Response, header};
 use bytes::Bytes;
@@ -19,7 +20,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::UnixStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{Instant, Sleep};
 
 use crate::config::value::Address;
@@ -51,13 +52,23 @@ pub(crate) struct Dialer {
     tls: ClientTls,
     /// The address that connections come from; the system's choice if there is none.
     from: Option<IpAddr>,
+    /// Whether the proxy variables are ignored.
+    is_direct: bool,
     waiting: Waiting,
 }
 
 impl Dialer {
     /// `timeout` bounds the time until a connection is established.
     pub(crate) fn new(timeout: Duration, tls: ClientTls) -> Dialer {
-        Dialer { timeout, stall: TIMEOUT, silence: TIMEOUT, tls, from: None, waiting: Waiting::default() }
+        Dialer {
+            timeout,
+            stall: TIMEOUT,
+            silence: TIMEOUT,
+            tls,
+            from: None,
+            is_direct: false,
+            waiting: Waiting::default(),
+        }
     }
 
     /// The same, with the time-outs of `--raft-read-timeout` and `--raft-write-timeout`. Members that have them
@@ -86,8 +97,25 @@ impl Dialer {
         Dialer { tls: self.tls.checking(host), waiting: Waiting::default(), ..self.clone() }
     }
 
+    /// The same, with connections that never use a proxy.
+    pub(crate) fn direct(self) -> Dialer {
+        Dialer { is_direct: true, waiting: Waiting::default(), ..self }
+    }
+
+    fn proxy(&self, url: &Address) -> Option<&'static Proxy> {
+        if self.is_direct { None } else { proxy_for(url) }
+    }
+
+    /// A request in the form that the connections to this URL need.
+    fn adapted(&self, url: &Address, mut request: Request<Body>) -> Request<Body> {
+        if let Some(proxy) = self.proxy(url) {
+            proxy.adapt(&mut request, target(url));
+        }
+        request
+    }
+
     /// A connection to the host of a URL.
-    pub(crate) async fn connect(&self, url: &Address) -> Result<BoxedIo, String> {
+    async fn connect(&self, url: &Address) -> Result<BoxedIo, String> {
         if url.is_unix() {
             let late = |_| format!("dial unix {}: i/o timeout", url.host);
             let socket =
@@ -96,13 +124,34 @@ impl Dialer {
                 socket.map_err(|error| format!("dial unix {}: connect: {}", url.host, os_words(&error)))?;
             return self.secured(url, Timed::new(socket, self.stall)).await;
         }
-        let socket = ::client::tcp::connect(&url.host, Instant::now() + self.timeout, self.from).await?;
-        prepare(&socket).map_err(|error| format!("dial tcp {}: {}", url.host, os_words(&error)))?;
-        self.secured(url, Timed::new(socket, self.stall)).await
+        match self.proxy(url) {
+            Some(proxy) => {
+                self.secured(url, self.connect_proxy(proxy, url).await.map_err(proxy::failure)?).await
+            }
+            None => self.secured(url, self.connect_tcp(&url.host).await?).await,
+        }
+    }
+
+    async fn connect_tcp(&self, address: &str) -> Result<Timed<TcpStream>, String> {
+        let socket = ::client::tcp::connect(address, Instant::now() + self.timeout, self.from).await?;
+        prepare(&socket).map_err(|error| format!("dial tcp {address}: {}", os_words(&error)))?;
+        Ok(Timed::new(socket, self.stall))
+    }
+
+    async fn connect_proxy(&self, proxy: &Proxy, url: &Address) -> Result<BoxedIo, String> {
+        let socket = self.connect_tcp(&proxy.address()).await?;
+        let mut io: BoxedIo = match proxy.tls_name() {
+            Some(name) => Box::new(self.tls.checking(name).connect(name, socket).await?),
+            None => Box::new(socket),
+        };
+        // The proxy has to dial the peer before it responds.
+        let until = Instant::now() + self.timeout + self.silence;
+        proxy.prepare(&mut io, target(url), until).await.map_err(|error| error.to_string())?;
+        Ok(io)
     }
 
     /// Adds TLS to a connection, if the URL requires that.
-    async fn secured<S>(&self, url: &Address, io: Timed<S>) -> Result<BoxedIo, String>
+    async fn secured<S>(&self, url: &Address, io: S) -> Result<BoxedIo, String>
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
@@ -114,7 +163,7 @@ impl Dialer {
     }
 
     /// A connection that requests can be made on.
-    pub(crate) async fn open(&self, url: &Address) -> Result<SendRequest<Body>, String> {
+    async fn open(&self, url: &Address) -> Result<SendRequest<Body>, String> {
         let io = self.connect(url).await?;
         let (sender, connection) = http1::Builder::new()
             .title_case_headers(true)
@@ -135,7 +184,7 @@ impl Dialer {
         timeout: Duration,
     ) -> Result<Response<Incoming>, String> {
         let mut sender = self.open(url).await?;
-        answer(sender.send_request(request), timeout).await
+        answer(sender.send_request(self.adapted(url, request)), timeout).await
     }
 
     /// One request and its whole answer, on a connection that an earlier one has left if there is any. See
@@ -151,6 +200,15 @@ impl Dialer {
         self.waiting.put(kept);
         Ok(answer)
     }
+}
+
+fn target(url: &Address) -> Target<'_> {
+    Target { address: &url.host, is_tls: url.is_secure() }
+}
+
+/// The proxy that the environment selects for a peer URL.
+pub(super) fn proxy_for(url: &Address) -> Option<&'static Proxy> {
+    if url.is_unix() { None } else { Proxy::for_http(target(url)) }
 }
 
 /// Connections that wait for the next request, each since when; the latest is the last. A follower may pass on
@@ -201,6 +259,7 @@ impl Kept {
         make: impl Fn() -> Request<Body>,
         (max, timeout): (usize, Duration),
     ) -> Result<Response<Bytes>, String> {
+        let make = || dialer.adapted(url, make());
         let again = self.0.take().filter(|connection| leads_to(connection, url));
         let mut answered = None;
         if let Some((_, mut sender)) = again

@@ -175,9 +175,11 @@ impl Urls {
         self.all.get(self.at).cloned()
     }
 
-    /// `HOST:PORT` of each; `None` when one of them is a socket file.
+    /// `HOST:PORT` of each; `None` when one of them is a socket file or behind a proxy.
     pub(crate) fn hosts(&self) -> Option<Vec<String>> {
-        self.all.iter().map(|url| (!url.is_unix()).then(|| url.host.clone())).collect()
+        // Behind a proxy, a refused direct connection may come from a firewall while the peer is alive.
+        let is_direct_tcp = |url: &Address| !url.is_unix() && super::client::proxy_for(url).is_none();
+        self.all.iter().map(|url| is_direct_tcp(url).then(|| url.host.clone())).collect()
     }
 
     /// Goes on to the next address, if `url` is still the one in use.

@@ -13,6 +13,9 @@ use api::otlp::{
     ExportTraceServiceRequest, ExportTraceServiceResponse, InstrumentationScope, KeyValue, Resource,
     ResourceSpans, ScopeSpans, Span,
 };
+use client::proxy::{self, Proxy};
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::client::Grpc;
@@ -121,7 +124,11 @@ impl Exporter {
         let runtime = runtime::of_one_thread()?;
         let run = move || {
             runtime.block_on(async {
-                let sender = Sender { channel: channel.connect_lazy(), resource, lost };
+                let sender = Sender {
+                    channel: channel.connect_with_connector_lazy(tower::service_fn(connect)),
+                    resource,
+                    lost,
+                };
                 sender.run(spans, stopped).await;
             });
         };
@@ -147,6 +154,14 @@ fn channel(address: &str) -> Option<Endpoint> {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
     endpoint.uri().port_u16()?;
     Some(endpoint.connect_timeout(TRY_TIMEOUT).timeout(TRY_TIMEOUT))
+}
+
+/// Connects to the collector, through `HTTPS_PROXY` like every gRPC client.
+async fn connect(uri: hyper::Uri) -> Result<TokioIo<TcpStream>, String> {
+    let address = uri.authority().map_or("", |authority| authority.as_str());
+    proxy::connect_grpc(Proxy::for_grpc(address), address, Instant::now() + TRY_TIMEOUT)
+        .await
+        .map(TokioIo::new)
 }
 
 /// Counts the dropped spans, and logs them.

@@ -320,7 +320,7 @@ async fn connect(
         has_profiles: given.switch("enable-pprof"),
         metrics: metrics::Thread::new(false),
         counters: Counters::default(),
-        dialer: Dialer::new(DIAL_TIMEOUT, dialling),
+        dialer: Dialer::new(DIAL_TIMEOUT, dialling).direct(),
         dials_tls,
         chosen,
     })
