@@ -145,7 +145,7 @@ fn settings(invocation: &Invocation) -> String {
 }
 
 /// Flags that were not given take their values from the environment.
-fn take_environment(invocation: &mut Invocation) -> Outcome {
+pub(crate) fn take_environment(invocation: &mut Invocation) -> Outcome {
     let flags = invocation.inherited();
     let given: Vec<&str> =
         flags.iter().map(|flag| flag.name).filter(|name| invocation.is_given(name)).collect();

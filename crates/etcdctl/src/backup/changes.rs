@@ -27,6 +27,22 @@ impl Change {
     }
 }
 
+/// Identifies a change without disclosing it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Fingerprint {
+    pub(super) revision: i64,
+    /// The hash of the events, in hexadecimal. The time when they were received is not part of it.
+    pub(super) sha256: String,
+}
+
+impl Fingerprint {
+    pub(super) fn of(change: &Change) -> Fingerprint {
+        let mut hash = Sha256::new();
+        change.events.iter().for_each(|event| hash.update(event.encode_length_delimited_to_vec()));
+        Fingerprint { revision: change.revision(), sha256: super::record::hex(hash) }
+    }
+}
+
 /// A change file that is being built in memory.
 #[derive(Debug)]
 pub(crate) struct Writer {

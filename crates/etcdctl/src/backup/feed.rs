@@ -18,6 +18,8 @@ use super::changes::Change;
 pub(super) const ANSWER_WAIT: Duration = Duration::from_secs(10);
 /// Longest wait for the first changes where there are many: Go's servers read all of them before they answer.
 const HISTORY_WAIT: Duration = Duration::from_secs(300);
+/// Longest wait for a change that probably does not exist. Upstream sends history every 100 ms.
+const COMPACTED_WAIT: Duration = Duration::from_secs(1);
 
 /// All changes from a revision on.
 pub(super) struct Feed {
@@ -44,7 +46,7 @@ pub(super) enum Told {
 }
 
 /// Unix time in milliseconds.
-pub(super) fn now() -> i64 {
+pub(crate) fn now() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64
 }
 
@@ -58,18 +60,39 @@ impl Feed {
         count: usize,
         present: i64,
     ) -> Result<Begun, Exit> {
-        let mut feed = Feed::open(client, revision, present).await?;
+        let feed = Feed::open(client, revision, present).await?;
         let is_long = present - revision >= i64::try_from(count).unwrap_or(i64::MAX);
         let wait = if is_long { HISTORY_WAIT } else { ANSWER_WAIT };
+        feed.first(count, wait).await
+    }
+
+    /// Opens a feed at the current revision, and waits for the change of that revision.
+    ///
+    /// A revision that is also the compact revision may have no change: `--bump-revision` creates such a revision.
+    pub(super) async fn begin_at_present(
+        client: &Client,
+        present: i64,
+        is_compacted: bool,
+    ) -> Result<Begun, Exit> {
+        // The first revision is that of an empty store, and has no change.
+        let count = usize::from(present > 1);
+        if is_compacted {
+            Feed::open(client, present, present).await?.first(count, COMPACTED_WAIT).await
+        } else {
+            Feed::begin(client, present, count, present).await
+        }
+    }
+
+    async fn first(mut self, count: usize, wait: Duration) -> Result<Begun, Exit> {
         let mut changes = Vec::new();
         while changes.len() < count {
-            let Ok(told) = timeout(wait, feed.next()).await else { break };
+            let Ok(told) = timeout(wait, self.next()).await else { break };
             match told? {
                 Told::Changes(more, _) => changes.extend(more),
                 Told::Compacted(oldest) => return Ok(Begun::Compacted(oldest)),
             }
         }
-        Ok(Begun::Changes(feed, changes))
+        Ok(Begun::Changes(self, changes))
     }
 
     /// Asks one endpoint after the other: a learner refuses to be watched, and so does a member that does not follow
@@ -106,7 +129,7 @@ impl Feed {
     /// so is a lost connection.
     pub(super) async fn next(&mut self) -> Result<Told, Exit> {
         let answer = self.answers.message().await.map_err(|status| Exit::error(Error::of_stream(&status)))?;
-        let answer = answer.ok_or_else(|| Exit::error("the watch has ended"))?;
+        let answer = answer.ok_or_else(|| Exit::error("the member closed the watch"))?;
         if answer.compact_revision > 0 {
             return Ok(Told::Compacted(answer.compact_revision));
         }

@@ -14,17 +14,35 @@
 //! directory.
 //!
 //! Reading order: this file (names), `changes.rs` (content), `store.rs` (where they are), `feed.rs` (how changes
-//! arrive), `keep.rs` (how files come about), `past.rs` (how a revision is found in them).
+//! arrive), `keep.rs` (the writer's loop, with `resume.rs`, `snapshot.rs` and `retention.rs`), `past.rs` (how a
+//! revision is found in the files).
 
+mod auth;
 mod changes;
+pub(crate) mod checkpoint;
+pub(crate) mod duration;
+pub(crate) mod encryption;
 mod feed;
 mod keep;
+mod log;
+pub(crate) mod metrics;
 pub(crate) mod past;
+pub(crate) mod policy;
+mod probe;
+mod record;
+mod resume;
+mod retention;
 mod s3;
+mod schedule;
+mod snapshot;
+pub(crate) mod status;
 mod store;
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
 pub(crate) use changes::Change;
-pub(crate) use keep::{Keep, keep};
+pub(crate) use keep::{Job, Keep, keep};
 pub(crate) use past::{Past, Wanted};
 pub(crate) use s3::Settings;
 pub(crate) use store::{Local, Store};
@@ -39,6 +57,8 @@ pub(crate) struct Life {
     pub(crate) full: Vec<Full>,
     /// Changes, in order.
     pub(crate) changes: Vec<Changes>,
+    /// Whether its files are encrypted.
+    pub(crate) encrypted: bool,
 }
 
 /// A full copy.
@@ -105,7 +125,8 @@ impl Life {
     }
 
     fn path(&self, file: &str) -> String {
-        format!("{}/{file}", self.name)
+        let suffix = if self.encrypted { encryption::SUFFIX } else { "" };
+        format!("{}/{file}{suffix}", self.name)
     }
 
     /// Paths of all its files in the store.
@@ -135,23 +156,28 @@ fn life_of(directory: &str) -> Option<(i64, u64)> {
 
 /// All lives that have files, oldest first. Files that do not belong to a backup are ignored.
 pub(crate) fn lives(names: &[String]) -> Vec<Life> {
-    let mut lives: Vec<Life> = Vec::new();
+    let mut found: BTreeMap<(&str, bool), Life> = BTreeMap::new();
     let mut names: Vec<&String> = names.iter().collect();
     names.sort();
     for path in names {
         let Some((directory, file)) = path.split_once('/') else { continue };
         let Some((_, cluster)) = life_of(directory) else { continue };
+        let encrypted = file.ends_with(encryption::SUFFIX);
+        let file = file.strip_suffix(encryption::SUFFIX).unwrap_or(file);
         let (full, changes) = (Full::parse(file), Changes::parse(file));
         if full.is_none() && changes.is_none() {
             continue;
         }
-        if lives.last().is_none_or(|life| life.name != directory) {
-            lives.push(Life { name: directory.into(), cluster, ..Life::default() });
-        }
-        let life = lives.last_mut().expect("there is one now");
+        let new = || Life { name: directory.into(), cluster, encrypted, ..Life::default() };
+        let life = found.entry((directory, encrypted)).or_insert_with(new);
         life.full.extend(full);
         life.changes.extend(changes);
     }
+    // The writer never mixes the two forms in a directory. The rarer one is what somebody converted with `age`.
+    let rarity = |life: &Life| Reverse(life.full.len() + life.changes.len());
+    let mut lives: Vec<Life> = found.into_values().collect();
+    lives.sort_by_key(|life| (life.name.clone(), rarity(life)));
+    lives.dedup_by(|later, first| later.name == first.name);
     lives
 }
 
@@ -186,6 +212,17 @@ mod tests {
         assert!(!are_of_several(&[one.clone(), restored.clone()]));
         assert!(are_of_several(&[one.clone(), beside]));
         assert!(are_of_several(&[one, restored, life(50, 1, 60)]));
+    }
+
+    #[test]
+    fn a_file_that_was_converted_in_place_does_not_hide_the_others() {
+        for encrypted in [false, true] {
+            let full = vec![Full { revision: 1, at: 10 }, Full { revision: 2, at: 20 }];
+            let life = Life { full, encrypted, ..Life::new(5, 7) };
+            let mut names = life.files();
+            names.push(Life { encrypted: !encrypted, ..life.clone() }.files().remove(0));
+            assert_eq!(lives(&names), [life]);
+        }
     }
 
     #[test]

@@ -103,6 +103,48 @@ pub(super) fn reach(life: &Life, full: &Full) -> i64 {
     last
 }
 
+/// Consecutive revisions that can each be restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RestorableRange {
+    pub(crate) first: i64,
+    pub(crate) last: i64,
+    /// When the first full snapshot of the range was taken, in Unix milliseconds.
+    pub(crate) since: i64,
+    /// When the newest file of the range was written, in Unix milliseconds.
+    pub(crate) until: i64,
+}
+
+/// The revisions that can be restored if all files are intact, in ascending order. A snapshot may also hold
+/// uncompacted revisions before its own, which its name does not show.
+pub(crate) fn restorable_ranges(life: &Life) -> Vec<RestorableRange> {
+    restorable_ranges_with_history(life, |full| full.revision)
+}
+
+/// Like [`restorable_ranges`], for callers that know the oldest revision that each snapshot holds.
+pub(crate) fn restorable_ranges_with_history(
+    life: &Life,
+    oldest_revision: impl Fn(&Full) -> i64,
+) -> Vec<RestorableRange> {
+    let from_snapshot = |full: &Full| {
+        let last = reach(life, full);
+        let applied = life.changes.iter().filter(|changes| (full.revision..=last).contains(&changes.last));
+        let until = applied.map(|changes| changes.at).fold(full.at, i64::max);
+        RestorableRange { first: oldest_revision(full), last, since: full.at, until }
+    };
+    let mut ranges: Vec<_> = life.full.iter().map(from_snapshot).collect();
+    ranges.retain(|range| range.first <= range.last);
+    ranges.sort_by_key(|range| (range.first, range.since));
+    ranges.dedup_by(|next, merged| {
+        let is_adjacent = next.first <= merged.last.saturating_add(1);
+        if is_adjacent {
+            merged.last = merged.last.max(next.last);
+            merged.until = merged.until.max(next.until);
+        }
+        is_adjacent
+    });
+    ranges
+}
+
 fn of_revision(lives: &[Life], revision: i64) -> Result<Vec<Past>, Exit> {
     let mut found = Vec::new();
     // The newest life that had this revision comes first. If changes do not lead to the revision, a later full
@@ -202,7 +244,7 @@ pub(crate) async fn read(store: &Store, file: &str) -> Result<Vec<Change>, Exit>
 
 /// Reads a file to its end and verifies its checksum.
 pub(crate) async fn verify(store: &Store, file: &str) -> Result<(), Exit> {
-    if file.ends_with(".bin") {
+    if !file.contains("/full-") {
         return read(store, file).await.map(drop);
     }
     let mut check = Check::default();

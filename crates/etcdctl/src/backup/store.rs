@@ -13,8 +13,11 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path as Name;
 use object_store::{ObjectStore, ObjectStoreExt, WriteMultipart};
 
+use super::checkpoint::Checkpoint;
+use super::encryption::{self, Decryption, DecryptionError, Identities};
+use super::log::log;
 use super::s3::{Settings, bucket_of};
-use super::{Changes, Full, life_of};
+use super::{Changes, Full, life_of, lives};
 
 /// Size of one part of a large upload.
 const PART: usize = 8 << 20;
@@ -31,6 +34,8 @@ pub(crate) struct Store {
     /// The folder, if the store is one.
     folder: Option<PathBuf>,
     shown: String,
+    /// Set for commands that read the content of files.
+    identities: Option<Arc<Identities>>,
 }
 
 impl Store {
@@ -44,6 +49,7 @@ impl Store {
                 prefix: prefix.trim_matches('/').into(),
                 folder: None,
                 shown: place.into(),
+                identities: None,
             });
         }
         if place.contains("://") {
@@ -60,6 +66,7 @@ impl Store {
             prefix: String::new(),
             folder: Some(folder),
             shown: place.into(),
+            identities: None,
         })
     }
 
@@ -72,8 +79,47 @@ impl Store {
         move |error| Exit::error(format!("{at}: {}", root_of(&error)))
     }
 
+    /// The directory or URL, as it was given.
+    pub(crate) fn location(&self) -> &str {
+        &self.shown
+    }
+
+    /// Makes the reading methods decrypt with these keys, and `list` fail if they do not fit the repository.
+    pub(crate) fn with_identities(self, identities: Identities) -> Store {
+        Store { identities: Some(Arc::new(identities)), ..self }
+    }
+
     /// All files, as `DIRECTORY/FILE`.
     pub(crate) async fn list(&self) -> Result<Vec<String>, Exit> {
+        let names = self.names().await?;
+        if let Some(identities) = &self.identities {
+            self.check_identities(identities, &names).await?;
+        }
+        Ok(names)
+    }
+
+    /// Reports a missing or wrong identity once, so that it is not mistaken for corruption of every file.
+    async fn check_identities(&self, identities: &Identities, names: &[String]) -> Result<(), Exit> {
+        let mut is_rejected = false;
+        for life in lives(names).iter().rev().filter(|life| life.encrypted) {
+            if identities.is_empty() {
+                return Err(identities.mismatch(&self.shown));
+            }
+            // Each set of recipients has a snapshot of its own.
+            let snapshots = life.full.iter().rev().map(Full::name);
+            for name in life.changes.last().map(Changes::name).into_iter().chain(snapshots) {
+                // An unreadable file says nothing about the keys. The command reports it if it needs it.
+                let Ok(head) = self.head(&life.path(&name)).await else { continue };
+                match identities.try_header(&head) {
+                    Ok(()) => return Ok(()),
+                    Err(error) => is_rejected |= error == DecryptionError::NoMatchingKey,
+                }
+            }
+        }
+        if is_rejected { Err(identities.mismatch(&self.shown)) } else { Ok(()) }
+    }
+
+    async fn names(&self) -> Result<Vec<String>, Exit> {
         if let Some(folder) = &self.folder {
             return files_in(folder).map_err(|error| Exit::error(format!("{}: {error}", self.shown)));
         }
@@ -92,16 +138,46 @@ impl Store {
     pub(crate) fn must_have(&self, life: &str) -> Result<(), Exit> {
         match &self.folder {
             Some(folder) if !folder.join(life).is_dir() => {
-                let remedy = "mount its volume again, or start the backup again for a new one there";
-                Err(Exit::error(format!("{}: the directory {life} is gone: {remedy}", self.shown)))
+                let remedy = "mount its volume again, or restart the backup to start a new timeline there";
+                Err(Exit::error(format!("{}: the timeline {life} is missing: {remedy}", self.shown)))
             }
             _ => Ok(()),
         }
     }
 
+    /// The content of a file, decrypted if necessary.
     pub(crate) async fn read(&self, file: &str) -> Result<Bytes, Exit> {
+        if file.ends_with(encryption::SUFFIX) {
+            let mut content = Vec::new();
+            let append = |piece: Bytes| {
+                content.extend_from_slice(&piece);
+                Ok(())
+            };
+            self.pieces(file, append).await?;
+            return Ok(content.into());
+        }
         let answer = self.inner.get(&self.name(file)).await.map_err(self.refused(file))?;
         answer.bytes().await.map_err(self.refused(file))
+    }
+
+    /// The content of a small, unencrypted file that need not exist.
+    pub(super) async fn read_optional(&self, file: &str) -> Result<Option<Bytes>, Exit> {
+        match self.inner.get(&self.name(file)).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            found => found.map_err(self.refused(file))?.bytes().await.map(Some).map_err(self.refused(file)),
+        }
+    }
+
+    /// The start of an encrypted file as it is stored, long enough to include the header.
+    pub(super) async fn head(&self, file: &str) -> Result<Vec<u8>, Exit> {
+        let answer = self.inner.get(&self.name(file)).await.map_err(self.refused(file))?;
+        let (mut pieces, mut head) = (answer.into_stream(), Vec::new());
+        while head.len() < encryption::LOOKAHEAD
+            && let Some(piece) = pieces.try_next().await.map_err(self.refused(file))?
+        {
+            head.extend_from_slice(&piece);
+        }
+        Ok(head)
     }
 
     pub(crate) async fn write(&self, file: &str, bytes: Vec<u8>) -> Result<(), Exit> {
@@ -112,6 +188,18 @@ impl Store {
         match self.inner.delete(&self.name(file)).await {
             Err(object_store::Error::NotFound { .. }) => Ok(()),
             result => result.map_err(self.refused(file)),
+        }
+    }
+
+    /// Removes the directory of a timeline, unless it holds other files. Buckets have no directories.
+    pub(super) fn remove_directory(&self, life: &str) -> Result<(), Exit> {
+        use std::io::ErrorKind::{DirectoryNotEmpty, NotFound};
+        let Some(folder) = &self.folder else { return Ok(()) };
+        match std::fs::remove_dir(folder.join(life)) {
+            Err(error) if !matches!(error.kind(), DirectoryNotEmpty | NotFound) => {
+                Err(Exit::error(format!("{}/{life}: {error}", self.shown)))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -126,22 +214,25 @@ impl Store {
                     && file.metadata()?.modified()?.elapsed().is_ok_and(|age| age > UNFINISHED_WAIT)
                 {
                     std::fs::remove_file(file.path())?;
+                    log(&format!("deleted {} (left unfinished by an earlier run)", file.path().display()));
                 }
             }
         }
         Ok(())
     }
 
-    /// Begins a file that is too large for memory.
-    pub(crate) async fn begin(&self, file: &str) -> Result<Upload, Exit> {
+    /// Begins a file of about `size` bytes that is too large for memory.
+    pub(crate) async fn begin(&self, file: &str, size: u64) -> Result<Upload, Exit> {
         let upload = self.inner.put_multipart(&self.name(file)).await.map_err(self.refused(file))?;
-        let writer = WriteMultipart::new_with_chunk_size(upload, PART);
+        // S3 allows 10,000 parts.
+        let part = usize::try_from(size / 9000).unwrap_or(usize::MAX).max(PART);
+        let writer = WriteMultipart::new_with_chunk_size(upload, part);
         Ok(Upload { writer, store: self.clone(), file: file.into() })
     }
 
-    /// The file itself if the store is a folder, else a copy of it at `copy`.
+    /// The file itself if it is unencrypted and in a directory, else a decrypted copy of it at `copy`.
     pub(crate) async fn local(&self, file: &str, copy: &Path) -> Result<Local, Exit> {
-        if let Some(folder) = &self.folder {
+        if let Some(folder) = self.folder.as_ref().filter(|_| !file.ends_with(encryption::SUFFIX)) {
             return Ok(Local { path: folder.join(file), is_copy: false });
         }
         let written = |error: std::io::Error| Exit::error(format!("{}: {error}", copy.display()));
@@ -151,7 +242,7 @@ impl Store {
         Ok(local)
     }
 
-    /// Reads a file that is too large for memory.
+    /// Reads a file that is too large for memory, decrypted if necessary.
     pub(crate) async fn pieces(
         &self,
         file: &str,
@@ -159,10 +250,17 @@ impl Store {
     ) -> Result<(), Exit> {
         let answer = self.inner.get(&self.name(file)).await.map_err(self.refused(file))?;
         let mut pieces = answer.into_stream();
+        let no_identities = Identities::default();
+        let identities = self.identities.as_deref().unwrap_or(&no_identities);
+        let mut decryption = file.ends_with(encryption::SUFFIX).then(|| Decryption::new(identities));
+        let undecryptable = |error: DecryptionError| Exit::error(format!("{file}: {error}"));
         while let Some(piece) = pieces.try_next().await.map_err(self.refused(file))? {
-            take(piece)?;
+            match &mut decryption {
+                Some(decryption) => take(decryption.push(&piece).map_err(undecryptable)?)?,
+                None => take(piece)?,
+            }
         }
-        Ok(())
+        decryption.map_or(Ok(()), |decryption| take(decryption.finish().map_err(undecryptable)?))
     }
 }
 
@@ -238,7 +336,9 @@ fn files_in(folder: &Path) -> std::io::Result<Vec<String>> {
 /// and so on) and does not list it.
 fn is_unfinished(name: &str) -> bool {
     name.rsplit_once('#').is_some_and(|(file, nth)| {
-        nth.parse::<u32>().is_ok() && (Full::parse(file).is_some() || Changes::parse(file).is_some())
+        let file = file.strip_suffix(encryption::SUFFIX).unwrap_or(file);
+        let is_ours = Full::parse(file).is_some() || Changes::parse(file).is_some();
+        nth.parse::<u32>().is_ok() && (is_ours || Checkpoint::is_name(file))
     })
 }
 

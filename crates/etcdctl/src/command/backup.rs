@@ -1,63 +1,76 @@
 //! `backup` and the commands below it.
 
+mod flags;
 mod restore;
+mod status;
 mod verify;
+mod write;
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use etcdutl::cli::{Command, Exit, Flag, Invocation, Kind, Outcome, out};
 use etcdutl::command::copy_member;
 
-use crate::backup::{Keep, Settings, Store, keep, lives, past};
-use crate::global::{Session, block_on, file};
+use crate::backup::{Settings, Store, lives, past};
+use crate::global::{block_on, file};
 
 pub(super) static COMMAND: Command = Command {
     name: "backup",
-    usage: "<folder | s3://bucket/prefix> [options]",
+    usage: "<directory | s3://bucket/prefix> [options]",
     short: "Keeps a backup of which any revision can be restored",
-    long: "Saves the database of the cluster now and then, and every change in between, until it is told to end. Ended and
-started again it goes on where it was. `etcdctl backup restore` makes a data directory as of any revision or moment.
+    long: "Saves a full snapshot at regular intervals and every change in between, until it is stopped. The next run resumes
+where the last one ended. `etcdctl backup restore` restores any saved revision or time.
+
+The repository remembers --keep and the recipients, so later runs can omit them. Nothing is deleted until --keep has been
+given. Durations take the units s, m, h, d and w.
 
 A bucket is reached with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_REGION if it has one.
 
-With --data-dir, as in etcd 3.3, it copies the directory of a member that does not run.",
-    examples: "  # Goes on until it is ended: run it as a service
-  etcdctl backup /backups
+With --data-dir, it copies the data directory of a stopped member instead, as in etcd 3.3.",
+    examples: "  # Run as a service, and keep a week of history
+  etcdctl backup /backups --keep 7d
 
-  # Saves what is new and ends: run it by cron
+  # Save what is new and exit, for cron
   etcdctl backup /backups --once
 
-  # As everything was at noon
-  etcdctl backup restore /backups --time 2026-01-31T12:00:00Z --data-dir /var/lib/etcd",
+  # Encrypt a new repository to the age public keys in a file
+  etcdctl backup /encrypted-backups --keep 7d --recipients-file recipients.txt
+
+  # Show what can be restored
+  etcdctl backup status /backups",
     group: super::MAINTENANCE,
     is_new: true,
     persistent: &[
+        Flag::new(Kind::Texts, "identity", "", "age identity file that decrypts the backup, for restore and verify"),
         Flag::switch("instance-credentials", "ask the metadata service of this machine for the bucket's credentials"),
         Flag::text("s3-cacert", "", "file of the certificates that the bucket's is checked against"),
         Flag::text("s3-endpoint", "", "URL of the service that has the bucket (default: Amazon's)"),
         Flag::text("s3-region", "", "region of the bucket (default: that of AWS_REGION)"),
     ],
     flags: &[
-        Flag::text("backup-dir", "", "with --data-dir: the directory to make"),
-        Flag::text("backup-wal-dir", "", "with --data-dir: the directory for the copy of the log"),
-        Flag::text("data-dir", "", "copy the directory of a member that does not run"),
-        Flag::new(Kind::Duration, "flush-every", "5s", "how long changes may wait before they are written"),
-        Flag::new(Kind::Duration, "full-every", "24h", "how often the whole database is saved"),
-        Flag::new(Kind::Duration, "keep", "168h", "how far back every revision can be restored"),
-        Flag::switch("once", "end when everything up to now is saved"),
-        Flag::text("wal-dir", "", "with --data-dir: the directory of its log"),
-        Flag::new(Kind::Bool, "with-v3", "true", "taken for compatibility: keys are always copied"),
+        Flag::text("backup-dir", "", "with --data-dir: the directory to create"),
+        Flag::text("backup-wal-dir", "", "with --data-dir: the directory for the copy of the WAL"),
+        Flag::text("data-dir", "", "copy the data directory of a stopped member"),
+        Flag::text("flush-every", "5s", "how long changes may be buffered before they are written"),
+        Flag::text("full-every", "24h", "interval between full snapshots"),
+        Flag::text("keep", "", "retention, such as 7d or forever; older files are deleted (default: as recorded)"),
+        Flag::text("metrics-addr", "", "HOST:PORT on which to serve Prometheus metrics at /metrics"),
+        Flag::switch("once", "exit when everything up to now is saved"),
+        Flag::new(Kind::Texts, "recipient", "", "age public key to encrypt to; can be repeated (default: as recorded)"),
+        Flag::text("recipients-file", "", "file with one age public key per line"),
+        Flag::switch("replace-recipients", "allow the given recipients to replace the recorded ones"),
+        Flag::text("wal-dir", "", "with --data-dir: the member's WAL directory"),
+        Flag::new(Kind::Bool, "with-v3", "true", "accepted for compatibility; keys are always copied"),
     ],
-    children: &[&LIST, &restore::COMMAND, &verify::COMMAND],
+    children: &[&LIST, &restore::COMMAND, &status::COMMAND, &verify::COMMAND],
     run: Some(run),
     ..Command::EMPTY
 };
 
 static LIST: Command = Command {
     name: "list",
-    usage: "<folder | s3://bucket/prefix>",
-    short: "Shows which revisions and moments a backup holds",
+    usage: "<directory | s3://bucket/prefix>",
+    short: "Lists the full snapshots and changes in a backup",
     run: Some(list),
     ..Command::EMPTY
 };
@@ -68,9 +81,7 @@ fn keep_private() {
 }
 
 fn store(invocation: &Invocation) -> Result<Store, Exit> {
-    let [place] = &invocation.arguments[..] else {
-        return Err(Exit::arguments("one place is expected: a folder, or s3://BUCKET/PREFIX"));
-    };
+    let place = flags::location(invocation)?;
     keep_private();
     let text = |name: &str| Some(invocation.text(name).to_owned()).filter(|text| !text.is_empty());
     let settings = Settings {
@@ -79,38 +90,31 @@ fn store(invocation: &Invocation) -> Result<Store, Exit> {
         ca: file(invocation, "s3-cacert")?,
         asks_instance: invocation.switch("instance-credentials"),
     };
-    Store::open(&String::from_utf8_lossy(place), &settings)
+    Store::open(place, &settings)
 }
 
-/// The place of a backup that is only read. Opening one makes its folder, and a mistyped name is no reason for that.
+/// Opens a repository to read snapshots and changes, which are decrypted with `--identity`.
 fn existing(invocation: &Invocation) -> Result<Store, Exit> {
-    let place = invocation.argument(0).unwrap_or_default();
-    if invocation.arguments.len() == 1 && !place.contains("://") && !Path::new(&place).is_dir() {
+    Ok(existing_without_keys(invocation)?.with_identities(flags::identities(invocation)?))
+}
+
+/// Opens a repository without creating its directory, because the name may be mistyped.
+fn existing_without_keys(invocation: &Invocation) -> Result<Store, Exit> {
+    let place = flags::location(invocation)?;
+    if !place.contains("://") && !Path::new(place).is_dir() {
         return Err(Exit::error(format!("{place}: there is no such folder")));
     }
     store(invocation)
 }
 
 fn run(invocation: &Invocation) -> Outcome {
-    if invocation.is_given("data-dir") {
-        return copy(invocation);
+    if !invocation.is_given("data-dir") {
+        return write::run(invocation);
     }
-    let store = store(invocation)?;
-    let session = Session::open(invocation)?;
-    let positive = |name: &str| match invocation.duration(name) {
-        Duration::ZERO => Err(Exit::arguments(format!("--{name} must be more than 0"))),
-        duration => Ok(duration),
-    };
-    let wanted = Keep {
-        full_every: positive("full-every")?,
-        keep: positive("keep")?,
-        flush_every: positive("flush-every")?,
-        once: invocation.switch("once"),
-    };
-    block_on(async {
-        let client = session.client().await?;
-        keep(&client, &store, wanted).await
-    })
+    if invocation.is_given("recipient") || invocation.is_given("recipients-file") {
+        return Err(Exit::arguments("a copy made with --data-dir cannot be encrypted"));
+    }
+    copy(invocation)
 }
 
 /// The offline copy of etcd 3.3.
@@ -124,14 +128,14 @@ fn copy(invocation: &Invocation) -> Outcome {
 }
 
 fn list(invocation: &Invocation) -> Outcome {
-    let store = existing(invocation)?;
+    let store = existing_without_keys(invocation)?;
     block_on(async {
         let lives = lives(&store.list().await?);
         if lives.is_empty() {
             return Err(Exit::error("there is no backup here"));
         }
         for life in lives {
-            out(format!("cluster {:x}\n", life.cluster))?;
+            out(format!("cluster {:x}\n  timeline   {}\n", life.cluster, life.name))?;
             for full in &life.full {
                 out(format!("  full copy  revision {:>12}  {}\n", full.revision, past::shown(full.at)))?;
             }

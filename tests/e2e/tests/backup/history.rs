@@ -52,7 +52,7 @@ fn last_saved(place: &Path) -> i64 {
 fn has_full_copy(place: &Path) -> bool {
     let folders = std::fs::read_dir(place).into_iter().flatten().flatten();
     // Their names begin with the time.
-    let newest = folders.map(|folder| folder.path()).max();
+    let newest = folders.map(|folder| folder.path()).filter(|path| path.is_dir()).max();
     let mut files = newest.and_then(|newest| std::fs::read_dir(newest).ok()).into_iter().flatten().flatten();
     files.any(|file| {
         let name = file.file_name().to_string_lossy().into_owned();

@@ -6,6 +6,7 @@
 
 mod bucket;
 mod history;
+mod writer;
 
 use std::path::Path;
 use std::process::{Command, Stdio};

@@ -1,0 +1,163 @@
+//! What a repository can restore, and up to when. It reads only names, settings and checkpoints, so it needs no private
+//! key and does not detect corrupt content.
+
+use std::fmt;
+
+use etcdutl::cli::Exit;
+
+use super::checkpoint::Checkpoint;
+use super::past::{RestorableRange, restorable_ranges, shown};
+use super::policy::{self, Policy, Recorded};
+use super::{Life, Store, are_of_several, lives};
+
+pub(crate) use super::feed::now;
+
+/// The newest state that a timeline can restore.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RecoveryPoint {
+    pub(crate) revision: i64,
+    /// The cluster had nothing newer until this time, in Unix milliseconds.
+    pub(crate) time_ms: i64,
+}
+
+/// The restorable ranges of a timeline. The checkpoint extends the last one while the cluster is idle.
+fn ranges(life: &Life, checkpoint: Option<&Checkpoint>) -> Vec<RestorableRange> {
+    let mut ranges = restorable_ranges(life);
+    if let Some((last, checkpoint)) = ranges.last_mut().zip(checkpoint)
+        && checkpoint.revision <= last.last
+    {
+        last.until = last.until.max(checkpoint.time_ms);
+    }
+    ranges
+}
+
+impl RecoveryPoint {
+    pub(super) fn of(life: &Life, checkpoint: Option<&Checkpoint>) -> Option<RecoveryPoint> {
+        ranges(life, checkpoint).last().map(RecoveryPoint::at_end)
+    }
+
+    fn at_end(range: &RestorableRange) -> RecoveryPoint {
+        RecoveryPoint { revision: range.last, time_ms: range.until }
+    }
+}
+
+/// One timeline.
+pub(crate) struct Timeline {
+    pub(crate) life: Life,
+    pub(crate) ranges: Vec<RestorableRange>,
+    checkpoint: Option<Checkpoint>,
+}
+
+/// Something that the operator should know before relying on the backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Warning {
+    NoSnapshot,
+    MissingChanges { restorable: i64, known: i64 },
+    UnsavedAuth { since_ms: i64 },
+    SeveralClusters,
+    PartlyPlaintext,
+    SettingsUnreadable,
+}
+
+impl Warning {
+    /// The identifier in JSON output.
+    pub(crate) fn id(self) -> &'static str {
+        match self {
+            Warning::NoSnapshot => "no-snapshot",
+            Warning::MissingChanges { .. } => "missing-changes",
+            Warning::UnsavedAuth { .. } => "auth-unsaved",
+            Warning::SeveralClusters => "several-clusters",
+            Warning::PartlyPlaintext => "partly-plaintext",
+            Warning::SettingsUnreadable => "settings-unreadable",
+        }
+    }
+}
+
+impl fmt::Display for Warning {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Warning::NoSnapshot => {
+                formatter.write_str("the newest timeline has no full snapshot, so it cannot be restored")
+            }
+            Warning::MissingChanges { restorable, known } => write!(
+                formatter,
+                "the newest timeline reached revision {known}, but changes after revision {restorable} are missing"
+            ),
+            Warning::UnsavedAuth { since_ms } => write!(
+                formatter,
+                "authentication, users or roles had changed by {}, and no full snapshot holds that change; the \
+                 backup needs the root role to take one",
+                shown(*since_ms)
+            ),
+            Warning::SeveralClusters => formatter.write_str(
+                "several clusters write to this repository; give each its own directory or prefix",
+            ),
+            Warning::PartlyPlaintext => formatter
+                .write_str("some timelines are not encrypted; an earlier release may be writing here"),
+            Warning::SettingsUnreadable => {
+                write!(formatter, "{} is corrupt, or a later release wrote it", policy::FILE)
+            }
+        }
+    }
+}
+
+/// The state of a repository.
+pub(crate) struct Status {
+    /// Oldest first.
+    pub(crate) timelines: Vec<Timeline>,
+    pub(crate) policy: Policy,
+    pub(crate) warnings: Vec<Warning>,
+}
+
+impl Status {
+    pub(crate) async fn read(store: &Store) -> Result<Status, Exit> {
+        // Checkpoints are read between two listings. One that is newer than the listing would report missing files.
+        let mut checkpoints = Vec::new();
+        for life in lives(&store.list().await?) {
+            checkpoints.push((Checkpoint::load(store, &life).await?, life.name));
+        }
+        let lives = lives(&store.list().await?);
+        let recorded = Recorded::load(store).await?;
+        let policy = recorded.policy();
+        let conditions = [
+            (are_of_several(&lives), Warning::SeveralClusters),
+            (
+                policy.recipients.is_some() && lives.iter().any(|life| !life.encrypted),
+                Warning::PartlyPlaintext,
+            ),
+            (matches!(recorded, Recorded::Corrupt | Recorded::Unsupported), Warning::SettingsUnreadable),
+        ];
+        let timeline = |life: Life| {
+            let checkpoint = checkpoints.iter().find(|(_, name)| *name == life.name);
+            let checkpoint = checkpoint.and_then(|(checkpoint, _)| checkpoint.clone());
+            Timeline { ranges: ranges(&life, checkpoint.as_ref()), life, checkpoint }
+        };
+        let timelines: Vec<Timeline> = lives.into_iter().map(timeline).collect();
+        let mut warnings = timelines.last().map(Timeline::warnings).unwrap_or_default();
+        warnings.extend(conditions.into_iter().filter_map(|(holds, warning)| holds.then_some(warning)));
+        Ok(Status { timelines, policy, warnings })
+    }
+
+    /// The newest timeline that can restore anything, and the newest state in it.
+    pub(crate) fn recovery_point(&self) -> Option<(&Timeline, RecoveryPoint)> {
+        let mut newest_first = self.timelines.iter().rev();
+        newest_first.find_map(|timeline| Some((timeline, RecoveryPoint::at_end(timeline.ranges.last()?))))
+    }
+}
+
+impl Timeline {
+    fn warnings(&self) -> Vec<Warning> {
+        let Some(last) = self.ranges.last() else { return vec![Warning::NoSnapshot] };
+        let mut warnings = Vec::new();
+        let known =
+            self.life.last().max(self.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.revision));
+        if known > last.last {
+            warnings.push(Warning::MissingChanges { restorable: last.last, known });
+        }
+        if let Some(checkpoint) = self.checkpoint.as_ref().filter(|checkpoint| checkpoint.has_unsaved_auth())
+        {
+            warnings.push(Warning::UnsavedAuth { since_ms: checkpoint.auth_since_ms });
+        }
+        warnings
+    }
+}

@@ -1,0 +1,193 @@
+//! `backup status`: what a repository can restore, and how old that is.
+
+use std::fmt;
+use std::time::Duration;
+
+use etcdutl::cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Outcome, out};
+use serde_json::{Value, json};
+
+use super::flags::positive_duration;
+use crate::backup::duration;
+use crate::backup::encryption::Recipients;
+use crate::backup::past::{RestorableRange, shown};
+use crate::backup::status::{RecoveryPoint, Status, Timeline, now};
+use crate::global::{block_on, take_environment};
+
+pub(super) static COMMAND: Command = Command {
+    name: "status",
+    usage: "<directory | s3://bucket/prefix> [options]",
+    short: "Shows what a backup can restore, and up to when",
+    long: "Shows the revisions and times that a backup can restore, its retention and its recipients. It needs neither the
+cluster nor a private key, and does not read the data; `etcdctl backup verify` checks for corruption.
+
+The exit code is 1 if nothing can be restored or the backup is older than --max-age. Use -w json for scripts.",
+    examples: "  # Fail if the last 10 minutes cannot be restored
+  etcdctl backup status /backups --max-age 10m",
+    flags: &[Flag::text("max-age", "", "exit with 1 if the backup is older than this, such as 10m or 2d")],
+    run: Some(run),
+    ..Command::EMPTY
+};
+
+/// The clocks of the writer and of this machine may differ by this much.
+const CLOCK_SKEW_MS: i64 = 60_000;
+
+/// Why the exit code is 1.
+enum Failure {
+    NothingRestorable,
+    Stale { age: Duration, max_age: Duration },
+    InTheFuture,
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Failure::NothingRestorable => {
+                formatter.write_str("the repository has no full snapshot to restore")
+            }
+            Failure::Stale { age, max_age } => write!(
+                formatter,
+                "the backup is {} old, more than --max-age {}; check that it is running, and read its log",
+                duration::format(*age),
+                duration::format(*max_age)
+            ),
+            Failure::InTheFuture => formatter
+                .write_str("the backup is dated in the future, so its age is unknown; check the clocks"),
+        }
+    }
+}
+
+fn age(point: RecoveryPoint, now: i64) -> Duration {
+    Duration::from_millis(u64::try_from(now.saturating_sub(point.time_ms)).unwrap_or(0))
+}
+
+fn judge(point: Option<RecoveryPoint>, max_age: Option<Duration>, now: i64) -> Result<(), Failure> {
+    let point = point.ok_or(Failure::NothingRestorable)?;
+    match max_age {
+        Some(_) if point.time_ms > now + CLOCK_SKEW_MS => Err(Failure::InTheFuture),
+        Some(max_age) if age(point, now) > max_age => Err(Failure::Stale { age: age(point, now), max_age }),
+        _ => Ok(()),
+    }
+}
+
+fn run(invocation: &Invocation) -> Outcome {
+    let mut invocation = invocation.clone();
+    take_environment(&mut invocation)?;
+    let is_json = match invocation.text("write-out") {
+        "json" => true,
+        "simple" | "table" => false,
+        _ => return Err(Exit::new(BAD_FEATURE, "backup status supports -w simple and -w json")),
+    };
+    let max_age =
+        invocation.is_given("max-age").then(|| positive_duration(&invocation, "max-age")).transpose()?;
+    let store = super::existing_without_keys(&invocation)?;
+    block_on(async {
+        let (status, now) = (Status::read(&store).await?, now());
+        let verdict = judge(status.recovery_point().map(|(_, point)| point), max_age, now);
+        if is_json {
+            out(format!("{}\n", as_json(&status, verdict.as_ref().err(), now)))?;
+        } else if !status.timelines.is_empty() {
+            out(as_text(&status, now))?;
+        }
+        verdict.map_err(Exit::error)
+    })
+}
+
+fn recipients(status: &Status) -> Vec<String> {
+    status.policy.recipients.as_ref().map(Recipients::keys).unwrap_or_default()
+}
+
+fn is_encrypted(status: &Status) -> bool {
+    status.timelines.iter().any(|timeline| timeline.life.encrypted)
+}
+
+fn as_text(status: &Status, now: i64) -> String {
+    let newest = status.recovery_point().map_or("nothing".to_owned(), |(timeline, point)| {
+        let age = duration::format(Duration::from_secs(age(point, now).as_secs()));
+        format!(
+            "{} ({age} ago), revision {}, timeline {}",
+            shown(point.time_ms),
+            point.revision,
+            timeline.life.name
+        )
+    });
+    let retention =
+        status.policy.retention.map_or("none; nothing is deleted".to_owned(), |keep| keep.to_string());
+    let encryption = match recipients(status) {
+        keys if !keys.is_empty() => keys.join(", "),
+        _ if is_encrypted(status) => "unknown recipients".to_owned(),
+        _ => "none".to_owned(),
+    };
+    let mut text = format!(
+        "Restorable up to: {newest}\nRetention:        {retention}\nEncryption:       {encryption}\n"
+    );
+    for Timeline { life, ranges, .. } in &status.timelines {
+        text += &format!("\nTimeline {}\n", life.name);
+        if let Some(newest) = life.full.last() {
+            text += &format!("  full snapshots: {}, the newest from {}\n", life.full.len(), shown(newest.at));
+        } else {
+            text += "  no full snapshot\n";
+        }
+        for RestorableRange { first, last, since, until } in ranges {
+            text += &format!("  revisions {first} to {last}, {} to {}\n", shown(*since), shown(*until));
+        }
+    }
+    for warning in &status.warnings {
+        text += &format!("\nWarning: {warning}.\n");
+    }
+    text
+}
+
+fn as_json(status: &Status, failure: Option<&Failure>, now: i64) -> Value {
+    let range = |range: &RestorableRange| {
+        json!({
+            "first_revision": range.first,
+            "last_revision": range.last,
+            "since": shown(range.since),
+            "until": shown(range.until),
+        })
+    };
+    let timeline = |Timeline { life, ranges, .. }: &Timeline| {
+        json!({
+            "name": life.name,
+            "cluster_id": format!("{:x}", life.cluster),
+            "snapshots": life.full.len(),
+            "newest_snapshot": life.full.last().map(|full| shown(full.at)),
+            "ranges": ranges.iter().map(range).collect::<Value>(),
+        })
+    };
+    let recovery_point = status.recovery_point().map(|(timeline, point)| {
+        json!({
+            "timeline": timeline.life.name,
+            "revision": point.revision,
+            "time": shown(point.time_ms),
+            "age_seconds": age(point, now).as_secs_f64(),
+        })
+    });
+    let warnings =
+        status.warnings.iter().map(|warning| json!({"id": warning.id(), "message": warning.to_string()}));
+    json!({
+        "ok": failure.is_none(),
+        "error": failure.map(Failure::to_string),
+        "recovery_point": recovery_point,
+        "retention": status.policy.retention.map(|retention| retention.to_string()),
+        "encrypted": is_encrypted(status),
+        "recipients": recipients(status),
+        "timelines": status.timelines.iter().map(timeline).collect::<Value>(),
+        "warnings": warnings.collect::<Value>(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_from_the_future_does_not_count_as_fresh() {
+        let judged = |time_ms| {
+            judge(Some(RecoveryPoint { revision: 5, time_ms }), Some(Duration::from_secs(60)), 100_000)
+        };
+        assert!(judged(40_000).is_ok() && judged(110_000).is_ok());
+        assert!(matches!(judged(39_999), Err(Failure::Stale { .. })));
+        assert!(matches!(judged(9_000_000), Err(Failure::InTheFuture)));
+    }
+}

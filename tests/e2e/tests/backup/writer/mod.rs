@@ -1,0 +1,137 @@
+//! The writing side: retention, signals, authentication, timelines, status, metrics and encryption.
+
+mod encryption;
+mod lifecycle;
+mod retention;
+mod status;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use harness::{Binaries, Member, Options, Output, PATIENCE, Process, ours, output};
+use serde_json::Value;
+use tempfile::TempDir;
+
+/// A member, and a working directory in which the repository is `bk`.
+struct Site {
+    member: Member,
+    scratch: TempDir,
+}
+
+impl Site {
+    fn new() -> Site {
+        Site::with(&ours())
+    }
+
+    fn with(server: &Binaries) -> Site {
+        let scratch = tempfile::tempdir().expect("scratch is writable");
+        Site { member: Member::start(server, &scratch.path().join("m"), Options::default()), scratch }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.scratch.path().join(name)
+    }
+
+    /// Runs a program in the working directory. Arguments are separated by spaces.
+    fn run(&self, program: impl AsRef<Path>, arguments: &str) -> Output {
+        let mut command = Command::new(program.as_ref());
+        let ended = output(command.args(arguments.split(' ')).current_dir(self.scratch.path()), PATIENCE);
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        Output {
+            code: ended.status.code().unwrap_or(-1),
+            stdout: text(&ended.stdout),
+            stderr: text(&ended.stderr),
+        }
+    }
+
+    fn ctl(&self, arguments: &str) -> Output {
+        self.run(ours().etcdctl, &format!("--endpoints={} {arguments}", self.member.endpoint()))
+    }
+
+    /// Runs a command that must succeed, and returns what it logged.
+    fn log_of(&self, arguments: &str) -> String {
+        let ended = self.ctl(arguments);
+        assert_eq!(ended.code, 0, "{arguments}: {}", ended.stderr);
+        ended.stderr
+    }
+
+    /// Runs a command that must fail with this text.
+    fn rejects(&self, arguments: &str, text: &str) {
+        let ended = self.ctl(arguments);
+        assert!(ended.code > 0 && ended.stderr.contains(text), "{arguments}: {ended:?}");
+        assert_eq!(ended.stderr.matches("Error: ").count(), 1, "{arguments}: {ended:?}");
+    }
+
+    /// Starts a continuous backup, and waits for its first snapshot.
+    fn service(&self, flags: &str) -> Process {
+        let arguments = format!("--endpoints={} backup bk {flags}", self.member.endpoint());
+        let arguments: Vec<String> = arguments.split(' ').map(str::to_owned).collect();
+        let mut service = Process::start(&ours().etcdctl, &arguments, &self.path("backup.log"));
+        service.wait_for("saved a full copy", PATIENCE);
+        service
+    }
+
+    fn status(&self) -> Value {
+        serde_json::from_str(&self.ctl("backup status bk -w json").stdout).expect("status prints JSON")
+    }
+
+    fn timelines(&self) -> Vec<PathBuf> {
+        let mut found = entries(&self.path("bk"));
+        found.retain(|path| path.is_dir());
+        found
+    }
+
+    /// The files of all timelines whose names start with `prefix`, in order.
+    fn files(&self, prefix: &str) -> Vec<PathBuf> {
+        let files = self.timelines().into_iter().flat_map(|timeline| entries(&timeline));
+        files.filter(|file| name_of(file).starts_with(prefix) && !name_of(file).contains('#')).collect()
+    }
+
+    /// Replaces the member's data with the result of a restore command, under the same cluster id.
+    fn restore(&mut self, command: &str) {
+        self.member.stop();
+        std::fs::remove_dir_all(self.member.data_dir()).expect("scratch is writable");
+        let url = self.member.peer_url();
+        self.log_of(&format!(
+            "{command} --data-dir=m --name=m0 --initial-cluster=m0={url} --initial-advertise-peer-urls={url}"
+        ));
+        self.member.start_again();
+    }
+
+    fn value(&self, key: &str) -> String {
+        self.ctl(&format!("get {key} --print-value-only")).ok().trim().to_owned()
+    }
+}
+
+fn entries(directory: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(directory).expect("the directory exists");
+    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("an entry").path()).collect();
+    paths.sort();
+    paths
+}
+
+fn name_of(path: &Path) -> &str {
+    path.file_name().and_then(|name| name.to_str()).expect("a plain name")
+}
+
+fn eventually(what: &str, holds: impl Fn() -> bool) {
+    let start = Instant::now();
+    while !holds() {
+        assert!(start.elapsed() < PATIENCE, "timed out: {what}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+fn is_installed(tool: &str) -> bool {
+    let is_there = Command::new(tool).arg("--version").output().is_ok_and(|output| output.status.success());
+    assert!(is_there || std::env::var_os("CI").is_none_or(|ci| ci != "true"), "{tool} is missing");
+    if !is_there {
+        eprintln!("SKIPPED: {tool} is not installed");
+    }
+    is_there
+}
+
+fn in_project(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)
+}

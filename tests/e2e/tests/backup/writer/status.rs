@@ -1,0 +1,91 @@
+//! `backup status`, metrics and alerts.
+
+use std::process::Command;
+
+use harness::{PATIENCE, free_port, output, output_with_input};
+
+use super::{Site, eventually, in_project, is_installed};
+
+fn scrape(site: &Site, port: u16) -> String {
+    site.member.http_on(port, "/metrics").expect("the backup serves metrics").1
+}
+
+fn metric(page: &str, name: &str) -> f64 {
+    let value = page.lines().find_map(|line| line.strip_prefix(&format!("mainstay_backup_{name} ")));
+    value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name} in {page}"))
+}
+
+#[test]
+fn an_idle_backup_stays_fresh_until_it_loses_the_cluster() {
+    let (mut site, port) = (Site::new(), free_port());
+    site.log_of("put a 1");
+    let mut service = site.service(&format!("--flush-every=100ms --metrics-addr=127.0.0.1:{port}"));
+    eventually("the metrics and the status advance without changes", || {
+        let (page, status) = (scrape(&site, port), site.status());
+        let idle =
+            metric(&page, "recovery_point_timestamp_seconds") - metric(&page, "snapshot_timestamp_seconds");
+        let is_later =
+            status["recovery_point"]["time"].as_str() > status["timelines"][0]["newest_snapshot"].as_str();
+        idle > 3.0 && is_later && site.ctl("backup status bk --max-age=3s").code == 0
+    });
+    assert_eq!(metric(&scrape(&site, port), "recovery_point_revision"), 2.0);
+    assert_eq!(site.files("changes-").len() + site.files("full-").len(), 2);
+
+    site.member.kill();
+    service.wait_for("reconnecting", PATIENCE);
+    let page = scrape(&site, port);
+    eventually("the backup is stale", || site.ctl("backup status bk --max-age=1s").code == 1);
+    site.rejects("backup status bk --max-age=1s", "more than --max-age 1s");
+    site.log_of("backup status bk --max-age=1d");
+    let name = "recovery_point_timestamp_seconds";
+    assert_eq!(metric(&scrape(&site, port), name), metric(&page, name));
+    assert!(metric(&page, "errors_total") > 0.0);
+}
+
+#[test]
+fn status_ends_where_the_chain_of_files_ends() {
+    let site = Site::new();
+    std::fs::create_dir(site.path("bk")).expect("scratch is writable");
+    site.rejects("backup status bk", "no full snapshot");
+    for value in 0..4 {
+        site.log_of(&format!("put a {value}"));
+        site.log_of("backup bk --once");
+    }
+    let summary = || {
+        let status = site.status();
+        let warning = status["warnings"][0]["id"].as_str().map(str::to_owned);
+        (status["ok"] == true, status["recovery_point"]["revision"].as_i64(), warning)
+    };
+    assert_eq!(summary(), (true, Some(5), None));
+    assert!(site.ctl("backup status bk").ok().contains("revisions 2 to 5"));
+    let remove =
+        |prefix: &str, index: usize| std::fs::remove_file(&site.files(prefix)[index]).expect("it exists");
+    remove("changes-", 3);
+    assert_eq!(summary(), (true, Some(4), Some("missing-changes".into())));
+    remove("changes-", 1);
+    assert_eq!(summary(), (true, Some(2), Some("missing-changes".into())));
+    remove("full-", 0);
+    assert_eq!(summary(), (false, None, Some("no-snapshot".into())));
+}
+
+#[test]
+fn promtool_accepts_the_metrics_and_each_alert_fires() {
+    if !is_installed("promtool") {
+        return;
+    }
+    let (site, port) = (Site::new(), free_port());
+    let _service = site.service(&format!("--metrics-addr=127.0.0.1:{port}"));
+    let page = scrape(&site, port);
+    let linted = output_with_input(Command::new("promtool").args(["check", "metrics"]), &page, PATIENCE);
+    assert!(linted.status.success(), "{linted:?}");
+
+    let directory = in_project("deploy/prometheus");
+    let rules = std::fs::read_to_string(directory.join("backup.rules.yaml")).expect("the rules exist");
+    let words = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    let used: Vec<&str> = words.filter_map(|word| word.strip_prefix("mainstay_backup_")).collect();
+    assert!(used.len() > 4 && used.iter().all(|name| metric(&page, name) >= 0.0));
+    let mut test = Command::new("promtool");
+    let tested =
+        output(test.args(["test", "rules", "backup.rules.test.yaml"]).current_dir(directory), PATIENCE);
+    assert!(tested.status.success(), "{tested:?}");
+}
