@@ -25,6 +25,7 @@ use crate::cli::Exit;
 use crate::inspect;
 use crate::log::{Value, info};
 use crate::restore::latest_revision;
+use crate::snapshot_db::SnapshotDb;
 
 /// Approximate size of the changes in one commit.
 const BATCH_BYTES: usize = 8 << 20;
@@ -41,6 +42,8 @@ pub struct AsOf<'a> {
     pub revision: i64,
     /// The events of each revision, in order. What the database has at the same revision gives way to them.
     pub changes: &'a mut dyn Iterator<Item = Result<Vec<Event>, String>>,
+    /// A snapshot whose users, roles and authentication setting replace those of the database.
+    pub auth_from: Option<&'a SnapshotDb>,
 }
 
 /// Takes the database to the revision.
@@ -61,6 +64,9 @@ pub(crate) fn go_to(db: &mut Db, as_of: &mut AsOf<'_>) -> Result<(), Exit> {
     }
     if go_on(db, compacted, latest, as_of)? > wanted {
         go_back(db, wanted)?;
+    }
+    if let Some(source) = as_of.auth_from {
+        db.commit(&source.auth_batch()?).map_err(Exit::error)?;
     }
     grant_missing_leases(db)
 }
@@ -238,7 +244,7 @@ mod tests {
     fn go(db: &mut Db, changes: Vec<Event>) {
         let revision = changes.last().unwrap().kv.as_ref().unwrap().mod_revision;
         let mut changes = changes.into_iter().map(|event| Ok(vec![event]));
-        go_to(db, &mut AsOf { revision, changes: &mut changes }).unwrap();
+        go_to(db, &mut AsOf { revision, changes: &mut changes, auth_from: None }).unwrap();
     }
 
     fn keys(db: &Db) -> Vec<Bytes> {
@@ -265,7 +271,7 @@ mod tests {
             // Another backup has saved the first change, too.
             let again = saved[..1].iter().chain(&saved).cloned();
             let mut changes = again.map(|event| Ok(vec![event]));
-            go_to(&mut db, &mut AsOf { revision: wanted, changes: &mut changes }).unwrap();
+            go_to(&mut db, &mut AsOf { revision: wanted, changes: &mut changes, auth_from: None }).unwrap();
             assert_eq!(keys(&db), left, "{wanted}");
         }
         // As long as both tell the same, the copy may have more.
@@ -309,7 +315,7 @@ mod tests {
             (key, Op::Put(value))
         });
         commit(&mut db, Bucket::Key, records.collect()).unwrap();
-        go_to(&mut db, &mut AsOf { revision: 3, changes: &mut std::iter::empty() }).unwrap();
+        go_to(&mut db, &mut AsOf { revision: 3, changes: &mut std::iter::empty(), auth_from: None }).unwrap();
         assert_eq!(leases(&db), [(8, LEASE_SECONDS)]);
     }
 }

@@ -20,6 +20,7 @@ mod log;
 pub mod ownership;
 pub mod progress;
 pub mod restore;
+pub mod snapshot_db;
 pub mod table;
 mod target;
 pub mod text;

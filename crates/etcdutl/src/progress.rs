@@ -22,6 +22,8 @@ pub struct Progress {
     started: Instant,
     drawn: Option<Instant>,
     is_shown: bool,
+    /// Whether `total` and `done` are numbers of files instead of bytes.
+    counts_files: bool,
 }
 
 impl Progress {
@@ -29,7 +31,15 @@ impl Progress {
     #[must_use]
     pub fn new(what: &'static str, total: Option<u64>) -> Progress {
         let is_shown = std::io::stderr().is_terminal();
-        Progress { what, total, done: 0, started: Instant::now(), drawn: None, is_shown }
+        Progress { what, total, done: 0, started: Instant::now(), drawn: None, is_shown, counts_files: false }
+    }
+
+    /// Like [`Progress::new`], for work that is counted in files.
+    #[must_use]
+    pub fn files(what: &'static str, total: u64) -> Progress {
+        let mut progress = Progress::new(what, Some(total));
+        progress.counts_files = true;
+        progress
     }
 
     /// Sets the total once it is known.
@@ -43,7 +53,11 @@ impl Progress {
         let last = self.drawn.unwrap_or(self.started);
         if self.is_shown && last.elapsed() >= REFRESH {
             self.drawn = Some(Instant::now());
-            err(&format!("\r\x1b[K{}", line(self.what, self.done, self.total, self.started.elapsed())));
+            let text = match self.total {
+                Some(total) if self.counts_files => format!("{}: {} of {total} files", self.what, self.done),
+                total => line(self.what, self.done, total, self.started.elapsed()),
+            };
+            err(&format!("\r\x1b[K{text}"));
         }
     }
 }

@@ -37,12 +37,12 @@ use crate::target::{Target, check_free, failed};
 /// Length of the checksum at the end of a saved snapshot.
 const CHECKSUM: u64 = 32;
 /// Databases are whole pages, pages are multiples of this.
-const SECTOR: u64 = 512;
+pub(crate) const SECTOR: u64 = 512;
 /// The term of the entries that add the founding members.
 const TERM: u64 = 1;
 const DIR_MODE: u32 = 0o700;
 /// How long to wait for the lock on the copy, in case another program is looking at the new file.
-const LOCK_WAIT: Duration = Duration::from_secs(1);
+pub(crate) const LOCK_WAIT: Duration = Duration::from_secs(1);
 
 /// What to restore.
 #[derive(Clone, Debug)]
@@ -68,6 +68,15 @@ pub fn restore(request: &Request) -> Result<(), Exit> {
     restore_as_of(request, None)
 }
 
+/// Checks what can be checked without the snapshot, for callers that must download it first.
+///
+/// # Errors
+/// The cluster configuration is invalid, or the directory is in use.
+pub fn check_request(request: &Request) -> Result<(), Exit> {
+    check_founding(&request.config).map_err(Exit::error)?;
+    check_free(&request.config)
+}
+
 /// Like [`restore`], but with the keys as of another revision than that of the snapshot. Users and leases
 /// stay those of the snapshot, and leases that only the keys name begin anew.
 ///
@@ -81,6 +90,7 @@ pub fn restore_as_of(request: &Request, as_of: Option<&mut AsOf<'_>>) -> Result<
     let source = Source::open(&request.file, request.skip_check)?;
     let target = Target::begin(config)?;
     make(request, source, &founding, &target, as_of).map_err(|exit| target.fail(exit))?;
+    target.set_owner();
     announce("restored snapshot", request);
     Ok(())
 }
@@ -342,14 +352,6 @@ fn bumped(db: &Db, bump: u64) -> Result<i64, Exit> {
     info("etcdutl/restore.rs", "bumping latest revision", &fields);
     info("etcdutl/restore.rs", "marking revision compacted", &[("revision", number(&revision))]);
     Ok(revision)
-}
-
-/// The oldest revision to which the keys of a saved snapshot can be taken.
-///
-/// # Errors
-/// The file cannot be read as a database.
-pub fn oldest_revision(file: &Path) -> Result<i64, Exit> {
-    history::compacted(&open(file, true, LOCK_WAIT)?.reader().view())
 }
 
 /// The newest revision in a file; 0 when it has no keys.

@@ -17,6 +17,8 @@ use etcdserver::Config;
 
 use crate::cli::Exit;
 use crate::database::disk;
+use crate::log::{Value, info, line};
+use crate::ownership::{Owner, set_owner_recursively};
 
 const DIR_MODE: u32 = 0o700;
 /// The directory that a new file system contains.
@@ -28,6 +30,8 @@ pub(crate) struct Target<'a> {
     /// Whether the directories existed before. If so, they are not removed.
     had_data_dir: bool,
     had_wal_dir: bool,
+    /// The data and WAL directories, or their outermost parents that did not exist before.
+    new_trees: [PathBuf; 2],
     /// The marker. It is locked until it is dropped.
     _mark: Option<File>,
 }
@@ -42,6 +46,7 @@ impl Target<'_> {
             config,
             had_data_dir: config.data_dir.exists(),
             had_wal_dir: config.wal_path().exists(),
+            new_trees: [outermost_new(&config.data_dir), outermost_new(&config.wal_path())],
             _mark: None,
         };
         disk::create_dir_durable(&*disk(), &config.snap_dir(), DIR_MODE)
@@ -70,6 +75,30 @@ impl Target<'_> {
         fs::remove_file(&mark).map_err(|error| failed("remove", &mark, &error))
     }
 
+    /// Gives what root has restored to the user who owns the data directory or its parent. With the packages, that is
+    /// the service user, who could not read it otherwise. A failure is only a warning, because the data is complete.
+    pub(crate) fn set_owner(&self) {
+        let is_root = |owner: &Owner| owner.uid == 0;
+        if !Owner::of(&self.config.member_dir()).is_ok_and(|creator| is_root(&creator)) {
+            return;
+        }
+        let data = &self.new_trees[0];
+        let mut owners = [data.clone(), data.join("..")].into_iter().filter_map(|dir| Owner::of(&dir).ok());
+        let Some(owner) = owners.find(|owner| !is_root(owner)) else { return };
+        let shown = format!("{}:{}", owner.uid, owner.gid);
+        let set = |tree: &PathBuf| set_owner_recursively(&fs::canonicalize(tree)?, owner);
+        let mut fields = vec![("owner", Value::Text(&shown))];
+        match self.new_trees.iter().try_for_each(set) {
+            Ok(()) => info("etcdutl/target.rs", "changed the owner of the restored files", &fields),
+            Err(error) => {
+                let error = gotext::os_words(&error);
+                fields.push(("error", Value::Text(&error)));
+                let text = "cannot change the owner of the restored files; the member's user must be able to write them";
+                line("warn", "etcdutl/target.rs", text, &fields);
+            }
+        }
+    }
+
     /// Removes what was made. Returns `why`, which also says if something could not be removed.
     pub(crate) fn fail(&self, why: Exit) -> Exit {
         let done = remove_log(&self.config.wal_path(), self.had_wal_dir)
@@ -88,6 +117,12 @@ impl Target<'_> {
 /// An operation on a file that the system refused, in Go's words.
 pub(crate) fn failed(doing: &str, path: &Path, error: &std::io::Error) -> Exit {
     Exit::error(format!("{doing} {}: {}", path.display(), gotext::os_words(error)))
+}
+
+/// The outermost directory that creating `dir` will create, or `dir` itself if it exists.
+fn outermost_new(dir: &Path) -> PathBuf {
+    let new = dir.ancestors().take_while(|dir| dir.file_name().is_some() && !dir.exists());
+    new.last().unwrap_or(dir).to_owned()
 }
 
 fn mark(config: &Config) -> PathBuf {

@@ -46,19 +46,22 @@ pub fn http_date(text: &str) -> Option<i64> {
     time::OffsetDateTime::parse(text, &Rfc2822).ok().map(time::OffsetDateTime::unix_timestamp)
 }
 
-/// The Unix time, in milliseconds, of a time that somebody typed: `2006-01-02T15:04:05Z`, also with a
-/// fraction, an offset, or a blank in the middle. Without an offset it is in UTC.
+/// Parses an RFC 3339 time, such as `2006-01-02T15:04:05.5+01:00`, into Unix milliseconds.
 #[must_use]
-pub fn moment(text: &str) -> Option<i64> {
-    let mut text = text.trim().replacen(' ', "T", 1);
-    if !text.get(11..)?.contains(['Z', 'z', '+', '-']) {
-        text.push('Z');
-    }
-    let at = time::OffsetDateTime::parse(&text, &Rfc3339).ok()?;
+pub fn rfc3339_millis(text: &str) -> Option<i64> {
+    let at = time::OffsetDateTime::parse(text, &Rfc3339).ok()?;
     i64::try_from(at.unix_timestamp_nanos() / 1_000_000).ok()
 }
 
 pub use etcdserver::remedy::for_shell;
+
+/// The offset of local time at a Unix time in milliseconds, as `Z` or `+05:30`.
+#[must_use]
+pub fn local_zone_at(unix_millis: i64) -> String {
+    let at = time::OffsetDateTime::from_unix_timestamp(unix_millis / 1000).ok();
+    let offset = at.and_then(|at| time::UtcOffset::local_offset_at(at).ok());
+    zone(offset.map_or(0, time::UtcOffset::whole_seconds), ":")
+}
 
 #[cfg(test)]
 mod tests {
@@ -67,11 +70,14 @@ mod tests {
     #[test]
     fn dates_are_read() {
         assert_eq!(http_date("Sun, 06 Nov 1994 08:49:37 GMT"), Some(784_111_777));
-        for text in ["1994-11-06T08:49:37Z", "1994-11-06 08:49:37", "1994-11-06T09:49:37+01:00"] {
-            assert_eq!(moment(text), Some(784_111_777_000), "{text}");
+        for text in ["1994-11-06T08:49:37Z", "1994-11-06T09:49:37+01:00"] {
+            assert_eq!(rfc3339_millis(text), Some(784_111_777_000), "{text}");
         }
-        assert_eq!(moment("1994-11-06T08:49:37.25Z"), Some(784_111_777_250));
-        assert_eq!((moment("yesterday"), moment("1994-11-06"), http_date("")), (None, None, None));
+        assert_eq!(rfc3339_millis("1994-11-06T08:49:37.25Z"), Some(784_111_777_250));
+        assert_eq!(
+            (rfc3339_millis("yesterday"), rfc3339_millis("1994-11-06T08:49:37"), http_date("")),
+            (None, None, None)
+        );
     }
 
     #[test]

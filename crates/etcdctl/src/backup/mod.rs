@@ -15,7 +15,7 @@
 //!
 //! Reading order: this file (names), `changes.rs` (content), `store.rs` (where they are), `feed.rs` (how changes
 //! arrive), `keep.rs` (the writer's loop, with `resume.rs`, `snapshot.rs` and `retention.rs`), `past.rs` (how a
-//! revision is found in the files).
+//! revision is found in the files), `restore/` (restoring and verifying).
 
 mod auth;
 mod changes;
@@ -30,6 +30,7 @@ pub(crate) mod past;
 pub(crate) mod policy;
 mod probe;
 mod record;
+pub(crate) mod restore;
 mod resume;
 mod retention;
 mod s3;
@@ -41,11 +42,9 @@ mod store;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-pub(crate) use changes::Change;
 pub(crate) use keep::{Job, Keep, keep};
-pub(crate) use past::{Past, Wanted};
 pub(crate) use s3::Settings;
-pub(crate) use store::{Local, Store};
+pub(crate) use store::Store;
 
 /// One history of a cluster, and the directory that holds it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

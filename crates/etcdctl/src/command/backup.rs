@@ -2,6 +2,7 @@
 
 mod flags;
 mod restore;
+mod restore_keys;
 mod status;
 mod verify;
 mod write;

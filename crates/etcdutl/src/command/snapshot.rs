@@ -28,7 +28,11 @@ pub static RESTORE: Command = Command {
     short: "Makes a member's directory from a saved database",
     flags: &[
         Flag::new(Kind::Uint, "bump-revision", "0", "how much the revision grows"),
-        Flag::text("data-dir", "", "the directory to make"),
+        Flag::text(
+            "data-dir",
+            "",
+            "the data directory to create (the packaged service uses /var/lib/etcd/default)",
+        ),
         Flag::text(
             "initial-advertise-peer-urls",
             "http://localhost:2380",

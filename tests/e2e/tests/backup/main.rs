@@ -6,6 +6,8 @@
 
 mod bucket;
 mod history;
+mod restore;
+mod restore_keys;
 mod writer;
 
 use std::path::Path;
@@ -189,7 +191,10 @@ fn a_bucket_holds_the_backup_of_a_go_cluster() {
     save();
     let (output, _) = restore("13", "r13");
     let said = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && said.contains("was compacted before this copy was made"), "{said}");
+    assert!(
+        !output.status.success() && said.contains("it was compacted before the next full snapshot"),
+        "{said}"
+    );
     let start = Instant::now();
     let (output, _) = restore("15", "r15");
     assert!(output.status.success() && start.elapsed() < Duration::from_secs(20));

@@ -1,138 +1,158 @@
-//! `backup restore`.
+//! `backup restore`: its flags, and the restore into a new data directory.
 
 use std::path::{Path, PathBuf};
 
-use etcdutl::cli::{Command, Exit, Flag, Invocation, Outcome, out};
+use etcdutl::cli::{Command, Exit, Flag, Invocation, Outcome, err, out};
 use etcdutl::command::{RESTORE as RESTORE_SNAPSHOT, restore_request};
-use etcdutl::restore::{AsOf, oldest_revision, restore_as_of};
 
-use super::existing;
-use crate::backup::{Local, Past, Store, Wanted, past};
+use super::{existing, restore_keys};
+use crate::backup::restore::counted;
+use crate::backup::restore::data_dir::{self, AuthPolicy, Contents};
+use crate::backup::restore::reader::Reader;
+use crate::backup::restore::replay::Replayed;
+use crate::backup::restore::target::{self, Wanted};
+use crate::backup::restore::time::{self, precise};
 
 pub(super) static COMMAND: Command = Command {
     name: "restore",
-    usage: "<folder | s3://bucket/prefix> --data-dir {output dir} [options]",
-    short: "Makes a member's directory as of any revision or moment",
-    long: "Makes a member's directory as of any revision or moment; without either, of the newest one saved. Keys are those of
-that revision; users, roles and leases are those of the last full copy before it.
+    usage: "<directory | s3://bucket/prefix> {--data-dir DIR | --prefix PREFIX} [options]",
+    short: "Restores a data directory, or keys into a running cluster",
+    long: "Restores the state at a revision or a time from a backup.
 
-For Kubernetes give --bump-revision 1000000000 --mark-compacted, so that its components notice.",
+With --data-dir, it writes a new data directory for one member of a new cluster. Without --revision or --time, it
+restores the latest state. Users, roles and leases come from a full snapshot. For Kubernetes, add
+--bump-revision 1000000000 --mark-compacted so that its components discard their caches. When run as root, it gives
+the new directory to the owner of the parent directory.
+
+With --prefix, it puts the keys under that prefix back into the running cluster at --endpoints. It shows the
+differences and waits for confirmation. It recreates missing keys, changes existing keys only with --overwrite, skips
+keys whose lease has expired, and never deletes a key.",
+    examples: "  # Undo an accidental \"del --prefix /app/\": find the revision before it, then restore the keys
+  etcdctl backup restore /backups --prefix /app/ --list-deletions
+  etcdctl backup restore /backups --prefix /app/ --revision 4711
+
+  # Reset the keys under a prefix to their values of ten minutes ago
+  etcdctl backup restore /backups --prefix /app/ --time \"10m ago\" --overwrite
+
+  # Restore a packaged single member; stop the service and move its old directory away first
+  etcdctl backup restore /backups --time 2026-01-31T12:00:00Z --data-dir /var/lib/etcd/default",
     flags: RESTORE_SNAPSHOT.flags,
     persistent: &[
-        Flag::int("revision", "the revision to go back to"),
-        Flag::text("time", "", "the moment to go back to: 2006-01-02T15:04:05Z"),
+        Flag::switch("all-keys", "like --prefix, for the entire keyspace"),
+        Flag::switch("allow-auth-disabled", "leave authentication disabled even if it was enabled after the full snapshot"),
+        Flag::switch("dry-run", "with --prefix: show the differences and change nothing"),
+        Flag::switch("list-deletions", "with --prefix: list recent and large deletions, and the revision to restore for each"),
+        Flag::switch("overwrite", "with --prefix: also restore keys that exist with another value or lease"),
+        Flag::text("prefix", "", "restore the keys with this prefix into the running cluster"),
+        Flag::int("revision", "the revision to restore"),
+        Flag::switch("show-values", "with --prefix: include the beginning of each value in the differences"),
+        Flag::text("time", "", "the time to restore: 2026-01-31T12:00:00Z, 2026-01-31T13:00:00+01:00 or \"10m ago\""),
+        Flag::text("timeline", "", "the timeline to restore from (default: the newest that has the revision or time)"),
+        Flag::switch("yes", "with --prefix: do not wait for confirmation"),
     ],
-    run: Some(restore),
+    run: Some(run),
     ..Command::EMPTY
 };
 
-/// What to do about a damaged file: copies and changes can take the place of each other.
-const WAY_ROUND: &str = "move it out of the backup, and a restore uses others where there are any";
+/// Flags that apply only to a restore into a running cluster.
+const CLUSTER_FLAGS: [&str; 5] = ["dry-run", "list-deletions", "overwrite", "show-values", "yes"];
 
-/// What the flags say. In scripts their values come from variables, and an empty one does not mean the newest state.
-fn wanted(invocation: &Invocation) -> Result<Wanted, Exit> {
+fn run(invocation: &Invocation) -> Outcome {
+    if !invocation.is_given("prefix") && !invocation.switch("all-keys") {
+        if let Some(flag) = CLUSTER_FLAGS.iter().find(|flag| invocation.is_given(flag)) {
+            return Err(Exit::arguments(format!("--{flag} requires --prefix or --all-keys")));
+        }
+        return restore_data_dir(invocation);
+    }
+    let mut data_dir_flags =
+        RESTORE_SNAPSHOT.flags.iter().map(|flag| flag.name).chain(["allow-auth-disabled"]);
+    if let Some(flag) = data_dir_flags.find(|flag| invocation.is_given(flag)) {
+        return Err(Exit::arguments(format!(
+            "--{flag} applies to a new data directory, but --prefix and --all-keys restore into a running cluster"
+        )));
+    }
+    restore_keys::run(invocation)
+}
+
+/// The value of `--timeline`, if it was given.
+pub(super) fn timeline_flag(invocation: &Invocation) -> Option<&str> {
+    invocation.is_given("timeline").then(|| invocation.text("timeline"))
+}
+
+/// Reads `--revision` and `--time`. An empty value, as from an unset shell variable, does not select the latest state.
+pub(super) fn wanted(invocation: &Invocation) -> Result<Wanted, Exit> {
     match (invocation.is_given("revision"), invocation.is_given("time")) {
-        (false, false) => Ok(Wanted::Newest),
+        (false, false) => Ok(Wanted::Latest),
         (true, false) => match invocation.int("revision") {
             revision @ 1.. => Ok(Wanted::Revision(revision)),
             revision => Err(Exit::arguments(format!("--revision {revision}: the first revision is 1"))),
         },
         (false, true) => {
-            let time = invocation.text("time");
-            let moment = etcdutl::text::moment(time)
-                .ok_or_else(|| Exit::arguments(format!("--time {time}: not 2006-01-02T15:04:05Z")))?;
-            // A time without a fraction includes the whole second.
-            Ok(Wanted::Moment(if time.contains('.') { moment } else { moment + 999 }))
+            let value = invocation.text("time");
+            let parsed =
+                time::parse(value).map_err(|error| Exit::arguments(format!("--time {value:?}: {error}")))?;
+            if parsed.is_interpreted {
+                err(&format!("--time {value:?} is {} (UTC)\n", precise(parsed.unix_ms)));
+            }
+            Ok(Wanted::Time(parsed.unix_ms))
         }
-        (true, true) => Err(Exit::arguments("--revision and --time exclude each other")),
+        (true, true) => Err(Exit::arguments("--revision and --time cannot be combined")),
     }
 }
 
-fn restore(invocation: &Invocation) -> Outcome {
+fn restore_data_dir(invocation: &Invocation) -> Outcome {
     let wanted = wanted(invocation)?;
-    let store = existing(invocation)?;
     let request = restore_request(invocation, PathBuf::new())?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Exit::error(format!("start the runtime: {error}")))?;
-    // Beside the data directory, also if its name was given with a slash at the end.
-    let mut copy = request.config.data_dir.components().collect::<PathBuf>().into_os_string();
-    copy.push(".download");
-    let (past, local) = runtime.block_on(find(&store, wanted, Path::new(&copy)))?;
-    let request = etcdutl::restore::Request { file: local.path.clone(), ..request };
-    let mut files = past.changes.iter();
-    let mut read: std::vec::IntoIter<_> = Vec::new().into_iter();
-    let mut changes = std::iter::from_fn(|| {
-        loop {
-            if let Some(crate::backup::Change { events, .. }) = read.next() {
-                return Some(Ok(events));
-            }
-            match runtime.block_on(past::read(&store, files.next()?)) {
-                Ok(changes) => read = changes.into_iter(),
-                Err(exit) => return Some(Err(exit.message.unwrap_or_default())),
-            }
-        }
-    });
-    let mut as_of = past.revision.map(|revision| AsOf { revision, changes: &mut changes });
-    restore_as_of(&request, as_of.as_mut()).map_err(|exit| with_way_round(exit, &past.full))?;
-    out(told(&past, &request.config.data_dir, request.config.initial_cluster.len()))
-}
-
-/// What was restored. A backup can grow between the restores of two members, which then would never agree again.
-fn told(past: &Past, to: &Path, members: usize) -> String {
-    let what = past.revision.map_or("the full copy".to_owned(), |revision| format!("revision {revision}"));
-    let (to, at) = (to.display(), past::shown(past.full_at));
-    let others = if members > 1 { "; both must be the same for all members" } else { "" };
-    format!("Restored {what} into {to}; users, roles and leases are those of {at}{others}\n")
-}
-
-/// Names a damaged file, and says how the restore succeeds without it. `copy` is the file of the full copy.
-fn with_way_round(exit: Exit, copy: &str) -> Exit {
-    const DAMAGED: &str = "its checksum does not match";
-    let text = match &exit.message {
-        Some(text) if text.starts_with("expected sha256") => format!("{copy}: {DAMAGED}"),
-        Some(text) if text.ends_with(DAMAGED) => text.clone(),
-        _ => return exit,
+    let store = existing(invocation)?;
+    // Before anything is downloaded.
+    etcdutl::restore::check_request(&request)?;
+    let config = &request.config;
+    // The file system of the data directory is the one most likely to have space for a database.
+    let data_dir = std::path::absolute(&config.data_dir).map_err(Exit::error)?;
+    let parent = data_dir.ancestors().skip(1).find(|parent| parent.is_dir());
+    let mut reader = Reader::new(store, parent.unwrap_or(&std::env::temp_dir()))?;
+    reader.skips_snapshot_checksums = request.skip_check;
+    let timelines = reader.timelines()?;
+    let target = target::select(&reader, target::filter(&timelines, timeline_flag(invocation))?, wanted)?;
+    let policy = if invocation.switch("allow-auth-disabled") {
+        AuthPolicy::AllowDisabled
+    } else {
+        AuthPolicy::KeepEnabled
     };
-    Exit::error(format!("{text}; {WAY_ROUND}"))
+    let restored = data_dir::restore(&reader, target, &request, policy)?;
+    out(summary(&restored, &config.data_dir, config.initial_cluster.len()))
 }
 
-/// The first full copy that still has what is wanted, or the last one there is, whose restore then says what is
-/// missing.
-async fn find(store: &Store, wanted: Wanted, copy: &Path) -> Result<(Past, Local), Exit> {
-    let mut found = Past::find(store, wanted).await?.into_iter().peekable();
-    loop {
-        let past = found.next().ok_or_else(|| Exit::error("there is no full copy in this backup"))?;
-        let local = store.local(&past.full, copy).await?;
-        let has_it = |revision| oldest_revision(&local.path).map(|oldest| revision >= oldest);
-        if found.peek().is_none() || past.revision.map_or(Ok(true), has_it)? {
-            return Ok((past, local));
-        }
+fn summary(restored: &Replayed<Contents>, data_dir: &Path, members: usize) -> String {
+    let Replayed { output: contents, revision, origin } = restored;
+    let mut text = format!(
+        "Authentication is {}. Users and roles are as of {}, leases as of {}.\n",
+        if contents.is_auth_enabled { "enabled" } else { "disabled" },
+        precise(contents.auth_time),
+        precise(contents.lease_time)
+    );
+    if members > 1 {
+        // A backup can grow between the restores of two members, whose data would then differ for good.
+        text += "These times, the revision and the timeline must be the same for all members.\n";
     }
+    let keys = counted(contents.keys, "key");
+    text + &format!("Restored revision {revision} into {}; {origin}, {keys}\n", data_dir.display())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// With one damaged copy of many, the restore failed with two rows of numbers.
+    /// Two members that were restored from a running backup had different keys.
     #[test]
-    fn a_damaged_file_is_named_with_the_way_round_it() {
-        let told = |text: &str| with_way_round(Exit::error(text), "life/full-1.db").message.unwrap();
-        assert_eq!(
-            told("expected sha256 [1 2], got [3 4]"),
-            format!("life/full-1.db: its checksum does not match; {WAY_ROUND}")
+    fn a_restore_of_several_members_says_what_must_match() {
+        let output = Contents { keys: 2, is_auth_enabled: true, auth_time: 0, lease_time: 0 };
+        let restored = Replayed { output, revision: 31, origin: "timeline t, recorded at noon".into() };
+        let [one, three] = [1, 3].map(|members| summary(&restored, Path::new("d"), members));
+        assert!(!one.contains("all members") && three.contains("must be the same for all members"));
+        assert!(
+            three.ends_with("\nRestored revision 31 into d; timeline t, recorded at noon, 2 keys\n"),
+            "{three}"
         );
-        let changes = "life/changes-1.bin: its checksum does not match";
-        assert_eq!(told(changes), format!("{changes}; {WAY_ROUND}"));
-        assert_eq!(told("no space left on device"), "no space left on device");
-    }
-
-    /// Two members that were restored from a backup that went on meanwhile had different keys.
-    #[test]
-    fn who_restores_several_members_is_told_what_must_be_the_same() {
-        let past = Past { full: "f".into(), full_at: 0, revision: Some(31), changes: Vec::new() };
-        let one = "Restored revision 31 into d; users, roles and leases are those of 1970-01-01T00:00:00Z";
-        assert_eq!(told(&past, Path::new("d"), 1), format!("{one}\n"));
-        assert_eq!(told(&past, Path::new("d"), 3), format!("{one}; both must be the same for all members\n"));
     }
 }

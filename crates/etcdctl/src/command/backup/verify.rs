@@ -1,48 +1,64 @@
 //! `backup verify`.
 
-use etcdutl::cli::{Command, Exit, Invocation, Outcome, out};
+use std::fmt::Write;
+
+use etcdutl::cli::{Command, Exit, Flag, Invocation, Outcome, err, out};
 
 use super::existing;
-use crate::backup::{Life, Store, lives, past};
-use crate::global::block_on;
+use super::restore::timeline_flag;
+use crate::backup::restore::reader::Reader;
+use crate::backup::restore::verify::{Report, verify};
+use crate::backup::restore::{counted, revisions, target};
 
 pub(super) static COMMAND: Command = Command {
     name: "verify",
-    usage: "<folder | s3://bucket/prefix>",
-    short: "Reads a whole backup and compares its checksums",
-    run: Some(verify),
+    usage: "<directory | s3://bucket/prefix>",
+    short: "Checks every file of a backup and shows which revisions can be restored",
+    long: "Reads every file of a backup, verifies its checksum, and shows which revisions of each timeline can be
+restored. The exit code is 1 if a file is corrupt or missing, or if a timeline has no full snapshot.
+
+Full snapshots that are in a bucket or encrypted are copied to $TMPDIR, one at a time.",
+    flags: &[Flag::text("timeline", "", "verify only the timeline with this name")],
+    run: Some(run),
     ..Command::EMPTY
 };
 
-fn verify(invocation: &Invocation) -> Outcome {
-    let store = existing(invocation)?;
-    block_on(async {
-        let (mut files, mut damaged) = (files_of(&store).await?, Vec::new());
-        for name in &files {
-            if let Err(exit) = past::verify(&store, name).await {
-                damaged.push((name.clone(), exit.message.unwrap_or_default()));
-            }
-        }
-        if !damaged.is_empty() {
-            // A backup that goes on beside this removes what is old.
-            let left = files_of(&store).await?;
-            damaged.retain(|(name, _)| left.contains(name));
-            files.retain(|name| left.contains(name));
-        }
-        for (_, why) in &damaged {
-            out(format!("{why}\n"))?;
-        }
-        match (files.len(), damaged.len()) {
-            (0, _) => Err(Exit::error("there is no backup here")),
-            (files, 0) => out(format!("{files} files are whole\n")),
-            (files, damaged) => {
-                Err(Exit::error(format!("{damaged} of {files} files are damaged or cannot be read")))
-            }
-        }
-    })
+fn run(invocation: &Invocation) -> Outcome {
+    let reader = Reader::new(existing(invocation)?, &std::env::temp_dir())?;
+    let timelines = reader.timelines()?;
+    let (mut files, mut problems) = (0, 0);
+    for timeline in target::filter(&timelines, timeline_flag(invocation))? {
+        let life = &timeline.life;
+        let (snapshots, changes) =
+            (counted(life.full.len(), "full snapshot"), counted(life.changes.len(), "change file"));
+        err(&format!("Verifying {snapshots} and {changes}\n"));
+        let report = verify(&reader, timeline)?;
+        out(format!("timeline {}\n{}", life.name, describe(&report)))?;
+        files += report.files;
+        problems += report.problems.len();
+    }
+    match (files, problems) {
+        (0, _) => Err(Exit::error("there is no backup here")),
+        (1, 0) => out("1 file is intact\n"),
+        (_, 0) => out(format!("{files} files are intact\n")),
+        _ => Err(Exit::error(format!(
+            "found {} in {}. Only the revisions listed as restorable can be restored",
+            counted(problems, "problem"),
+            counted(files, "file")
+        ))),
+    }
 }
 
-/// Paths of all files of a backup.
-async fn files_of(store: &Store) -> Result<Vec<String>, Exit> {
-    Ok(lives(&store.list().await?).iter().flat_map(Life::files).collect())
+fn describe(report: &Report) -> String {
+    let mut text = String::new();
+    for range in &report.restorable {
+        let _ = writeln!(text, "  restorable: {}", revisions(range));
+    }
+    for range in &report.compacted {
+        let _ = writeln!(text, "  compacted while no backup was running: {}", revisions(range));
+    }
+    for problem in &report.problems {
+        let _ = writeln!(text, "  problem: {problem}");
+    }
+    text
 }

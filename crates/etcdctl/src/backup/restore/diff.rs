@@ -1,0 +1,239 @@
+//! Compares keys from a backup with a running cluster, and decides what a restore would do with each.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use api::ErrorCode;
+use api::etcdserverpb::{
+    LeaseTimeToLiveRequest, RangeRequest, RequestOp, TxnRequest, request_op, response_op,
+};
+use api::mvccpb::KeyValue;
+use bytes::Bytes;
+use client::{Client, Context, Error};
+use etcdutl::cli::Exit;
+use etcdutl::progress::Busy;
+use etcdutl::snapshot_db::{SnapshotDb, StoredKey};
+use futures_util::{StreamExt, stream};
+
+/// Keys that one request reads. Their values can be of any size, so this also bounds the response.
+const KEYS_PER_READ: usize = 64;
+/// Total length of the keys in one request, well below the default `--max-request-bytes`.
+const KEY_BYTES_PER_READ: usize = 64 << 10;
+const LEASE_REQUESTS_IN_FLIGHT: usize = 16;
+/// How much of a value is kept for display.
+pub(crate) const PREVIEW_BYTES: usize = 200;
+
+/// A running cluster, and the timeout of each request to it.
+#[derive(Clone, Copy)]
+pub(crate) struct Cluster<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) timeout: Duration,
+}
+
+impl Cluster<'_> {
+    pub(super) async fn call<R: client::Rpc>(&self, request: R) -> Result<R::Response, Error> {
+        self.client.call(request, Context::timeout(self.timeout)).await
+    }
+}
+
+/// What to do with keys that exist with another value or lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ExistingKeys {
+    Keep,
+    Overwrite,
+}
+
+/// What a restore does with a key that differs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    Create,
+    Overwrite,
+    Keep,
+    /// Without its lease the key would never expire.
+    SkipExpiredLease,
+}
+
+/// A key as the cluster has it now.
+pub(crate) struct LiveKey {
+    pub(crate) mod_revision: i64,
+    pub(crate) lease: i64,
+    pub(crate) value_size: usize,
+    /// The first [`PREVIEW_BYTES`] of the value.
+    pub(crate) preview: Bytes,
+}
+
+/// A key that the cluster lacks or has in another state.
+pub(crate) struct Difference {
+    pub(crate) stored: StoredKey,
+    pub(crate) live: Option<LiveKey>,
+    pub(crate) action: Action,
+}
+
+/// The result of the comparison.
+pub(crate) struct Diff {
+    /// In key order.
+    pub(crate) differences: Vec<Difference>,
+    pub(crate) identical: usize,
+    /// Keys under the prefix that the backup does not have. A restore never deletes them.
+    pub(crate) only_in_cluster: usize,
+    pub(crate) cluster_id: u64,
+}
+
+/// The keys to restore.
+pub(crate) struct Selection {
+    pub(crate) db: SnapshotDb,
+    pub(crate) prefix: Vec<u8>,
+    pub(crate) keys: Vec<StoredKey>,
+}
+
+impl Diff {
+    /// Reads the cluster's keys. The reads need not see one revision, because each write has its own guard.
+    pub(crate) async fn new(
+        cluster: Cluster<'_>,
+        selection: &Selection,
+        existing: ExistingKeys,
+    ) -> Result<Diff, Exit> {
+        let _busy = Busy::new("comparing with the cluster");
+        let (key, range_end) = client::prefix_range(&selection.prefix);
+        let count = RangeRequest {
+            key: key.into(),
+            range_end: range_end.into(),
+            count_only: true,
+            ..Default::default()
+        };
+        let counted = cluster.call(count).await.map_err(|error| read_failed(&error))?;
+        let mut diff = Diff {
+            differences: Vec::new(),
+            identical: 0,
+            only_in_cluster: usize::try_from(counted.count).unwrap_or(0),
+            cluster_id: counted.header.map_or(0, |header| header.cluster_id),
+        };
+        let (mut rest, mut keys_per_read) = (&selection.keys[..], KEYS_PER_READ);
+        while !rest.is_empty() {
+            let sizes = rest.iter().take(keys_per_read).map(|stored| stored.key.len());
+            let (batch, after) = rest.split_at(batch_len(sizes, KEY_BYTES_PER_READ));
+            match read(cluster, batch).await {
+                Ok(live) if live.len() == batch.len() => {
+                    for (stored, live) in batch.iter().zip(live) {
+                        diff.add(&selection.db, stored, live, existing)?;
+                    }
+                    rest = after;
+                }
+                Ok(_) => return Err(Exit::error("the cluster returned an incomplete transaction response")),
+                Err(error)
+                    if batch.len() > 1 && (error.is(ErrorCode::TooManyOps) || is_too_large(&error)) =>
+                {
+                    keys_per_read = batch.len() / 2;
+                }
+                Err(error) => return Err(read_failed(&error)),
+            }
+        }
+        diff.skip_expired_leases(cluster).await.map_err(|error| read_failed(&error))?;
+        Ok(diff)
+    }
+
+    fn add(
+        &mut self,
+        db: &SnapshotDb,
+        stored: &StoredKey,
+        live: Option<KeyValue>,
+        existing: ExistingKeys,
+    ) -> Result<(), Exit> {
+        self.only_in_cluster = self.only_in_cluster.saturating_sub(usize::from(live.is_some()));
+        let action = match &live {
+            None => Action::Create,
+            Some(kv) if kv.lease == stored.lease && kv.value == db.value(stored)? => {
+                self.identical += 1;
+                return Ok(());
+            }
+            Some(_) if existing == ExistingKeys::Overwrite => Action::Overwrite,
+            Some(_) => Action::Keep,
+        };
+        let live = live.map(|kv| LiveKey {
+            mod_revision: kv.mod_revision,
+            lease: kv.lease,
+            value_size: kv.value.len(),
+            preview: Bytes::copy_from_slice(&kv.value[..kv.value.len().min(PREVIEW_BYTES)]),
+        });
+        self.differences.push(Difference { stored: stored.clone(), live, action });
+        Ok(())
+    }
+
+    async fn skip_expired_leases(&mut self, cluster: Cluster<'_>) -> Result<(), Error> {
+        let leases: BTreeSet<i64> =
+            self.writes().map(|write| write.stored.lease).filter(|id| *id != 0).collect();
+        let query = |id| async move { (id, cluster.call(LeaseTimeToLiveRequest { id, keys: false }).await) };
+        let mut responses = stream::iter(leases).map(query).buffer_unordered(LEASE_REQUESTS_IN_FLIGHT);
+        let mut expired = BTreeSet::new();
+        while let Some((id, response)) = responses.next().await {
+            match response {
+                Ok(lease) if lease.ttl >= 0 => {}
+                Err(error) if !error.is(ErrorCode::LeaseNotFound) => return Err(error),
+                _ => _ = expired.insert(id),
+            }
+        }
+        for difference in &mut self.differences {
+            if difference.action != Action::Keep && expired.contains(&difference.stored.lease) {
+                difference.action = Action::SkipExpiredLease;
+            }
+        }
+        Ok(())
+    }
+
+    /// The keys that a restore writes.
+    pub(crate) fn writes(&self) -> impl Iterator<Item = &Difference> {
+        self.differences.iter().filter(|entry| matches!(entry.action, Action::Create | Action::Overwrite))
+    }
+
+    pub(crate) fn count(&self, action: Action) -> usize {
+        self.differences.iter().filter(|difference| difference.action == action).count()
+    }
+}
+
+/// How many items fit into `limit` bytes, but at least one.
+pub(super) fn batch_len(sizes: impl Iterator<Item = usize>, limit: usize) -> usize {
+    let mut total = 0;
+    let fitting = sizes.take_while(|size| {
+        total += size;
+        total <= limit
+    });
+    fitting.count().max(1)
+}
+
+/// Whether a message exceeded a size limit of the server, of gRPC or of this client.
+pub(super) fn is_too_large(error: &Error) -> bool {
+    // etcd uses gRPC's code for message sizes for two conditions of its own as well.
+    let is_other = error.is(ErrorCode::NoSpace) || error.is(ErrorCode::TooManyRequests);
+    error.is(ErrorCode::RequestTooLarge) || (error.code() == api::error::Code::ResourceExhausted && !is_other)
+}
+
+async fn read(cluster: Cluster<'_>, keys: &[StoredKey]) -> Result<Vec<Option<KeyValue>>, Error> {
+    let get = |stored: &StoredKey| {
+        let range = RangeRequest { key: stored.key.clone(), ..RangeRequest::default() };
+        RequestOp { request: Some(request_op::Request::RequestRange(range)) }
+    };
+    let txn = TxnRequest { success: keys.iter().map(get).collect(), ..TxnRequest::default() };
+    let responses = cluster.call(txn).await?.responses.into_iter();
+    let ranges = responses.filter_map(|op| match op.response? {
+        response_op::Response::ResponseRange(mut range) => Some(range.kvs.pop()),
+        _ => None,
+    });
+    Ok(ranges.collect())
+}
+
+/// What the user can do about an error, as a sentence to append.
+pub(super) fn advice(error: &Error) -> &'static str {
+    if error.is(ErrorCode::UserEmpty) || error.is(ErrorCode::PermissionDenied) {
+        ". Use --user with a user who may read and write the prefix"
+    } else if error.is(ErrorCode::NoSpace) {
+        ". Free space first; etcdctl doctor shows how"
+    } else if *error == Error::DeadlineExceeded {
+        ". Check --endpoints and the cluster's health, or increase --command-timeout"
+    } else {
+        ""
+    }
+}
+
+fn read_failed(error: &Error) -> Exit {
+    Exit::error(format!("cannot read from the cluster, and nothing was changed: {error}{}", advice(error)))
+}

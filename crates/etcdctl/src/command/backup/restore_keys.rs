@@ -1,0 +1,276 @@
+//! `backup restore --prefix`: puts keys back into a running cluster.
+//!
+//! Keys and values can hold any bytes, so they are always printed quoted and escaped.
+
+use std::fmt::Write;
+use std::io::{BufRead, Read};
+
+use etcdutl::cli::{BAD_FEATURE, Exit, Invocation, Outcome, err, out};
+use etcdutl::snapshot_db::SnapshotDb;
+use etcdutl::table;
+use etcdutl::text::for_shell;
+use gotext::quantity;
+use gotext::quote;
+
+use super::existing;
+use super::restore::{timeline_flag, wanted};
+use crate::backup::restore::apply::{Applied, Rejection, apply};
+use crate::backup::restore::deletions::{Deletion, Deletions};
+use crate::backup::restore::diff::{
+    Action, Cluster, Diff, Difference, ExistingKeys, PREVIEW_BYTES, Selection,
+};
+use crate::backup::restore::reader::{Reader, Timeline};
+use crate::backup::restore::target::{self, Wanted};
+use crate::backup::restore::time::precise;
+use crate::backup::restore::{counted, replay, warn};
+use crate::global::{Session, block_on};
+use crate::print::Format;
+
+/// How much of standard input is read for the confirmation.
+const CONFIRMATION_BYTES: u64 = 64;
+/// Flags that a printed command does not repeat: secrets, and those that would make it act without confirmation.
+const NOT_REPEATED: [&str; 4] = ["auth-jwt-token", "list-deletions", "password", "yes"];
+
+/// Where the keys come from.
+struct Source {
+    selection: Selection,
+    /// Revision, timeline and time, for the user.
+    description: String,
+    cluster_id: u64,
+}
+
+pub(super) fn run(invocation: &Invocation) -> Outcome {
+    let prefix = invocation.text("prefix").as_bytes();
+    if invocation.is_given("prefix") && invocation.switch("all-keys") {
+        return Err(Exit::arguments("--prefix and --all-keys cannot be combined"));
+    }
+    if invocation.is_given("prefix") && prefix.is_empty() {
+        return Err(Exit::arguments("--prefix is empty; to restore the entire keyspace, use --all-keys"));
+    }
+    let wanted = wanted(invocation)?;
+    if wanted == Wanted::Latest {
+        list_deletions(invocation, prefix)?;
+        let is_requested = invocation.switch("list-deletions");
+        return if is_requested { Ok(()) } else { Err(Exit::arguments("--revision or --time is required")) };
+    }
+    if invocation.switch("list-deletions") {
+        return Err(Exit::arguments("--list-deletions cannot be combined with --revision or --time"));
+    }
+    let session = Session::open(invocation)?;
+    if session.printer.format != Format::Simple {
+        return Err(Exit::new(BAD_FEATURE, "backup restore supports only --write-out=simple"));
+    }
+    let source = load(invocation, prefix, wanted)?;
+    block_on(restore(&session, &source))
+}
+
+/// `under "PREFIX"`, or the words for all keys.
+fn scope(prefix: &[u8]) -> String {
+    if prefix.is_empty() { "in the keyspace".to_owned() } else { format!("under {}", quote(prefix)) }
+}
+
+fn load(invocation: &Invocation, prefix: &[u8], wanted: Wanted) -> Result<Source, Exit> {
+    let reader = Reader::new(existing(invocation)?, &std::env::temp_dir())?;
+    let timelines = reader.timelines()?;
+    let target = target::select(&reader, target::filter(&timelines, timeline_flag(invocation))?, wanted)?;
+    let replayed = replay::into_scratch(&reader, target)?;
+    let description = format!("revision {} ({})", replayed.revision, replayed.origin);
+    let keys = replayed.output.keys(prefix)?;
+    if keys.is_empty() {
+        return Err(Exit::error(format!(
+            "there are no keys {} at {description}. To find the revision before a deletion, use --list-deletions \
+             instead of --revision or --time",
+            scope(prefix)
+        )));
+    }
+    let selection = Selection { db: replayed.output, prefix: prefix.to_vec(), keys };
+    Ok(Source { selection, description, cluster_id: target.timeline.life.cluster })
+}
+
+async fn restore(session: &Session, source: &Source) -> Outcome {
+    let (invocation, selection) = (&session.invocation, &source.selection);
+    let mut config = session.config.clone();
+    if !invocation.switch("debug") {
+        // Rejected batches are expected, and every other error is reported.
+        config.log = None;
+    }
+    if !invocation.is_given("max-request-bytes") {
+        // The cluster accepted these values before, so its limit may be above the client's default.
+        config.max_request_bytes = i32::MAX as usize;
+    }
+    let client = session.connect(config).await?;
+    let cluster = Cluster { client: &client, timeout: invocation.duration("command-timeout") };
+    let existing = if invocation.switch("overwrite") { ExistingKeys::Overwrite } else { ExistingKeys::Keep };
+    let diff = Diff::new(cluster, selection, existing).await?;
+    out(format!(
+        "Keys {} at {}, compared with the cluster:\n",
+        scope(&selection.prefix),
+        source.description
+    ))?;
+    for difference in &diff.differences {
+        out(describe(difference))?;
+        if invocation.switch("show-values") {
+            out(values(&selection.db, difference)?)?;
+        }
+    }
+    out(totals(&diff))?;
+    if diff.cluster_id != source.cluster_id {
+        let (backup, live) = (source.cluster_id, diff.cluster_id);
+        warn(&format!("the backup is of cluster {backup:x}, but the endpoints belong to cluster {live:x}"));
+    }
+    let writes = diff.writes().count();
+    if writes == 0 {
+        return out("There is nothing to restore.\n");
+    }
+    if invocation.switch("dry-run") {
+        return out("This was a dry run; nothing was changed.\n");
+    }
+    if !invocation.switch("yes") {
+        confirm(&format!("Write {} to {}?", counted(writes, "key"), client.endpoints().join(","))).await?;
+    }
+    report(apply(cluster, &selection.db, &diff).await, &source.description)
+}
+
+fn describe(difference: &Difference) -> String {
+    let Difference { stored, live, action } = difference;
+    let size = |bytes: usize| quantity::bytes(bytes as u64);
+    let state = match live {
+        None => format!("missing; {} in the backup", size(stored.value_size)),
+        Some(live) => format!(
+            "modified at revision {}; {} now, {} in the backup{}",
+            live.mod_revision,
+            size(live.value_size),
+            size(stored.value_size),
+            if live.lease == stored.lease { "" } else { ", different lease" }
+        ),
+    };
+    let key = quote(&stored.key);
+    match action {
+        Action::Create => format!("+ create     {key} ({state})\n"),
+        Action::Overwrite => format!("~ overwrite  {key} ({state})\n"),
+        Action::Keep => format!("= keep       {key} ({state})\n"),
+        Action::SkipExpiredLease => format!("! skip       {key} (lease {:016x} has expired)\n", stored.lease),
+    }
+}
+
+fn values(db: &SnapshotDb, difference: &Difference) -> Result<String, Exit> {
+    let line = |label: &str, value: &[u8], size: usize| {
+        let more = if size > PREVIEW_BYTES { "..." } else { "" };
+        format!("    {label} {}{more}\n", quote(&value[..size.min(PREVIEW_BYTES)]))
+    };
+    let live = difference.live.as_ref().map(|live| line("now:   ", &live.preview, live.value_size));
+    let stored = db.value(&difference.stored)?;
+    Ok(live.unwrap_or_default() + &line("backup:", &stored, stored.len()))
+}
+
+fn totals(diff: &Diff) -> String {
+    let mut text = format!(
+        "{} to create, {} to overwrite, {} modified and kept, {} skipped for an expired lease, {} identical, {} only \
+         in the cluster\n",
+        diff.count(Action::Create),
+        diff.count(Action::Overwrite),
+        diff.count(Action::Keep),
+        diff.count(Action::SkipExpiredLease),
+        diff.identical,
+        diff.only_in_cluster
+    );
+    if diff.count(Action::Keep) > 0 {
+        text += "To restore the modified keys as well, add --overwrite.\n";
+    }
+    text
+}
+
+async fn confirm(question: &str) -> Outcome {
+    err(&format!("{question} Type yes to continue: "));
+    // On another thread, so that the connection to the cluster stays alive.
+    let reading = tokio::task::spawn_blocking(|| {
+        let mut line = Vec::new();
+        std::io::stdin().lock().take(CONFIRMATION_BYTES).read_until(b'\n', &mut line).map(|_| line)
+    });
+    let line = reading.await.map_err(Exit::error)?;
+    let line = line.map_err(|error| Exit::error(format!("read standard input: {error}")))?;
+    if !line.ends_with(b"\n") || !std::io::IsTerminal::is_terminal(&std::io::stdin()) {
+        err("\n");
+    }
+    if line.trim_ascii().eq_ignore_ascii_case(b"yes") {
+        return Ok(());
+    }
+    Err(Exit::error("not confirmed, so nothing was changed; type yes at the prompt, or use --yes"))
+}
+
+fn report(applied: Applied<'_>, source: &str) -> Outcome {
+    let Applied { created, overwritten, rejected, failure } = applied;
+    for (write, rejection) in &rejected {
+        out(format!("! skipped    {} ({rejection})\n", quote(&write.stored.key)))?;
+    }
+    let keys = counted(created + overwritten, "key");
+    out(format!("Restored {keys} from {source}: {created} created, {overwritten} overwritten\n"))?;
+    if let Some(failure) = failure {
+        return Err(failure);
+    }
+    match rejected.iter().filter(|(_, rejection)| *rejection != Rejection::LeaseExpired).count() {
+        0 => Ok(()),
+        count => Err(Exit::error(format!(
+            "{} could not be written, as listed above. Run the command again to see the current differences",
+            counted(count, "key")
+        ))),
+    }
+}
+
+fn list_deletions(invocation: &Invocation, prefix: &[u8]) -> Outcome {
+    let reader = Reader::new(existing(invocation)?, &std::env::temp_dir())?;
+    let timelines = reader.timelines()?;
+    let candidates = target::filter(&timelines, timeline_flag(invocation))?;
+    let timeline = candidates.last().expect("there is a timeline");
+    let found = Deletions::find(&reader, timeline, prefix);
+    let (name, listed) = (&timeline.life.name, found.listed());
+    let mut text = format!("Timeline {name} has {} {}.", counted(found.total, "deletion"), scope(prefix));
+    text += if listed.len() < found.total { " These are the most recent and the largest:\n" } else { "\n" };
+    let row = |deletion: &&Deletion| {
+        let Deletion { revision, time, keys, first_key } = deletion;
+        let before = format!("--revision {}", revision - 1);
+        vec![revision.to_string(), precise(*time), keys.to_string(), quote(first_key), before]
+    };
+    if !listed.is_empty() {
+        let rows: Vec<_> = listed.iter().map(row).collect();
+        text +=
+            &table::draw(&["deleted at revision", "recorded at", "keys", "first key", "undo with"], &rows);
+    }
+    // With several timelines, the revision alone could select another one.
+    let pinned = (candidates.len() > 1).then_some(timeline);
+    let mut suggest = |purpose: &str, revision: i64| {
+        let _ = writeln!(text, "{purpose}:\n  {}", restore_command(invocation, pinned, revision));
+    };
+    if let Some(recent) = found.most_recent() {
+        suggest("To undo the most recent deletion", recent.revision - 1);
+    }
+    if let Some(largest) = found.largest().filter(|largest| Some(*largest) != found.most_recent()) {
+        suggest("To undo the largest deletion", largest.revision - 1);
+    }
+    let later = format!(
+        "The backup ends at {}. To list later deletions, first run etcdctl backup with --once.\nTo restore the \
+         newest state that it has now",
+        precise(found.end_time)
+    );
+    suggest(&later, found.end_revision);
+    out(text)
+}
+
+/// The current command line with a revision added.
+fn restore_command(invocation: &Invocation, timeline: Option<&Timeline>, revision: i64) -> String {
+    let mut words: Vec<String> = invocation.path.iter().map(|command| command.name.to_owned()).collect();
+    words.extend(invocation.argument(0));
+    for flag in invocation.path.iter().flat_map(|command| command.persistent) {
+        if !invocation.is_given(flag.name) || NOT_REPEATED.contains(&flag.name) {
+            continue;
+        }
+        let value = invocation.text(flag.name);
+        // etcdctl prompts for the password that is left out here.
+        let value = if flag.name == "user" { value.split(':').next().unwrap_or(value) } else { value };
+        let is_switch = flag.kind == etcdutl::cli::Kind::Bool && value == "true";
+        words.push(if is_switch { format!("--{}", flag.name) } else { format!("--{}={value}", flag.name) });
+    }
+    words.extend(timeline.map(|timeline| format!("--timeline={}", timeline.life.name)));
+    words.push(format!("--revision={revision}"));
+    words.iter().map(|word| for_shell(word)).collect::<Vec<_>>().join(" ")
+}

@@ -1,0 +1,149 @@
+//! Read access to a snapshot file or a restored database, for tools that do not know the disk format.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use api::mvccpb::KeyValue;
+use bolt::Db;
+use bytes::Bytes;
+use mvcc::Revision;
+use mvcc::schema::{self, Bucket};
+
+use crate::cli::Exit;
+use crate::database::open;
+use crate::history::{self, AsOf};
+use crate::inspect;
+use crate::restore::{LOCK_WAIT, SECTOR, latest_revision};
+use crate::target::failed;
+
+/// An open database file.
+pub struct SnapshotDb {
+    db: Db,
+}
+
+/// A key that exists at the database's revision. Its value stays on disk until [`SnapshotDb::value`] loads it.
+#[derive(Clone, Debug)]
+pub struct StoredKey {
+    /// The key.
+    pub key: Bytes,
+    /// Id of the attached lease, or 0.
+    pub lease: i64,
+    /// Length of the value in bytes.
+    pub value_size: usize,
+    revision: Revision,
+}
+
+impl SnapshotDb {
+    /// Opens a file read-only.
+    ///
+    /// # Errors
+    /// The file cannot be read as a database.
+    pub fn open(path: &Path) -> Result<SnapshotDb, Exit> {
+        open(path, true, LOCK_WAIT).map(|db| SnapshotDb { db })
+    }
+
+    /// Copies `snapshot` to a temporary file at `scratch` and takes the copy to another revision. The file is
+    /// unlinked as soon as it is open, so no copy of the data remains if the process is killed later.
+    ///
+    /// # Errors
+    /// The copy cannot be written, or the revision cannot be reached.
+    pub fn replay(snapshot: &Path, scratch: &Path, as_of: Option<&mut AsOf<'_>>) -> Result<SnapshotDb, Exit> {
+        let source = File::open(snapshot).map_err(|error| failed("open", snapshot, &error))?;
+        let size = source.metadata().map_err(|error| failed("stat", snapshot, &error))?.len();
+        let mut copy = (File::options().write(true).create_new(true).mode(0o600).open(scratch))
+            .map_err(|error| failed("open", scratch, &error))?;
+        // The remainder is the snapshot's checksum.
+        std::io::copy(&mut source.take(size - size % SECTOR), &mut copy)
+            .map_err(|error| failed("write", scratch, &error))?;
+        let mut db = open(scratch, false, LOCK_WAIT)?;
+        std::fs::remove_file(scratch).map_err(|error| failed("remove", scratch, &error))?;
+        if let Some(as_of) = as_of {
+            history::go_to(&mut db, as_of)?;
+        }
+        Ok(SnapshotDb { db })
+    }
+
+    /// The current revision.
+    ///
+    /// # Errors
+    /// The database is corrupt.
+    pub fn revision(&self) -> Result<i64, Exit> {
+        Ok(latest_revision(&self.db.reader().view())?.max(self.oldest_revision()?))
+    }
+
+    /// The oldest revision that compaction has left.
+    ///
+    /// # Errors
+    /// The database is corrupt.
+    pub fn oldest_revision(&self) -> Result<i64, Exit> {
+        Ok(history::compacted(&self.db.reader().view())?.max(1))
+    }
+
+    /// Whether authentication is enabled.
+    ///
+    /// # Errors
+    /// The database is corrupt.
+    pub fn is_auth_enabled(&self) -> Result<bool, Exit> {
+        let view = self.db.reader().view();
+        let flag = view.get(Bucket::Auth.name(), schema::AUTH_ENABLED).map_err(Exit::error)?;
+        Ok(flag.is_some_and(|flag| flag == [1]))
+    }
+
+    /// The keys that begin with `prefix`, in key order.
+    ///
+    /// # Errors
+    /// The database is corrupt.
+    pub fn keys(&self, prefix: &[u8]) -> Result<Vec<StoredKey>, Exit> {
+        let view = self.db.reader().view();
+        let Some(bucket) = view.bucket(Bucket::Key.name()).map_err(Exit::error)? else {
+            return Ok(Vec::new());
+        };
+        let mut keys = BTreeMap::new();
+        let mut cursor = bucket.cursor();
+        while let Some((record_key, record)) = cursor.next().map_err(Exit::error)? {
+            let (revision, is_tombstone, kv) = inspect::record(record_key, record)?;
+            if is_tombstone {
+                keys.remove(&kv.key);
+            // A revision bump leaves a record without a key.
+            } else if !kv.key.is_empty() && kv.key.starts_with(prefix) {
+                let stored =
+                    StoredKey { key: kv.key.clone(), lease: kv.lease, value_size: kv.value.len(), revision };
+                keys.insert(kv.key, stored);
+            }
+        }
+        Ok(keys.into_values().collect())
+    }
+
+    /// Loads the value of a key that [`SnapshotDb::keys`] returned.
+    ///
+    /// # Errors
+    /// The database is corrupt.
+    pub fn value(&self, stored: &StoredKey) -> Result<Bytes, Exit> {
+        let (view, record_key) = (self.db.reader().view(), stored.revision.key());
+        let record = view.get(Bucket::Key.name(), &record_key).map_err(Exit::error)?;
+        let missing = || Exit::error(format!("the record of revision {} is missing", stored.revision.main));
+        let (_, _, KeyValue { value, .. }) = inspect::record(&record_key, record.ok_or_else(missing)?)?;
+        Ok(value)
+    }
+
+    /// A batch that replaces the users, roles and authentication setting of a database with those of this one.
+    pub(crate) fn auth_batch(&self) -> Result<bolt::Batch, Exit> {
+        let view = self.db.reader().view();
+        let mut batch = bolt::Batch::default();
+        for bucket in [Bucket::Auth, Bucket::AuthRoles, Bucket::AuthUsers] {
+            let change = batch.bucket(bucket.name());
+            (change.delete, change.create) = (true, true);
+            let Some(source) = view.bucket(bucket.name()).map_err(Exit::error)? else { continue };
+            let mut cursor = source.cursor();
+            while let Some((key, value)) = cursor.next().map_err(Exit::error)? {
+                change
+                    .changes
+                    .push((Bytes::copy_from_slice(key), bolt::Op::Put(Bytes::copy_from_slice(value))));
+            }
+        }
+        Ok(batch)
+    }
+}
