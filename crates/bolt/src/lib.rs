@@ -10,7 +10,7 @@
 //! Reading order: `page.rs`, `meta.rs`, `read.rs`, `view.rs` (how a file is read); `batch.rs`, `rebuild.rs`,
 //! `new_pages.rs`, `alloc.rs`, `commit.rs`, `db.rs` (how it is changed); `directory.rs` (gets without branch pages);
 //! `moves.rs`, `join.rs` (defragmentation); `walk.rs`, `check.rs` (what a valid file is); `bulk.rs` (whole files at
-//! once). The bytes are in `docs/formats/bolt.md`.
+//! once); `salvage.rs` (corrupt files). The bytes are in `docs/formats/bolt.md`.
 
 mod alloc;
 mod batch;
@@ -27,6 +27,7 @@ mod new_pages;
 mod page;
 mod read;
 mod rebuild;
+pub mod salvage;
 mod view;
 mod walk;
 

@@ -72,7 +72,7 @@ pub(crate) fn go_to(db: &mut Db, as_of: &mut AsOf<'_>) -> Result<(), Exit> {
 }
 
 /// Makes the leases that keys name and the database does not have.
-fn grant_missing_leases(db: &mut Db) -> Result<(), Exit> {
+pub(crate) fn grant_missing_leases(db: &mut Db) -> Result<(), Exit> {
     let view = db.reader().view();
     let mut missing = BTreeMap::new();
     if let Some(bucket) = view.bucket(Bucket::Key.name()).map_err(Exit::error)? {

@@ -19,6 +19,7 @@ mod locate;
 mod log;
 pub mod ownership;
 pub mod progress;
+mod recovery;
 pub mod restore;
 pub mod snapshot_db;
 pub mod table;

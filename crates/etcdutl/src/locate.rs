@@ -71,7 +71,7 @@ impl FileKind {
 }
 
 /// The `member` directory that `dir` contains, is, or is directly in.
-fn member_dir(dir: &Path) -> Option<PathBuf> {
+pub(crate) fn member_dir(dir: &Path) -> Option<PathBuf> {
     let is_member = |dir: &PathBuf| dir.join("snap").is_dir() || dir.join("wal").is_dir();
     let is_inside = dir.ends_with("snap") || dir.ends_with("wal");
     let parent = dir.parent().filter(|_| is_inside).map(Path::to_owned);

@@ -133,9 +133,25 @@ fn exchange(
         line("warn", "etcdutl/restore.rs", text, &[]);
     }
     let (cluster, entries) = found(founding)?;
+    announce_members(founding);
     change(&mut db, founding, bumped)?;
     db.close().map_err(Exit::error)?;
     Ok((cluster, entries))
+}
+
+/// Turns the database that is already at its place into that of a new cluster, whose history begins at `revision`.
+pub(crate) fn found_cluster(
+    config: &Config,
+    founding: &Founding,
+    revision: i64,
+    target: &Target<'_>,
+) -> Result<(), Exit> {
+    let mut db = open(&config.db_path(), false, LOCK_WAIT)?;
+    let (cluster, entries) = found(founding)?;
+    change(&mut db, founding, Some(revision))?;
+    db.close().map_err(Exit::error)?;
+    target.has_database()?;
+    write_log(&disk(), config, founding, &cluster, &entries)
 }
 
 /// Whether a member of the saved cluster could be taken for one of the founding members. Members and clusters are
@@ -234,19 +250,34 @@ impl Source<'_> {
     }
 
     /// Copies the database without its checksum, and verifies that.
-    fn copy(mut self, to: &Path) -> Result<(), Exit> {
+    fn copy(self, to: &Path) -> Result<(), Exit> {
         use std::os::unix::fs::OpenOptionsExt;
         let mut target = (File::options().write(true).create_new(true).mode(0o600).open(to))
             .map_err(|error| failed("open", to, &error))?;
+        let mismatch = self.read("restoring", &mut |part| {
+            target.write_all(part).map_err(|error| failed("write", to, &error))
+        })?;
+        if let Some(text) = mismatch {
+            return Err(Exit::error(text));
+        }
+        target.sync_all().map_err(|error| failed("sync", to, &error))
+    }
+
+    /// Passes the database to `take` in parts. Returns etcd's error text if the checksum does not match.
+    fn read(
+        mut self,
+        doing: &'static str,
+        take: &mut dyn FnMut(&[u8]) -> Result<(), Exit>,
+    ) -> Result<Option<String>, Exit> {
         let mut hash = Sha256::new();
         let mut buffer = vec![0; 1 << 20];
         let mut left = self.len;
-        let mut progress = Progress::new("restoring", Some(self.len));
+        let mut progress = Progress::new(doing, Some(self.len));
         while left > 0 {
             let part = &mut buffer[..usize::try_from(left).unwrap_or(usize::MAX).min(1 << 20)];
             self.file.read_exact(part).map_err(|error| failed("read", self.path, &error))?;
             hash.update(&*part);
-            target.write_all(part).map_err(|error| failed("write", to, &error))?;
+            take(part)?;
             left -= part.len() as u64;
             progress.add(part.len() as u64);
         }
@@ -255,12 +286,17 @@ impl Source<'_> {
             self.file.read_exact(&mut expected).map_err(|error| failed("read", self.path, &error))?;
             let found = hash.finalize();
             if found[..] != expected {
-                let text = format!("expected sha256 {}, got {}", numbers(&expected), numbers(&found));
-                return Err(Exit::error(text));
+                return Ok(Some(format!("expected sha256 {}, got {}", numbers(&expected), numbers(&found))));
             }
         }
-        target.sync_all().map_err(|error| failed("sync", to, &error))
+        Ok(None)
     }
+}
+
+/// Whether a file ends with a checksum that does not match. A copy of a member's database has none.
+pub(crate) fn has_wrong_checksum(path: &Path) -> Result<bool, Exit> {
+    let len = std::fs::metadata(path).map_err(|error| failed("stat", path, &error))?.len();
+    Ok(len % SECTOR == CHECKSUM && Source::open(path, false)?.read("verifying", &mut |_| Ok(()))?.is_some())
 }
 
 /// Bytes as Go prints a list of them.
@@ -288,6 +324,12 @@ fn found(founding: &Founding) -> Result<(Cluster, Vec<Entry>), Exit> {
             index: Some(index),
             data: Some(encode_conf_change(&change)),
         });
+    }
+    Ok((cluster, entries))
+}
+
+fn announce_members(founding: &Founding) {
+    for member in &founding.members {
         let urls: Vec<String> = member.peer_urls.iter().map(|url| crate::json::quoted(url)).collect();
         let fields = [
             ("cluster-id", Value::Text(&format!("{:x}", founding.cluster_id))),
@@ -298,7 +340,6 @@ fn found(founding: &Founding) -> Result<(Cluster, Vec<Entry>), Exit> {
         ];
         info("etcdutl/restore.rs", "added member", &fields);
     }
-    Ok((cluster, entries))
 }
 
 /// Replaces the members, and sets the consistent index and term to those of the new log. Everything else

@@ -8,7 +8,7 @@
 //! What it must not know: what an entry means, the database, peers, what time it is.
 //!
 //! Reading order: `record.rs`, `encoder.rs`, `decoder.rs` (bytes only, the rules for torn writes), `reader.rs`,
-//! `segment.rs`, `ahead.rs`, `wal.rs`, `open.rs`, `repair.rs`; then `snap.rs`, `verify.rs`.
+//! `segment.rs`, `ahead.rs`, `wal.rs`, `open.rs`, `repair.rs`; then `snap.rs`, `verify.rs`, `salvage.rs`.
 
 mod ahead;
 pub mod decoder;
@@ -18,6 +18,7 @@ mod open;
 mod reader;
 pub mod record;
 mod repair;
+pub mod salvage;
 pub mod segment;
 pub mod snap;
 mod verify;

@@ -6,6 +6,7 @@ mod defrag;
 mod hashkv;
 mod inspect;
 mod migrate;
+mod repair;
 mod snapshot;
 mod version;
 
@@ -40,6 +41,7 @@ static ROOT: Command = Command {
         &HELP,
         &inspect::COMMAND,
         &migrate::COMMAND,
+        &repair::COMMAND,
         &snapshot::COMMAND,
         &version::COMMAND,
     ],

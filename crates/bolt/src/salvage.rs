@@ -1,0 +1,182 @@
+//! Reads whatever is left of a corrupt file, for offline tools. Pages have no checksums, so the caller must judge
+//! the entries: this only guarantees that they lie within well-formed pages.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use disk::{Disk, OpenMode};
+
+use crate::db::Options;
+use crate::error::{Error, Result};
+use crate::meta;
+use crate::page::{HEIGHT_MAX, Page, Pages, Root};
+use crate::read::Entry;
+
+/// A file that is opened without any check of its trees.
+#[derive(Debug)]
+pub struct Salvage {
+    pages: Pages,
+    /// The root that the newest valid meta page names.
+    root: Option<u64>,
+}
+
+/// The readable part of a bucket.
+#[derive(Clone, Debug, Default)]
+pub struct PartialBucket<'a> {
+    /// The entries.
+    pub entries: BTreeMap<&'a [u8], &'a [u8]>,
+    /// For each unreadable place, the key before it; empty if there is none.
+    pub holes: BTreeSet<&'a [u8]>,
+}
+
+/// The buckets of one state of the file, by name.
+pub type Buckets<'a> = BTreeMap<&'a [u8], PartialBucket<'a>>;
+
+impl Salvage {
+    /// Opens a file for reading, without a lock. It may be truncated or lack both meta pages.
+    pub fn open(disk: &dyn Disk, path: &Path) -> Result<Salvage> {
+        let file = disk.open(path, OpenMode::Read, 0)?;
+        let len = file.len()?;
+        let meta = match meta::find(&*file, path, u64::MAX) {
+            Ok(found) => Some(found.meta),
+            Err(Error::Corrupt(_)) => None,
+            Err(error) => return Err(error),
+        };
+        let page_size = meta.map_or(Options::default().page_size, |meta| meta.page_size);
+        let high_water = meta.map_or(u64::MAX, |meta| meta.high_water).min(len / u64::from(page_size)).max(2);
+        let pages =
+            Pages { mapping: file.map(len)?, page_size: page_size as usize, high_water, path: path.into() };
+        Ok(Salvage { pages, root: meta.map(|meta| meta.root) })
+    }
+
+    /// The buckets of the current state. Empty if its root is lost.
+    pub fn buckets(&self) -> Buckets<'_> {
+        self.root.map(|root| self.buckets_below(root, None)).unwrap_or_default()
+    }
+
+    /// The buckets below the root that `rank` gives the highest number, among all roots in the file. Free pages often
+    /// still hold roots of earlier states. `rank` sees only the bucket `name` of each.
+    pub fn best_buckets(&self, name: &[u8], rank: impl Fn(&PartialBucket<'_>) -> u64) -> Buckets<'_> {
+        let roots = self.leaves().filter(|leaf| leaf.count() > 0 && leaf.element(0).is_ok_and(|e| e.bucket));
+        let best = roots.max_by_key(|root| self.buckets_below(root.id(), Some(name)).get(name).map(&rank));
+        best.map(|root| self.buckets_below(root.id(), None)).unwrap_or_default()
+    }
+
+    /// The plain entries of every leaf in the file, whichever bucket it belongs to and whether or not it is free.
+    pub fn all_entries(&self) -> impl Iterator<Item = Entry<'_>> {
+        let elements =
+            self.leaves().flat_map(|leaf| (0..leaf.count()).filter_map(move |i| leaf.element(i).ok()));
+        elements.filter(|element| !element.bucket).map(|element| (element.key, element.value))
+    }
+
+    fn leaves(&self) -> impl Iterator<Item = Page<'_>> {
+        let mut next = 2;
+        let pages = std::iter::from_fn(move || {
+            (next < self.pages.high_water).then(|| {
+                let page = self.pages.page(next).ok();
+                // Overflow pages hold values, which may look like pages.
+                next += page.map_or(1, |page| page.span());
+                page
+            })
+        });
+        pages.flatten().filter(Page::is_leaf)
+    }
+
+    fn buckets_below(&self, root: u64, only: Option<&[u8]>) -> Buckets<'_> {
+        let mut buckets = Buckets::new();
+        for leaf in self.tree(root).into_iter().flatten() {
+            for i in 0..leaf.count() {
+                let Ok(name) = leaf.key(i) else { continue };
+                if only.is_some_and(|only| only != name) {
+                    continue;
+                }
+                let leaves = match leaf.bucket(i).map(|bucket| bucket.root) {
+                    Ok(Root::Tree(root)) => self.tree(root),
+                    Ok(Root::Inline(page)) => vec![Some(page)],
+                    Err(_) => vec![None],
+                };
+                buckets.insert(name, collect(leaves));
+            }
+        }
+        buckets
+    }
+
+    /// The leaves of a tree in order, with `None` for each subtree that cannot be read.
+    fn tree(&self, root: u64) -> Vec<Option<Page<'_>>> {
+        let (mut leaves, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut stack = vec![(Some(root), 0)];
+        while let Some((id, level)) = stack.pop() {
+            let id = id.filter(|id| level <= HEIGHT_MAX && seen.insert(*id));
+            match id.and_then(|id| self.pages.page(id).ok()) {
+                Some(page) if page.is_leaf() => leaves.push(Some(page)),
+                Some(page) if page.count() > 0 => {
+                    let children =
+                        (0..page.count()).rev().map(|i| page.child(i).ok().map(|(_, child)| child));
+                    stack.extend(children.map(|child| (child, level + 1)));
+                }
+                _ => leaves.push(None),
+            }
+        }
+        leaves
+    }
+}
+
+fn collect(leaves: Vec<Option<Page<'_>>>) -> PartialBucket<'_> {
+    let mut bucket = PartialBucket::default();
+    let mut last: &[u8] = &[];
+    for leaf in leaves {
+        let Some(leaf) = leaf else {
+            bucket.holes.insert(last);
+            continue;
+        };
+        for i in 0..leaf.count() {
+            match leaf.element(i) {
+                Ok(element) if (1..=crate::KEY_MAX).contains(&element.key.len()) => {
+                    bucket.entries.insert(element.key, element.value);
+                    last = element.key;
+                }
+                _ => drop(bucket.holes.insert(last)),
+            }
+        }
+    }
+    bucket
+}
+
+#[cfg(test)]
+mod tests {
+    use disk::mem::MemDisk;
+
+    use super::*;
+    use crate::bulk::BulkWriter;
+
+    const KEYS: u32 = 600;
+    const PAGE: u64 = 4096;
+
+    #[test]
+    fn a_zeroed_page_costs_only_its_own_entries() {
+        let (disk, path) = (MemDisk::new(), Path::new("/db"));
+        let mut writer =
+            BulkWriter::create(&disk, path, &Options { leaf_pages: 1, ..Options::default() }).unwrap();
+        writer
+            .bucket(b"key", 0, &mut |push| (0..KEYS).try_for_each(|n| push(&n.to_be_bytes(), &[7; 80])))
+            .unwrap();
+        let len = writer.finish(1).unwrap();
+        let file = disk.open(path, OpenMode::ReadWrite, 0).unwrap();
+        for page in 0..len / PAGE {
+            let mut saved = [0; PAGE as usize];
+            file.read_exact_at(&mut saved, page * PAGE).unwrap();
+            file.write_all_at(&[0; PAGE as usize], page * PAGE).unwrap();
+            let salvage = Salvage::open(&disk, path).unwrap();
+            assert!(salvage.all_entries().count() >= KEYS as usize - 41, "page {page}");
+            if let Some(bucket) = salvage.buckets().get(&b"key"[..]) {
+                assert_eq!(bucket.holes.is_empty(), bucket.entries.len() == KEYS as usize, "page {page}");
+            }
+            drop(salvage);
+            file.write_all_at(&saved, page * PAGE).unwrap();
+        }
+        file.write_all_at(&[0; 2 * PAGE as usize], 0).unwrap();
+        let salvage = Salvage::open(&disk, path).unwrap();
+        assert!(salvage.buckets().is_empty());
+        assert_eq!(salvage.best_buckets(b"key", |_| 0)[&b"key"[..]].entries.len(), KEYS as usize);
+    }
+}

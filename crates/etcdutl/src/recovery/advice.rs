@@ -1,0 +1,210 @@
+//! The steps that fix a data directory, as commands that can be run as they are printed.
+
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use etcdserver::Config;
+use etcdserver::membership::Member;
+
+use super::base::Origin;
+use super::write::DEFAULT_BUMP;
+use super::{Directory, Loss, Membership, Plan};
+use crate::text::{date_and_time, for_shell};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    Text(String),
+    /// A shell command that is part of the remedy.
+    Command(String),
+    /// A shell command for a case that the text before it describes.
+    Alternative(String),
+}
+
+impl Step {
+    pub(crate) fn render(steps: &[Step]) -> String {
+        let line = |step: &Step| match step {
+            Step::Text(text) => format!("{text}\n"),
+            Step::Command(command) | Step::Alternative(command) => format!("    {command}\n"),
+        };
+        steps.iter().map(line).collect()
+    }
+}
+
+/// What to do about a directory with errors.
+#[derive(Clone, Debug)]
+pub(crate) struct Remedy {
+    pub(crate) steps: Vec<Step>,
+    /// What following the steps loses.
+    pub(crate) losses: Vec<Loss>,
+    /// Whether the steps repair this directory. If not, the data comes from other members.
+    pub(crate) is_repair: bool,
+}
+
+pub(crate) fn quoted(path: &Path) -> String {
+    let path = path.to_string_lossy();
+    // A path that begins with a hyphen would be taken for a flag.
+    for_shell(&if path.starts_with('-') { format!("./{path}") } else { path.into_owned() })
+}
+
+/// The current time, for the names of directories that are moved aside.
+pub(super) fn timestamp() -> String {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    date_and_time(now.as_secs()).replace(['-', ':'], "") + "Z"
+}
+
+fn repair_command(config: &Config, flags: &str) -> String {
+    let wal_dir =
+        config.wal_dir.as_ref().map(|dir| format!(" --wal-dir {}", quoted(dir))).unwrap_or_default();
+    format!("etcdutl repair {}{wal_dir} --in-place{flags}", quoted(&config.data_dir))
+}
+
+impl Remedy {
+    pub(crate) fn of(directory: &Directory, plan: &Plan) -> Remedy {
+        let (config, membership) = (&directory.config, &plan.membership);
+        let text = |text: &str| Step::Text(text.to_owned());
+        let mut flags = String::new();
+        if plan.losses.contains(&Loss::AuthDisabled) {
+            flags += " --disable-auth";
+        }
+        if !membership.has_peers() {
+            let mut steps = vec![text("To repair it, run this command, and then start the member as usual:")];
+            steps.push(Step::Command(repair_command(config, &flags)));
+            steps.extend(alternatives(directory, plan));
+            return Remedy { steps, losses: plan.losses.clone(), is_repair: true };
+        }
+        let Some(local) = membership.local.as_ref() else {
+            return Remedy::by_peers(unidentified(directory, membership));
+        };
+        if directory.ids().is_none() {
+            flags += &format!(" --name={}", for_shell(&local.name));
+        }
+        let keep_identity = repair_command(config, " --keep-identity");
+        let others = membership.voters() - usize::from(!local.is_learner);
+        let mut steps = if others > membership.voters() / 2 {
+            replacement(config, membership, local)
+        } else if plan.is_lossless() {
+            let steps = vec![
+                text("The cluster has no quorum without this member. Repair it, and start it as usual:"),
+                Step::Command(keep_identity),
+            ];
+            return Remedy { steps, losses: Vec::new(), is_repair: true };
+        } else {
+            vec![text(
+                "The cluster has no quorum without this member, and it cannot be repaired without loss.",
+            )]
+        };
+        if plan.is_lossless() {
+            steps.push(text(
+                "If the other members have no quorum without this one, repair it instead. Nothing is lost:",
+            ));
+            steps.push(Step::Alternative(keep_identity));
+        } else {
+            steps.push(text(
+                "If quorum is lost for good, stop all survivors and run `etcdutl check` on each. If this one has the \
+                 highest last term and index, make it a new cluster; the command first shows what is lost:",
+            ));
+            steps.push(Step::Alternative(repair_command(config, &format!(" --new-cluster{flags}"))));
+        }
+        Remedy::by_peers(steps)
+    }
+
+    fn by_peers(steps: Vec<Step>) -> Remedy {
+        Remedy { steps, losses: Vec::new(), is_repair: false }
+    }
+}
+
+fn alternatives(directory: &Directory, plan: &Plan) -> Vec<Step> {
+    let config = &directory.config;
+    if plan.may_gain_from_snapshot() {
+        let text = "If you have a backup, add `--snapshot FILE` with its newest snapshot. The WAL is then replayed \
+                    onto that, which may avoid the loss.";
+        return vec![Step::Text(text.to_owned())];
+    }
+    let is_all_in_database = plan.origin == Origin::Database
+        && directory.database.intact().is_some_and(|database| database.revision == plan.revision());
+    let Some(local) =
+        plan.membership.local.as_ref().filter(|local| is_all_in_database && !local.name.is_empty())
+    else {
+        return Vec::new();
+    };
+    let mut restored = config.data_dir.components().as_path().as_os_str().to_owned();
+    restored.push(".restored");
+    let cluster: Vec<String> = local.peer_urls.iter().map(|url| format!("{}={url}", local.name)).collect();
+    let command = format!(
+        "etcdutl snapshot restore {} --skip-hash-check --data-dir {} --name={} --initial-cluster={} \
+         --initial-advertise-peer-urls={} --initial-cluster-token=restored-{} --bump-revision {DEFAULT_BUMP} \
+         --mark-compacted",
+        quoted(&config.db_path()),
+        quoted(Path::new(&restored)),
+        for_shell(&local.name),
+        for_shell(&cluster.join(",")),
+        for_shell(&local.peer_urls.join(",")),
+        timestamp()
+    );
+    let text =
+        "The database holds the same keys, so upstream's etcdutl can also restore it into a new directory:";
+    vec![Step::Text(text.to_owned()), Step::Alternative(command)]
+}
+
+fn unidentified(directory: &Directory, membership: &Membership) -> Vec<Step> {
+    let names: Vec<&str> = membership.members.iter().map(|member| member.name.as_str()).collect();
+    let cause = if directory.ids().is_some() {
+        "This member is not among them: it was removed, or had not finished joining. Move its files away and add it \
+         again with `etcdctl member add`."
+    } else {
+        "Without the WAL, the files do not say which of them this is. Run this command again with --name and the \
+         member's name to get the steps."
+    };
+    vec![Step::Text(format!("The cluster has the members {}. {cause}", names.join(", ").escape_debug()))]
+}
+
+fn replacement(config: &Config, membership: &Membership, local: &Member) -> Vec<Step> {
+    let others = membership.members.iter().filter(|member| member.id != local.id && !member.is_learner);
+    let urls: Vec<&str> = others.flat_map(|member| &member.client_urls).map(String::as_str).collect();
+    let intro = format!(
+        "This is one of {} members. If the others are healthy, replace it: they have all acknowledged writes.",
+        membership.members.len()
+    );
+    if urls.is_empty() || local.name.is_empty() || local.peer_urls.is_empty() {
+        let text = format!(
+            "{intro} Remove member {:x} with `etcdctl member remove`, move its files away, and add it again with \
+             `etcdctl member add`.",
+            local.id
+        );
+        return vec![Step::Text(text)];
+    }
+    let etcdctl = format!("etcdctl --endpoints={}", for_shell(&urls.join(",")));
+    let aside = |dir: &Path| {
+        let dir = quoted(dir.components().as_path());
+        Step::Command(format!("mv {dir} {dir}.before-repair-{}", timestamp()))
+    };
+    let learner = if local.is_learner { " --learner" } else { "" };
+    let mut steps = vec![
+        Step::Text(format!(
+            "{intro} With TLS or authentication, first set etcdctl's usual ETCDCTL_* variables."
+        )),
+        Step::Command(format!("{etcdctl} member remove {:x}", local.id)),
+        aside(&config.member_dir()),
+    ];
+    steps.extend(config.wal_dir.as_deref().filter(|dir| dir.exists()).map(aside));
+    steps.push(Step::Command(format!(
+        "{etcdctl} member add {} --peer-urls={}{learner}",
+        for_shell(&local.name),
+        for_shell(&local.peer_urls.join(","))
+    )));
+    steps.push(Step::Text("Then start the member with the settings that `member add` prints.".to_owned()));
+    steps
+}
+
+/// How to continue with this directory when the other members are lost.
+pub(crate) fn quorum_loss_steps(directory: &Directory) -> Vec<Step> {
+    vec![
+        Step::Text(
+            "If quorum is lost for good, stop all survivors and choose the one with the highest last term, then the \
+             highest last index. Only on that one, run this command. It shows what is lost before it acts, and bumps \
+             the revision as Kubernetes requires:"
+                .to_owned(),
+        ),
+        Step::Alternative(repair_command(&directory.config, " --new-cluster")),
+    ]
+}

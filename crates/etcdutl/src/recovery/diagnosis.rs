@@ -1,0 +1,196 @@
+//! The findings about a data directory.
+
+use etcdserver::membership::Member;
+use wal::salvage::End;
+
+use super::database::Condition;
+use super::start::{self, Failure, Start};
+use super::{Directory, compare};
+use crate::cli::Exit;
+use crate::database::disk;
+use crate::progress::Busy;
+
+/// The kinds of findings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    DatabaseMissing,
+    DatabaseCorrupt,
+    DatabaseMismatch,
+    DatabaseStale,
+    WalMissing,
+    WalCorrupt,
+    WalTruncated,
+    WalTorn,
+    SnapCorrupt,
+    SnapshotCorrupt,
+}
+
+impl Kind {
+    /// The name that scripts read.
+    pub(crate) fn id(self) -> &'static str {
+        match self {
+            Kind::DatabaseMissing => "database-missing",
+            Kind::DatabaseCorrupt => "database-corrupt",
+            Kind::DatabaseMismatch => "database-mismatch",
+            Kind::DatabaseStale => "database-stale",
+            Kind::WalMissing => "wal-missing",
+            Kind::WalCorrupt => "wal-corrupt",
+            Kind::WalTruncated => "wal-truncated",
+            Kind::WalTorn => "wal-torn",
+            Kind::SnapCorrupt => "snap-corrupt",
+            Kind::SnapshotCorrupt => "snapshot-corrupt",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Severity {
+    /// The member starts, and a repair would recover nothing more.
+    Note,
+    /// The member does not start, or would serve wrong data or discard entries.
+    Error,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Finding {
+    pub(crate) kind: Kind,
+    pub(crate) severity: Severity,
+    pub(crate) message: String,
+}
+
+/// What is wrong with a data directory.
+pub(crate) struct Diagnosis {
+    pub(crate) findings: Vec<Finding>,
+    /// The members that a start would know; `None` if it fails.
+    pub(crate) started_with: Option<Vec<Member>>,
+}
+
+impl Diagnosis {
+    pub(crate) fn of(directory: &Directory) -> Result<Diagnosis, Exit> {
+        let start = start::rehearse(&directory.config)?;
+        let started_with = match &start {
+            Start::Succeeds { members, .. } => Some(members.clone()),
+            Start::Fails(_) => None,
+        };
+        let mut diagnosis = Diagnosis { findings: Vec::new(), started_with };
+        diagnosis.examine_database(directory, &start)?;
+        diagnosis.examine_wal(directory, &start);
+        diagnosis.examine_snap_files(directory)?;
+        // Whatever stops the server is an error, even if no file looks wrong by itself.
+        match start {
+            Start::Fails(Failure::Wal(message)) if diagnosis.is_ok() => {
+                diagnosis.error(Kind::WalCorrupt, message)
+            }
+            Start::Fails(Failure::Database(message)) if diagnosis.is_ok() => {
+                diagnosis.error(Kind::DatabaseCorrupt, message);
+            }
+            _ => {}
+        }
+        Ok(diagnosis)
+    }
+
+    /// Whether the member starts and serves the right data.
+    pub(crate) fn is_ok(&self) -> bool {
+        self.findings.iter().all(|finding| finding.severity == Severity::Note)
+    }
+
+    /// Whether the database cannot be used as it is.
+    pub(super) fn distrusts_database(&self) -> bool {
+        self.findings
+            .iter()
+            .any(|finding| matches!(finding.kind, Kind::DatabaseCorrupt | Kind::DatabaseMismatch))
+    }
+
+    fn error(&mut self, kind: Kind, message: String) {
+        self.findings.push(Finding { kind, severity: Severity::Error, message });
+    }
+
+    fn note(&mut self, kind: Kind, message: String) {
+        self.findings.push(Finding { kind, severity: Severity::Note, message });
+    }
+
+    fn examine_database(&mut self, directory: &Directory, start: &Start) -> Result<(), Exit> {
+        let path = directory.config.db_path();
+        let shown = path.display();
+        match (&directory.database, start) {
+            (Condition::Missing, Start::Fails(_)) => {
+                self.error(Kind::DatabaseMissing, format!("{shown} is missing or empty"));
+            }
+            // A member that stopped before its first commit has a database without contents.
+            (Condition::Missing, _) if path.metadata().is_ok_and(|file| file.len() > 0) => {}
+            (Condition::Missing, _) => self.note(
+                Kind::DatabaseMissing,
+                format!("{shown} is missing or empty; the next start rebuilds it from the remaining files"),
+            ),
+            (Condition::Corrupt(what), _) => self.error(Kind::DatabaseCorrupt, what.clone()),
+            (Condition::Intact(database), _) => {
+                let _shown = Busy::new("comparing the database with the WAL");
+                if let Some(what) = compare::contradiction(directory, database)? {
+                    self.error(Kind::DatabaseMismatch, format!("{shown} is corrupt: {what}"));
+                }
+                if matches!(start, Start::Fails(Failure::DatabaseBehind)) {
+                    let (index, last) = (database.applied.index, directory.log.last_index());
+                    let message =
+                        format!("{shown} is an older copy: it ends at entry {index}, the WAL at {last}");
+                    self.error(Kind::DatabaseStale, message);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn examine_wal(&mut self, directory: &Directory, start: &Start) {
+        let (log, dir) = (&directory.log, directory.config.wal_path());
+        if log.segments.is_empty() {
+            let hint = "if the member runs with --wal-dir, give the same flag here";
+            return self.error(Kind::WalMissing, format!("{} contains no WAL; {hint}", dir.display()));
+        }
+        let applied = directory.database.intact().map_or(0, |database| database.applied.index);
+        let (last, needed) = (log.last_index(), applied.max(log.hard_state.commit()));
+        if last < needed {
+            let message = format!("the WAL ends at entry {last}, but entry {needed} was already committed");
+            self.error(Kind::WalTruncated, message);
+        }
+        let Some(first) = log.damage.first() else { return };
+        let place = format!("{} at byte {}: {}", first.path.display(), first.offset, first.what);
+        let places = match log.damage.len() {
+            1 => place,
+            count => format!("{place} (the first of {count} unreadable places)"),
+        };
+        match start {
+            Start::Succeeds { last_index, .. } if *last_index < last.min(log.hard_state.commit()) => {
+                let message =
+                    format!("{places}; a start would discard the committed entries after {last_index}");
+                self.error(Kind::WalCorrupt, message);
+            }
+            Start::Succeeds { last_index, .. } => {
+                let cause = if log.end == End::Intact {
+                    "an interrupted write"
+                } else {
+                    "an interrupted or truncated write"
+                };
+                self.note(Kind::WalTorn, format!("{places}; this looks like {cause}, and the next start continues after entry {last_index}"));
+            }
+            Start::Fails(_) => self.error(Kind::WalCorrupt, places),
+        }
+    }
+
+    fn examine_snap_files(&mut self, directory: &Directory) -> Result<(), Exit> {
+        let mut corrupt = Vec::new();
+        for name in directory.snap_names.iter().filter(|name| wal::snap::parse_file_name(name).is_some()) {
+            match wal::snap::load(&*disk(), &directory.config.snap_dir().join(name)) {
+                Ok(_) => {}
+                Err(wal::Error::Corrupt { .. }) => corrupt.push(name.as_str()),
+                Err(error) => return Err(Exit::error(error)),
+            }
+        }
+        if !corrupt.is_empty() {
+            let message = format!(
+                "{} cannot be read; .snap files hold no keys, and a start does not need them",
+                corrupt.join(", ")
+            );
+            self.note(Kind::SnapCorrupt, message);
+        }
+        Ok(())
+    }
+}

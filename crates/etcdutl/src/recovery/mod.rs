@@ -1,0 +1,34 @@
+//! What `check` and `repair` share: examining the files of a stopped member, and making the best member from them.
+//!
+//! Invariants:
+//! 1. The original files are only read.
+//! 2. Whether a member starts is decided by the server's own start-up code, run on an overlay of the directory.
+//! 3. `check` and `repair` compute the same [`Plan`], in memory. `repair` then writes exactly that state.
+//! 4. A member keeps its identity only if its plan has no [`Loss`], not even a possible one.
+//!
+//! Reading order: `directory.rs` (the files), `database.rs`, `compare.rs`, `align.rs` (whether a database is right),
+//! `start.rs`, `overlay.rs` (whether the member starts), `diagnosis.rs` (findings); `base.rs`, `salvage.rs`,
+//! `replay.rs`, `plan.rs`, `loss.rs` (what can be recovered); `advice.rs` (commands), `write.rs` (the result).
+
+mod advice;
+mod align;
+mod base;
+mod compare;
+mod database;
+mod diagnosis;
+mod directory;
+mod loss;
+mod overlay;
+mod plan;
+mod replay;
+mod salvage;
+mod start;
+mod write;
+
+pub(crate) use advice::{Remedy, Step, quorum_loss_steps, quoted};
+pub(crate) use database::{Condition, examine_snapshot};
+pub(crate) use diagnosis::{Diagnosis, Finding, Kind, Severity};
+pub(crate) use directory::{Directory, Position};
+pub(crate) use loss::Loss;
+pub(crate) use plan::{Membership, Plan, PlanOptions};
+pub(crate) use write::{Destination, Identity, write};
