@@ -33,7 +33,7 @@ mod record;
 pub(crate) mod restore;
 mod resume;
 mod retention;
-mod s3;
+pub(crate) mod s3;
 mod schedule;
 mod snapshot;
 pub(crate) mod status;

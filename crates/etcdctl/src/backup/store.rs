@@ -16,11 +16,9 @@ use object_store::{ObjectStore, ObjectStoreExt, WriteMultipart};
 use super::checkpoint::Checkpoint;
 use super::encryption::{self, Decryption, DecryptionError, Identities};
 use super::log::log;
-use super::s3::{Settings, bucket_of};
+use super::s3::{Bucket, Settings, part_size};
 use super::{Changes, Full, life_of, lives};
 
-/// Size of one part of a large upload.
-const PART: usize = 8 << 20;
 /// Parts that are uploaded at the same time.
 const PARTS: usize = 4;
 /// Whoever has not written to an unfinished file for this long has ended.
@@ -30,7 +28,8 @@ const UNFINISHED_WAIT: Duration = Duration::from_secs(600);
 #[derive(Clone, Debug)]
 pub(crate) struct Store {
     inner: Arc<dyn ObjectStore>,
-    prefix: String,
+    /// The bucket, if the store is one.
+    bucket: Option<Bucket>,
     /// The folder, if the store is one.
     folder: Option<PathBuf>,
     shown: String,
@@ -42,11 +41,10 @@ impl Store {
     /// Opens `s3://BUCKET/PREFIX`, or a folder, which is created if it does not exist.
     pub(crate) fn open(place: &str, settings: &Settings) -> Result<Store, Exit> {
         if let Some(rest) = place.strip_prefix("s3://") {
-            let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-            let bucket = bucket_of(bucket, settings)?;
+            let bucket = Bucket::open(rest, settings).map_err(Exit::arguments)?;
             return Ok(Store {
-                inner: Arc::new(bucket),
-                prefix: prefix.trim_matches('/').into(),
+                inner: bucket.objects(),
+                bucket: Some(bucket),
                 folder: None,
                 shown: place.into(),
                 identities: None,
@@ -63,15 +61,11 @@ impl Store {
         let inner = LocalFileSystem::new_with_prefix(&folder).map_err(|error| refused(&error))?;
         Ok(Store {
             inner: Arc::new(inner.with_fsync(true)),
-            prefix: String::new(),
+            bucket: None,
             folder: Some(folder),
             shown: place.into(),
             identities: None,
         })
-    }
-
-    fn name(&self, file: &str) -> Name {
-        if self.prefix.is_empty() { Name::from(file) } else { Name::from(format!("{}/{file}", self.prefix)) }
     }
 
     fn refused(&self, file: &str) -> impl Fn(object_store::Error) -> Exit {
@@ -120,17 +114,12 @@ impl Store {
     }
 
     async fn names(&self) -> Result<Vec<String>, Exit> {
-        if let Some(folder) = &self.folder {
-            return files_in(folder).map_err(|error| Exit::error(format!("{}: {error}", self.shown)));
+        let failed = |error: &dyn std::fmt::Display| Exit::error(format!("{}: {error}", self.shown));
+        match (&self.bucket, &self.folder) {
+            (Some(bucket), _) => bucket.list().await.map_err(|error| failed(&error)),
+            (None, Some(folder)) => files_in(folder).map_err(|error| failed(&error)),
+            (None, None) => unreachable!("a store is a bucket or a directory"),
         }
-        // The library writes some characters of a name in another way.
-        let prefix = Name::from(self.prefix.as_str());
-        let within = (!self.prefix.is_empty()).then_some(&prefix);
-        let found: Vec<_> = self.inner.list(within).try_collect().await.map_err(self.refused(""))?;
-        let begin: &str = prefix.as_ref();
-        let relative =
-            |name: &str| name.strip_prefix(begin).unwrap_or(name).trim_start_matches('/').to_owned();
-        Ok(found.iter().map(|file| relative(file.location.as_ref())).collect())
     }
 
     /// Fails if the directory of a life that has files is gone from a folder, as it is while another file system is
@@ -156,13 +145,13 @@ impl Store {
             self.pieces(file, append).await?;
             return Ok(content.into());
         }
-        let answer = self.inner.get(&self.name(file)).await.map_err(self.refused(file))?;
+        let answer = self.inner.get(&Name::from(file)).await.map_err(self.refused(file))?;
         answer.bytes().await.map_err(self.refused(file))
     }
 
     /// The content of a small, unencrypted file that need not exist.
     pub(super) async fn read_optional(&self, file: &str) -> Result<Option<Bytes>, Exit> {
-        match self.inner.get(&self.name(file)).await {
+        match self.inner.get(&Name::from(file)).await {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             found => found.map_err(self.refused(file))?.bytes().await.map(Some).map_err(self.refused(file)),
         }
@@ -170,7 +159,7 @@ impl Store {
 
     /// The start of an encrypted file as it is stored, long enough to include the header.
     pub(super) async fn head(&self, file: &str) -> Result<Vec<u8>, Exit> {
-        let answer = self.inner.get(&self.name(file)).await.map_err(self.refused(file))?;
+        let answer = self.inner.get(&Name::from(file)).await.map_err(self.refused(file))?;
         let (mut pieces, mut head) = (answer.into_stream(), Vec::new());
         while head.len() < encryption::LOOKAHEAD
             && let Some(piece) = pieces.try_next().await.map_err(self.refused(file))?
@@ -181,11 +170,11 @@ impl Store {
     }
 
     pub(crate) async fn write(&self, file: &str, bytes: Vec<u8>) -> Result<(), Exit> {
-        self.inner.put(&self.name(file), bytes.into()).await.map(drop).map_err(self.refused(file))
+        self.inner.put(&Name::from(file), bytes.into()).await.map(drop).map_err(self.refused(file))
     }
 
     pub(crate) async fn remove(&self, file: &str) -> Result<(), Exit> {
-        match self.inner.delete(&self.name(file)).await {
+        match self.inner.delete(&Name::from(file)).await {
             Err(object_store::Error::NotFound { .. }) => Ok(()),
             result => result.map_err(self.refused(file)),
         }
@@ -222,12 +211,23 @@ impl Store {
     }
 
     /// Begins a file of about `size` bytes that is too large for memory.
-    pub(crate) async fn begin(&self, file: &str, size: u64) -> Result<Upload, Exit> {
-        let upload = self.inner.put_multipart(&self.name(file)).await.map_err(self.refused(file))?;
-        // S3 allows 10,000 parts.
-        let part = usize::try_from(size / 9000).unwrap_or(usize::MAX).max(PART);
-        let writer = WriteMultipart::new_with_chunk_size(upload, part);
+    pub(crate) async fn begin(&self, file: &str, expected_size: u64) -> Result<Upload, Exit> {
+        let upload = match &self.bucket {
+            Some(bucket) => bucket.begin(Name::from(file)).await,
+            None => self.inner.put_multipart(&Name::from(file)).await,
+        };
+        let writer = WriteMultipart::new_with_chunk_size(
+            upload.map_err(self.refused(file))?,
+            part_size(expected_size),
+        );
         Ok(Upload { writer, store: self.clone(), file: file.into() })
+    }
+
+    /// Aborts the uploads to a bucket that were interrupted. Call it before the process exits.
+    pub(crate) async fn abort_uploads(&self) {
+        if let Some(bucket) = &self.bucket {
+            bucket.abort_uploads().await;
+        }
     }
 
     /// The file itself if it is unencrypted and in a directory, else a decrypted copy of it at `copy`.
@@ -248,7 +248,7 @@ impl Store {
         file: &str,
         mut take: impl FnMut(Bytes) -> Result<(), Exit>,
     ) -> Result<(), Exit> {
-        let answer = self.inner.get(&self.name(file)).await.map_err(self.refused(file))?;
+        let answer = self.inner.get(&Name::from(file)).await.map_err(self.refused(file))?;
         let mut pieces = answer.into_stream();
         let no_identities = Identities::default();
         let identities = self.identities.as_deref().unwrap_or(&no_identities);

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use etcdutl::cli::{Command, Exit, Flag, Invocation, Kind, Outcome, out};
 use etcdutl::command::copy_member;
 
-use crate::backup::{Settings, Store, lives, past};
-use crate::global::{block_on, file};
+use crate::backup::{Settings, Store, lives, past, s3};
+use crate::global::block_on;
 
 pub(super) static COMMAND: Command = Command {
     name: "backup",
@@ -25,7 +25,8 @@ where the last one ended. `etcdctl backup restore` restores any saved revision o
 The repository remembers --keep and the recipients, so later runs can omit them. Nothing is deleted until --keep has been
 given. Durations take the units s, m, h, d and w.
 
-A bucket is reached with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_REGION if it has one.
+Credentials for a bucket come from the first source that is configured: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, a
+web identity token (IRSA), the AWS profile, the ECS task role or EKS Pod Identity, and --instance-credentials.
 
 With --data-dir, it copies the data directory of a stopped member instead, as in etcd 3.3.",
     examples: "  # Run as a service, and keep a week of history
@@ -43,10 +44,13 @@ With --data-dir, it copies the data directory of a stopped member instead, as in
     is_new: true,
     persistent: &[
         Flag::new(Kind::Texts, "identity", "", "age identity file that decrypts the backup, for restore and verify"),
-        Flag::switch("instance-credentials", "ask the metadata service of this machine for the bucket's credentials"),
-        Flag::text("s3-cacert", "", "file of the certificates that the bucket's is checked against"),
-        Flag::text("s3-endpoint", "", "URL of the service that has the bucket (default: Amazon's)"),
-        Flag::text("s3-region", "", "region of the bucket (default: that of AWS_REGION)"),
+        s3::settings::INSTANCE_CREDENTIALS,
+        s3::settings::ADDRESSING_STYLE,
+        s3::settings::CACERT,
+        s3::settings::ENDPOINT,
+        s3::settings::REGION,
+        s3::settings::SSE,
+        s3::settings::SSE_KMS_KEY_ID,
     ],
     flags: &[
         Flag::text("backup-dir", "", "with --data-dir: the directory to create"),
@@ -84,14 +88,7 @@ fn keep_private() {
 fn store(invocation: &Invocation) -> Result<Store, Exit> {
     let place = flags::location(invocation)?;
     keep_private();
-    let text = |name: &str| Some(invocation.text(name).to_owned()).filter(|text| !text.is_empty());
-    let settings = Settings {
-        endpoint: text("s3-endpoint"),
-        region: text("s3-region"),
-        ca: file(invocation, "s3-cacert")?,
-        asks_instance: invocation.switch("instance-credentials"),
-    };
-    Store::open(place, &settings)
+    Store::open(place, &Settings::from_flags(invocation)?)
 }
 
 /// Opens a repository to read snapshots and changes, which are decrypted with `--identity`.

@@ -1,4 +1,11 @@
-//! A bucket in memory that speaks as much of S3 as a backup needs, on loopback.
+//! A bucket in memory that speaks as much of S3 as a backup needs, on loopback, and the tests of buckets.
+
+mod credentials;
+mod front;
+mod operator;
+mod real_server;
+mod requests;
+mod seaweed;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -35,10 +35,12 @@ pub(super) fn run(invocation: &Invocation) -> Outcome {
             tokio::time::sleep(STOP_WAIT).await;
         };
         let job = Job { client: &client, store: &store, wanted: &wanted, metrics: &metrics, stop: &stop };
-        tokio::select! {
+        let outcome = tokio::select! {
             outcome = keep(job) => outcome,
             () = deadline => Err(Exit::error("the repository did not respond; the last changes may not be saved")),
-        }
+        };
+        store.abort_uploads().await;
+        outcome
     })
 }
 
