@@ -1,38 +1,73 @@
-//! Completion scripts for shells, generated from the table of commands.
+//! Completion scripts for shells: a template for each shell, filled with tables made from the commands.
 
-use std::fmt::Write;
+mod values;
 
+use self::values::Values;
 use super::{Command, Exit, Flag, Invocation, Outcome, Tool, out};
 
-/// A command: its path below the root, and the words that may follow it.
+/// The directives of cobra's completion protocol.
+const OFFER_FILES: u32 = 0;
+const OFFER_NO_FILES: u32 = 4;
+const OFFER_DIRECTORIES: u32 = 16;
+
+/// A command, and what may follow it.
 struct Place {
+    /// The names of the commands below the root.
     path: String,
+    /// Commands and flags, with their descriptions.
     words: Vec<(String, String)>,
+    /// Each spelling of the flags that take a value. Those of all commands are listed at the root only.
+    flags: Vec<(String, Values)>,
+    arguments: Values,
+}
+
+impl Place {
+    fn list(&self) -> String {
+        self.words.iter().map(|(word, _)| word.as_str()).collect::<Vec<_>>().join(" ")
+    }
 }
 
 fn places(tool: &Tool) -> Vec<Place> {
     let mut places = Vec::new();
-    collect(tool.root, &mut Vec::new(), &mut Vec::new(), &mut places);
+    collect(&mut vec![tool.root], &mut places);
     places
 }
 
-fn collect(command: &Command, path: &mut Vec<&'static str>, above: &mut Vec<Flag>, places: &mut Vec<Place>) {
-    let depth = above.len();
-    above.extend(command.persistent);
+fn collect(path: &mut Vec<&'static Command>, places: &mut Vec<Place>) {
+    let command = path[path.len() - 1];
     let mut words: Vec<(String, String)> =
         command.children.iter().map(|child| (child.name.to_owned(), child.short.to_owned())).collect();
     words.extend(command.choices.iter().map(|choice| ((*choice).to_owned(), String::new())));
-    for flag in command.flags.iter().chain(above.iter()) {
+    for flag in command.flags.iter().chain(path.iter().flat_map(|above| above.persistent)) {
         words.push((format!("--{}", flag.name), flag.help.to_owned()));
     }
     words.push(("--help".into(), "show help".into()));
-    places.push(Place { path: path.join(" "), words });
+    let inherited = path.iter().skip(usize::from(path.len() > 1)).rev().map(|above| above.persistent);
+    let mut flags: Vec<(String, Values)> = Vec::new();
+    for (spelling, values) in [command.flags].into_iter().chain(inherited).flat_map(flags_with_values) {
+        // A command's own flag hides an inherited one of the same name.
+        if !flags.iter().any(|(known, _)| *known == spelling) {
+            flags.push((spelling, values));
+        }
+    }
+    let arguments = Values::of_arguments(command);
+    places.push(Place { path: super::parse::names(&path[1..]), words, flags, arguments });
     for child in command.children {
-        path.push(child.name);
-        collect(child, path, above, places);
+        path.push(child);
+        collect(path, places);
         path.pop();
     }
-    above.truncate(depth);
+}
+
+fn flags_with_values(flags: &[Flag]) -> Vec<(String, Values)> {
+    let mut found = Vec::new();
+    for flag in flags {
+        if let Some(values) = Values::of_flag(flag, flags) {
+            found.push((format!("--{}", flag.name), values));
+            found.extend(flag.short.map(|letter| (format!("-{letter}"), values)));
+        }
+    }
+    found
 }
 
 /// The command `completion` of either tool: prints the script for the shell that its argument names.
@@ -44,135 +79,105 @@ pub fn print_completion(invocation: &Invocation) -> Outcome {
     }
 }
 
+/// How one shell's script is written.
+struct Syntax {
+    template: &'static str,
+    /// A row of the table of commands.
+    words: fn(&Place) -> String,
+    /// A row of the table of values, from its key and its value.
+    values: fn(&str, &str) -> String,
+}
+
+const BASH: Syntax = Syntax {
+    template: include_str!("completion/script.bash"),
+    words: |place| format!("'{}') echo '{}' ;;", place.path, place.list()),
+    values: |key, value| format!("'{key}') echo '{value}' ;;"),
+};
+const ZSH: Syntax = Syntax {
+    template: include_str!("completion/script.zsh"),
+    words: |place| format!("'/{}' '{}'", place.path, place.list()),
+    values: |key, value| format!("'{key}' '{value}'"),
+};
+const FISH: Syntax = Syntax {
+    template: include_str!("completion/script.fish"),
+    words: |place| {
+        let escape = |help: &str| help.replace('\\', "\\\\").replace('\'', "\\'").replace('\n', " ");
+        let pairs: Vec<String> =
+            place.words.iter().map(|(word, help)| format!("{word} '{}'", escape(help))).collect();
+        format!("case '{}'; printf '%s\\t%s\\n' {}", place.path, pairs.join(" "))
+    },
+    values: |key, value| format!("case '{key}'; echo '{value}'"),
+};
+const POWERSHELL: Syntax = Syntax {
+    template: include_str!("completion/script.ps1"),
+    words: |place| format!("'{}' = '{}'", place.path, place.list()),
+    values: |key, value| format!("'{key}' = '{value}'"),
+};
+
 /// The script for `bash`, `zsh`, `fish` or `powershell`; `None` for any other shell.
 fn script(tool: &Tool, shell: &str) -> Option<String> {
-    let name = tool.root.name;
-    match shell {
-        "bash" => Some(bash(name, &places(tool))),
-        "zsh" => Some(zsh(name, &places(tool))),
-        "fish" => Some(fish(name, &places(tool))),
-        "powershell" => Some(powershell(name, &places(tool))),
-        _ => None,
+    let syntax = match shell {
+        "bash" => BASH,
+        "zsh" => ZSH,
+        "fish" => FISH,
+        "powershell" => POWERSHELL,
+        _ => return None,
+    };
+    let (mut words, mut values) = (Vec::new(), Vec::new());
+    for place in places(tool) {
+        words.push((syntax.words)(&place));
+        let arguments = (place.arguments != Values::Unknown).then_some((String::new(), place.arguments));
+        for (flag, kind) in place.flags.into_iter().chain(arguments) {
+            values.push((syntax.values)(&format!("{}|{flag}", place.path), &kind.encode()));
+        }
     }
+    let table = |rows: Vec<String>| format!("        {}", rows.join("\n        "));
+    let script = syntax.template.replace("@NAME@", tool.root.name);
+    Some(script.replace("@VALUES@", &table(values)).replace("@WORDS@", &table(words)))
 }
 
-/// What completion scripts that Go's tools have written ask for: the words that may follow those `before`, if they
-/// start with what is `begun`. The last line tells whether names of files may follow as well (`:0`) or not (`:4`).
+/// Responds to the completion scripts of upstream's tools, which may still be installed. Lists the words that may follow
+/// those `before` and start with what is `begun`. The last line is a directive about file names.
 pub(super) fn next_words(tool: &Tool, before: &[Vec<u8>], begun: &[u8], with_help: bool) -> String {
     let places = places(tool);
-    let mut here = &places[0];
-    for word in before.iter().filter(|word| !word.starts_with(b"-")) {
-        let path = format!("{} {}", here.path, String::from_utf8_lossy(word));
-        here = places.iter().find(|place| place.path == path.trim_start()).unwrap_or(here);
+    let values_of = |place: &Place, flag: &str| {
+        place.flags.iter().chain(&places[0].flags).find(|(name, _)| name == flag).map(|(_, values)| *values)
+    };
+    let (mut here, mut expected) = (&places[0], None);
+    for word in before.iter().map(|word| String::from_utf8_lossy(word)) {
+        if expected.take().is_none() {
+            expected = values_of(here, &word);
+            let path = format!("{} {word}", here.path);
+            here = places.iter().find(|place| place.path == path.trim_start()).unwrap_or(here);
+        }
     }
-    let begun = String::from_utf8_lossy(begun);
+    let typed = String::from_utf8_lossy(begun);
     let is_flag = |word: &str| word.starts_with('-');
-    let mut text = String::new();
+    let (mut begun, mut lines) = (&*typed, Vec::new());
+    if let (None, Some((flag, value))) = (expected, begun.split_once('=').filter(|_| is_flag(begun))) {
+        (expected, begun) = (Some(values_of(here, flag).unwrap_or(Values::Unknown)), value);
+    }
     for (word, help) in &here.words {
-        if word.starts_with(&*begun) && is_flag(word) == is_flag(&begun) {
-            let line = if with_help { format!("{word}\t{help}") } else { word.clone() };
-            text.push_str(line.trim_end());
-            text.push('\n');
+        if expected.is_none() && word.starts_with(begun) && is_flag(word) == is_flag(begun) {
+            lines.push(if with_help {
+                format!("{word}\t{help}").trim_end().to_owned()
+            } else {
+                word.clone()
+            });
         }
     }
-    let has_names = here.words.iter().any(|(word, _)| !is_flag(word));
-    text.push_str(if has_names || is_flag(&begun) { ":4\n" } else { ":0\n" });
-    text
-}
-
-fn quoted(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "'\\''"))
-}
-
-fn list(place: &Place) -> String {
-    place.words.iter().map(|(word, _)| word.as_str()).collect::<Vec<_>>().join(" ")
-}
-
-/// A function that follows the words of the line down the tree of commands, and offers what may come next.
-fn bash(name: &str, places: &[Place]) -> String {
-    let mut text = format!("# bash completion for {name}\n\n__{name}_words() {{\n    case \"$1\" in\n");
-    for place in places {
-        let _ = writeln!(text, "        {}) echo {} ;;", quoted(&place.path), quoted(&list(place)));
-    }
-    let _ = write!(
-        text,
-        "        *) return 1 ;;\n    esac\n}}\n\n\
-         __{name}_complete() {{\n\
-         \x20   local current=\"${{COMP_WORDS[COMP_CWORD]}}\" path='' next word index\n\
-         \x20   for ((index = 1; index < COMP_CWORD; index++)); do\n\
-         \x20       word=\"${{COMP_WORDS[index]}}\"\n\
-         \x20       [[ $word == -* ]] && continue\n\
-         \x20       next=\"${{path:+$path }}$word\"\n\
-         \x20       __{name}_words \"$next\" >/dev/null && path=\"$next\"\n\
-         \x20   done\n\
-         \x20   COMPREPLY=($(compgen -W \"$(__{name}_words \"$path\")\" -- \"$current\"))\n\
-         \x20   if [[ ${{#COMPREPLY[@]}} -eq 0 ]]; then\n\
-         \x20       COMPREPLY=($(compgen -f -- \"$current\"))\n\
-         \x20   fi\n\
-         }}\n\n\
-         complete -F __{name}_complete {name}\n"
-    );
-    text
-}
-
-fn zsh(name: &str, places: &[Place]) -> String {
-    let mut text =
-        format!("#compdef {name}\n\n_{name}() {{\n    local path_='' next word\n    local -a found\n");
-    text.push_str("    local -A table\n    table=(\n");
-    for place in places {
-        let _ = writeln!(text, "        {} {}", quoted(&format!("/{}", place.path)), quoted(&list(place)));
-    }
-    text.push_str(
-        "    )\n    for word in ${words[2,CURRENT-1]}; do\n        [[ $word == -* ]] && continue\n        \
-         next=\"${path_:+$path_ }$word\"\n        (( ${+table[/$next]} )) && path_=\"$next\"\n    done\n    \
-         found=(${=table[/$path_]})\n    compadd -a found || _files\n}\n\n",
-    );
-    let _ = writeln!(text, "compdef _{name} {name}\n");
-    // In a folder of `$fpath` the script is the body of the function itself. Its first call only gets as far as here.
-    let _ = writeln!(text, "if [ \"$funcstack[1]\" = \"_{name}\" ]; then\n    _{name}\nfi");
-    text
-}
-
-fn fish(name: &str, places: &[Place]) -> String {
-    let mut text = format!("# fish completion for {name}\n\ncomplete -c {name} -e\n");
-    for place in places {
-        let commands: Vec<&str> = place.path.split(' ').filter(|word| !word.is_empty()).collect();
-        let seen = commands
-            .iter()
-            .map(|command| format!("__fish_seen_subcommand_from {command}"))
-            .collect::<Vec<_>>()
-            .join("; and ");
-        let condition = if seen.is_empty() { "__fish_use_subcommand".to_owned() } else { seen };
-        for (word, help) in &place.words {
-            let (kind, word) = match word.strip_prefix("--") {
-                Some(flag) => ("-l", flag),
-                None => ("-f -a", word.as_str()),
-            };
-            let condition = quoted(&condition);
-            let _ = writeln!(text, "complete -c {name} -n {condition} {kind} {word} -d {}", quoted(help));
+    let of_arguments = if is_flag(begun) || !lines.is_empty() { Values::Unknown } else { here.arguments };
+    let directive = match expected.unwrap_or(of_arguments) {
+        Values::Files => OFFER_FILES,
+        Values::Directories => OFFER_DIRECTORIES,
+        Values::Unknown => OFFER_NO_FILES,
+        Values::Words(words) => {
+            lines.extend(words.iter().filter(|word| word.starts_with(begun)).map(|word| (*word).to_owned()));
+            OFFER_NO_FILES
         }
-    }
-    text
-}
-
-fn powershell(name: &str, places: &[Place]) -> String {
-    let escaped = |text: &str| format!("'{}'", text.replace('\'', "''"));
-    let mut text = format!(
-        "Register-ArgumentCompleter -Native -CommandName {name} -ScriptBlock {{\n    \
-         param($wordToComplete, $commandAst, $cursorPosition)\n    $table = @{{\n"
-    );
-    for place in places {
-        let words: Vec<String> = place.words.iter().map(|(word, _)| escaped(word)).collect();
-        let _ = writeln!(text, "        {} = @({})", escaped(&place.path), words.join(", "));
-    }
-    text.push_str(
-        "    }\n    $path = ''\n    foreach ($element in ($commandAst.CommandElements | Select-Object -Skip 1)) {\n        \
-         $word = $element.ToString()\n        if ($word.StartsWith('-')) { continue }\n        \
-         $next = ($path + ' ' + $word).Trim()\n        if ($table.ContainsKey($next)) { $path = $next }\n    }\n    \
-         $table[$path] | Where-Object { $_ -like \"$wordToComplete*\" } | ForEach-Object {\n        \
-         [System.Management.Automation.CompletionResult]::new($_, $_, 'ParameterValue', $_)\n    }\n}\n",
-    );
-    text
+    };
+    lines.push(format!(":{directive}\n"));
+    lines.join("\n")
 }
 
 #[cfg(test)]
@@ -199,6 +204,10 @@ mod tests {
             ("__completeNoDesc snapshot restore --name m --wal", "--wal-dir\n:4\n"),
             ("__complete snapshot restore ", ":0\n"),
             ("__complete nosuch", ":4\n"),
+            ("__complete snapshot restore --data-dir ", ":16\n"),
+            ("__complete snapshot status -w j", "json\n:4\n"),
+            ("__complete snapshot status --write-out=t", "table\n:4\n"),
+            ("__complete snapshot restore --name ", ":4\n"),
         ] {
             let words = line.split(' ').map(|word| word.as_bytes().to_vec()).collect();
             let Ok(Read::Help(text)) = read(&TOOL, words) else { panic!("{line} gets no answer") };
