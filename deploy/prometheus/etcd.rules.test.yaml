@@ -15,7 +15,7 @@ tests:
       - { series: 'etcd_disk_backend_commit_duration_seconds_bucket{job="etcd", instance="a", le="0.256"}', values: '0+1x60' }
       - { series: 'etcd_disk_backend_commit_duration_seconds_bucket{job="etcd", instance="a", le="0.512"}', values: '0+99x60' }
       - { series: 'etcd_disk_backend_commit_duration_seconds_bucket{job="etcd", instance="a", le="+Inf"}', values: '0+99x60' }
-      - { series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="etcd", instance="a"}', values: '90x60' }
+      - { series: 'etcd_mvcc_db_total_size_in_bytes{job="etcd", instance="a"}', values: '90x60' }
       - { series: 'etcd_server_quota_backend_bytes{job="etcd", instance="a"}', values: '100x60' }
       - { series: 'mainstay_disk_full{job="etcd", instance="a"}', values: '1x60' }
       - { series: 'process_open_fds{job="etcd", instance="a"}', values: '90x60' }
@@ -33,3 +33,44 @@ tests:
       - expr: count(count by (alertname) (ALERTS{alertstate="firing"}))
         eval_time: 40m
         exp_samples: [{ labels: '{}', value: 9 }]
+  # The quota applies to the file, however little of it is in use. Without a quota, the metric is -1.
+  - interval: 1m
+    input_series:
+      - { series: 'etcd_mvcc_db_total_size_in_bytes{job="etcd", instance="fragmented"}', values: '95x20' }
+      - { series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="etcd", instance="fragmented"}', values: '2x20' }
+      - { series: 'etcd_server_quota_backend_bytes{job="etcd", instance="fragmented"}', values: '100x20' }
+      - { series: 'etcd_mvcc_db_total_size_in_bytes{job="etcd", instance="small"}', values: '50x20' }
+      - { series: 'etcd_server_quota_backend_bytes{job="etcd", instance="small"}', values: '100x20' }
+      - { series: 'etcd_mvcc_db_total_size_in_bytes{job="etcd", instance="unlimited"}', values: '95x20' }
+      - { series: 'etcd_server_quota_backend_bytes{job="etcd", instance="unlimited"}', values: '-1x20' }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{ labels: '{alertname="EtcdQuotaLow", instance="fragmented"}', value: 1 }]
+  # An alarm raises one alert, however many members report it. Upstream reports a disarmed alarm as 0.
+  - interval: 1m
+    input_series:
+      - { series: 'etcd_debugging_server_alarms{job="etcd", instance="a", alarm_type="NOSPACE", server_id="1"}', values: '1x5' }
+      - { series: 'etcd_debugging_server_alarms{job="etcd", instance="b", alarm_type="NOSPACE", server_id="1"}', values: '1x5' }
+      - { series: 'etcd_debugging_server_alarms{job="etcd", instance="a", alarm_type="CORRUPT", server_id="2"}', values: '1x5' }
+      - { series: 'etcd_debugging_server_alarms{job="etcd", instance="a", alarm_type="NOSPACE", server_id="3"}', values: '0x5' }
+    promql_expr_test:
+      - expr: count by (alertname, server_id) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="EtcdNoSpaceAlarm", server_id="1"}', value: 1 }
+          - { labels: '{alertname="EtcdCorruptionAlarm", server_id="2"}', value: 1 }
+  # The clock of a test starts at 0.
+  - interval: 1m
+    input_series:
+      - { series: 'mainstay_certificate_expiry_timestamp_seconds{job="etcd", file="year"}', values: '31536000x20' }
+      - { series: 'mainstay_certificate_expiry_timestamp_seconds{job="etcd", file="weeks"}', values: '1728000x20' }
+      - { series: 'mainstay_certificate_expiry_timestamp_seconds{job="etcd", file="day"}', values: '86400x20' }
+      - { series: 'mainstay_certificate_expiry_timestamp_seconds{job="etcd", file="unreadable"}', values: '0x20' }
+    promql_expr_test:
+      - expr: count by (alertname, file) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="EtcdCertificateExpiresSoon", file="weeks"}', value: 1 }
+          - { labels: '{alertname="EtcdCertificateExpiryCritical", file="day"}', value: 1 }
+          - { labels: '{alertname="EtcdCertificateExpiryCritical", file="unreadable"}', value: 1 }

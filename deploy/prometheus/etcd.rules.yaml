@@ -1,5 +1,4 @@
-# Alerts for clusters of etcd. They look for the jobs whose name contains "etcd"; each annotation says what to do, and
-# `etcdctl doctor` says more.
+# Alerts for etcd clusters, in jobs whose name contains "etcd". They are explained in docs/alerts.md.
 groups:
   - name: etcd
     rules:
@@ -8,62 +7,92 @@ groups:
         for: 3m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: Start its process, or look why it ended. The cluster goes on while a majority runs.
-      # A member that knows a leader shows that the majority is there, though nobody reads its numbers.
+          summary: "{{ $labels.instance }} is not responding"
+          description: Check its log with `journalctl -u etcd`, then start it. The cluster is available while it has quorum.
+      # A member that has a leader proves that there is quorum, even if Prometheus cannot reach the others.
       - alert: EtcdNoQuorum
         expr: sum by (job) (up{job=~".*etcd.*"}) < (count by (job) (up{job=~".*etcd.*"}) + 1) / 2 unless on (job) max by (job) (etcd_server_has_leader{job=~".*etcd.*"}) == 1
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.job }} has no majority of members and takes no writes"
-          description: Start the others. If they are lost for good, restore a snapshot or start one with --force-new-cluster.
+          summary: "{{ $labels.job }} has lost quorum and rejects writes"
+          description: Start the missing members. If they are lost permanently, `etcdctl doctor` names the survivor with the most complete log and prints the recovery steps.
       - alert: EtcdNoLeader
         expr: etcd_server_has_leader{job=~".*etcd.*"} == 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} knows no leader"
-          description: See that it reaches the peer URLs of the others, and that a majority of them runs.
+          summary: "{{ $labels.instance }} has no leader"
+          description: Check that a quorum of members is running and that this member can reach their peer URLs.
       - alert: EtcdManyElections
         expr: increase(etcd_server_leader_changes_seen_total{job=~".*etcd.*"}[15m]) >= 4
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has seen many leaders in 15 minutes"
-          description: Look for slow disks, busy machines and losses in the network.
+          summary: "{{ $labels.instance }} has seen at least 4 leader changes in 15 minutes"
+          description: Check for slow disks, CPU starvation and packet loss.
       - alert: EtcdSlowDisk
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~".*etcd.*"}[5m])) > 0.5
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "syncs of the log of {{ $labels.instance }} take {{ $value }} s"
-          description: Every write waits for them. Give it a faster disk, or one that it shares with nobody.
+          summary: "WAL fsync on {{ $labels.instance }} takes {{ $value | humanizeDuration }} at the 99th percentile"
+          description: Every write waits for the WAL. Use a faster or dedicated disk.
       - alert: EtcdSlowCommits
         expr: histogram_quantile(0.99, rate(etcd_disk_backend_commit_duration_seconds_bucket{job=~".*etcd.*"}[5m])) > 0.25
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "writes of the database of {{ $labels.instance }} take {{ $value }} s"
-          description: Give it a faster disk, or one that it shares with nobody.
+          summary: "Database commits on {{ $labels.instance }} take {{ $value | humanizeDuration }} at the 99th percentile"
+          description: Use a faster or dedicated disk.
+      # The quota applies to the size of the file, including pages that a compaction has freed.
       - alert: EtcdQuotaLow
-        expr: etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*etcd.*"} / etcd_server_quota_backend_bytes{job=~".*etcd.*"} > 0.8
+        expr: etcd_mvcc_db_total_size_in_bytes{job=~".*etcd.*"} / etcd_server_quota_backend_bytes{job=~".*etcd.*"} > 0.8
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota"
-          description: Delete what is not needed, compact old revisions, defragment, or raise --quota-backend-bytes.
+          summary: "The database file of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota"
+          description: Run `etcdctl doctor`. It determines whether to compact, defragment or raise --quota-backend-bytes, and prints the commands.
+      # Every member reports every alarm of the cluster. server_id is the member that raised it.
+      - alert: EtcdNoSpaceAlarm
+        expr: max by (job, server_id) (etcd_debugging_server_alarms{job=~".*etcd.*", alarm_type="NOSPACE"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Member {{ $labels.server_id }} raised the NOSPACE alarm, so {{ $labels.job }} rejects writes"
+          description: Run `etcdctl doctor`. It prints the commands that free space and disarm the alarm.
+      - alert: EtcdCorruptionAlarm
+        expr: max by (job, server_id) (etcd_debugging_server_alarms{job=~".*etcd.*", alarm_type="CORRUPT"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }} has a CORRUPT alarm for member {{ $labels.server_id }}"
+          description: The data of the members differs. Run `etcdctl doctor` to find the member to replace before you disarm the alarm.
       - alert: EtcdDiskFull
         expr: mainstay_disk_full{job=~".*etcd.*"} == 1
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "the disk of {{ $labels.instance }} is full"
-          description: Free space on its file system, or enlarge it. The others go on, and it then catches up by itself.
+          summary: "The disk of {{ $labels.instance }} is full"
+          description: Free disk space or enlarge the file system. The member then catches up automatically.
       - alert: EtcdFilesLow
         expr: process_open_fds{job=~".*etcd.*"} / process_max_fds{job=~".*etcd.*"} > 0.8
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its files open"
-          description: Raise LimitNOFILE of its unit, and look for clients that open many connections.
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors"
+          description: Raise LimitNOFILE in its unit, and check for clients that open many connections.
+      - alert: EtcdCertificateExpiresSoon
+        expr: mainstay_certificate_expiry_timestamp_seconds{job=~".*etcd.*"} - time() >= 7 * 86400 < 30 * 86400
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.file }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: Replace the file with a renewed certificate. No restart is needed.
+      - alert: EtcdCertificateExpiryCritical
+        expr: mainstay_certificate_expiry_timestamp_seconds{job=~".*etcd.*"} - time() < 7 * 86400
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.file }} on {{ $labels.instance }} expires within 7 days, has expired, or is unreadable"
+          description: Replace the file with a renewed certificate that the member can read. No restart is needed.

@@ -9,12 +9,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use harness::{Cluster, Killed, free_port, ours, output};
+use harness::{Authority, Cluster, Killed, LOOPBACK, Member, Options, Owner, free_port, ours, output, run};
 
 /// Longest wait for an alert whose own delay is a second.
 const LIMIT: Duration = Duration::from_secs(60);
 /// Alerts that a busy machine raises by itself once they have no delay. The series that are made up test them.
 const OF_SLOWNESS: [&str; 3] = ["EtcdManyElections", "EtcdSlowDisk", "EtcdSlowCommits"];
+/// Metrics that exist only with a full disk, an alarm, or TLS. Other tests check them.
+const CONDITIONAL: [&str; 3] = ["mainstay_disk_full", "etcd_debugging_server_alarms", CERTIFICATE_EXPIRY];
+const CERTIFICATE_EXPIRY: &str = "mainstay_certificate_expiry_timestamp_seconds";
 
 fn deploy(file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy").join(file)
@@ -45,6 +48,66 @@ fn each_alert_fires_on_made_up_series() {
             String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
         );
     }
+}
+
+#[test]
+fn every_alert_is_documented() {
+    let page = std::fs::read_to_string(deploy("../docs/alerts.md")).expect("the page exists");
+    let mut count = 0;
+    for entry in std::fs::read_dir(deploy("prometheus")).expect("there are rules") {
+        let rules = std::fs::read_to_string(entry.expect("it is readable").path()).expect("rules are text");
+        for name in rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
+            assert!(page.contains(&format!("| `{name}` |")), "docs/alerts.md does not list {name}");
+            count += 1;
+        }
+    }
+    assert!(count > 10);
+    harness::say(&format!("alerts: {count} rules documented"));
+}
+
+/// The expiry in a certificate file according to OpenSSL, in Unix seconds.
+fn expiry_according_to_openssl(file: &str) -> f64 {
+    let end = run(Path::new("openssl"), &["x509", "-noout", "-enddate", "-in", file]).ok();
+    let seconds = run(Path::new("date"), &["+%s", "-d", end.trim().trim_start_matches("notAfter=")]).ok();
+    seconds.trim().parse().expect("it is a number")
+}
+
+#[test]
+fn the_expiry_metric_follows_the_certificate_files() {
+    let scratch = tempfile::tempdir().expect("scratch is writable");
+    let (ca, old_ca) = (Authority::new(scratch.path(), "ca"), Authority::expired(scratch.path(), "old"));
+    let (valid, expired) =
+        (ca.sign("valid", LOOPBACK), ca.sign("expired", Owner { expired: true, ..LOOPBACK }));
+    let (of_valid, of_ca) =
+        (expiry_according_to_openssl(&valid.cert), expiry_according_to_openssl(&ca.cert()));
+    let concatenate = |sources: &[&str], target: &str| {
+        std::fs::write(target, run(Path::new("cat"), sources).ok()).expect("scratch is writable");
+    };
+    concatenate(&[&old_ca.cert(), &ca.cert()], &ca.cert());
+    let flags = vec![
+        format!("--cert-file={}", valid.cert),
+        format!("--key-file={}", valid.key),
+        format!("--peer-trusted-ca-file={}", ca.cert()),
+    ];
+    let member =
+        Member::start(&ours(), &scratch.path().join("data"), Options { flags, ..Options::default() });
+    let metric = |flag: &str| {
+        let (_, page) = member.http("/metrics").expect("a page");
+        let is_wanted =
+            |line: &&str| line.starts_with(CERTIFICATE_EXPIRY) && line.contains(&format!("\"{flag}\""));
+        page.lines().find(is_wanted).and_then(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
+    };
+    assert_eq!(metric("cert-file"), Some(of_valid));
+    assert_eq!(metric("peer-trusted-ca-file"), Some(of_ca), "an expired CA in a bundle is ignored");
+    assert_eq!(metric("peer-cert-file"), None);
+    concatenate(&[&valid.key, &valid.cert, &expired.cert], &valid.cert);
+    assert_eq!(
+        metric("cert-file"),
+        Some(expiry_according_to_openssl(&expired.cert)),
+        "the chain expires first"
+    );
+    std::fs::remove_file(&valid.cert).expect("it exists");
+    assert_eq!(metric("cert-file"), Some(0.0));
 }
 
 /// Names of metrics in an expression.
@@ -92,8 +155,7 @@ fn metrics_are_there_and_lost_members_raise_alerts() {
     loop {
         let (_, page) = cluster.member(0).http("/metrics").expect("a page");
         let is_there = |name: &str| page.lines().any(|line| line.starts_with(name));
-        // This metric exists only while a disk is full. Other tests check it.
-        let missing = named.iter().filter(|name| *name != "mainstay_disk_full" && !is_there(name));
+        let missing = named.iter().filter(|name| !CONDITIONAL.contains(&name.as_str()) && !is_there(name));
         let missing: Vec<&String> = missing.collect();
         if missing.is_empty() {
             break;
@@ -148,6 +210,16 @@ fn metrics_are_there_and_lost_members_raise_alerts() {
         }
     };
     wait_for_evaluations(port);
+    until(&[]);
+    // The JSON gateway raises an alarm without filling the database.
+    let alarm = |action: &str| {
+        let url = format!("{}/v3/maintenance/alarm", cluster.member(0).client_url());
+        let body = format!(r#"{{"action":"{action}","memberID":"1","alarm":"NOSPACE"}}"#);
+        run(Path::new("curl"), &["-sf", "-d", &body, &url]).ok();
+    };
+    alarm("ACTIVATE");
+    until(&["EtcdNoSpaceAlarm"]);
+    alarm("DEACTIVATE");
     until(&[]);
     cluster.member_mut(1).kill();
     until(&["EtcdMemberDown"]);

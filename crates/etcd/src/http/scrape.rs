@@ -7,6 +7,7 @@ use etcdserver::member::Standing;
 
 use crate::config::Config;
 use crate::config::flags::GATES;
+use crate::config::security::Security;
 use crate::member::handle::{Shared, State};
 use crate::metrics::{
     BySuccess, CLIENT_VERSIONS_MAX, CODES, Counter, Histogram, Labels, Page, Process, Snapshot, Thread,
@@ -24,6 +25,7 @@ pub(crate) fn page(shared: &Shared) -> Page {
     watches(&mut page, &shared.metrics.threads);
     calls(&mut page, &shared.metrics.threads);
     health(&mut page, shared);
+    certificates(&mut page, &shared.config);
     shared.metrics.peers.put(&mut page, &api::ids::hex(shared.member_id).to_string());
     process(&mut page);
     never(&mut page);
@@ -72,6 +74,32 @@ fn identity(page: &mut Page, shared: &Shared, state: &State) {
         };
         let server = api::ids::hex(alarm.member_id).to_string();
         page.labelled("etcd_debugging_server_alarms", &[("alarm_type", kind), ("server_id", &server)], 1.0);
+    }
+}
+
+/// The files are read at every scrape, as at every handshake, so that a renewal shows at once.
+fn certificates(page: &mut Page, config: &Config) {
+    for (prefix, security) in
+        [("", Security::of_clients(&config.raw)), ("peer-", Security::of_peers(&config.raw))]
+    {
+        // A chain is valid until its first certificate expires. A CA bundle may keep expired CAs after a rotation.
+        let [first, last]: [fn(i64, i64) -> i64; 2] = [i64::min, i64::max];
+        for (flag, file, pick) in [
+            ("cert-file", &security.cert, first),
+            ("client-cert-file", &security.client_cert, first),
+            ("trusted-ca-file", &security.trusted_ca, last),
+        ] {
+            if file.is_empty() {
+                continue;
+            }
+            let expiry = pki::files::expiry_times(file).ok().and_then(|times| times.into_iter().reduce(pick));
+            let labels = [("file", file.as_str()), ("flag", &format!("{prefix}{flag}"))];
+            page.labelled(
+                "mainstay_certificate_expiry_timestamp_seconds",
+                &labels,
+                expiry.unwrap_or(0) as f64,
+            );
+        }
     }
 }
 

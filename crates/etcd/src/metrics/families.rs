@@ -150,6 +150,7 @@ static FAMILIES: &[Family] = &[
     family("grpc_server_msg_received_total", Kind::Counter, "Stream messages received."),
     family("grpc_server_msg_sent_total", Kind::Counter, "Stream messages sent."),
     family("grpc_server_started_total", Kind::Counter, "RPCs started."),
+    family("mainstay_certificate_expiry_timestamp_seconds", Kind::Gauge, "When the certificate in a configured file expires, or 0 if the file has no readable certificate."),
     family("mainstay_disk_full", Kind::Gauge, "1 while this member finds no room on its disk."),
     family("os_fd_limit", Kind::Gauge, "Most files that may be open."),
     family("os_fd_used", Kind::Gauge, "Files that are open."),
