@@ -1,0 +1,15 @@
+# A patch for `kubeadm --patches DIR`: runs Mainstay's binary from the host in the official etcd image.
+# Pass --patches to every kubeadm init, join and upgrade, because kubeadm does not remember it. See docs/moving.md.
+spec:
+  containers:
+    - name: etcd
+      volumeMounts:
+        - name: mainstay
+          mountPath: /usr/local/bin/etcd
+          readOnly: true
+  volumes:
+    - name: mainstay
+      hostPath:
+        path: /opt/mainstay/etcd
+        # If the file is missing, the pod does not start, instead of running upstream etcd.
+        type: File
