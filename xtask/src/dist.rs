@@ -11,12 +11,15 @@
 //! The programs are linked statically, so that they run wherever Go's do: on older and other C libraries, and in an
 //! image that holds nothing else.
 
+mod deb;
+mod dependencies;
 mod image;
 mod manual;
 mod packages;
-mod parts;
 pub(crate) mod profile;
 mod release;
+mod rpm;
+mod sbom;
 
 use std::path::{Path, PathBuf};
 
@@ -57,19 +60,52 @@ fn build_with(mut flags: Vec<String>) -> Result<PathBuf> {
     Ok(target_dir().join(&target).join("dist"))
 }
 
-/// Everything but the build, from a folder with the programs.
+/// Makes the files of a release from a directory with the three binaries.
 pub(crate) fn pack(programs: &Path) -> Result<()> {
     let built = target_dir().join("dist");
     let release = Release::of_checkout()?;
-    let name = release.name();
-    let folder = built.join(&name);
-    if folder.exists() {
-        std::fs::remove_dir_all(&folder).doing(folder.display())?;
-    }
-    std::fs::create_dir_all(&folder).doing(folder.display())?;
+    let folder = built.join(release.name());
+    // The binaries may be those of the previous run, in the directory that is about to be replaced.
+    let staged = built.join("staged");
+    empty_directory(&staged)?;
     for program in PROGRAMS {
-        copy(&programs.join(program), &folder.join(program))?;
+        copy(&programs.join(program), &staged.join(program))?;
     }
+    remove_previous_release(&built)?;
+    std::fs::rename(&staged, &folder).doing(folder.display())?;
+    let dependencies = dependencies::list()?;
+    let mut made = vec![
+        tarball(&built, &folder, &release)?,
+        image::make(&built, &folder, &release)?,
+        sbom::write(&built, &release, &dependencies)?,
+    ];
+    made.extend(packages::make(&built, &folder, &release, &dependencies)?);
+    let mut sums = String::new();
+    for path in &made {
+        let file = path.file_name().unwrap_or_default().to_string_lossy();
+        sums += &format!("{}  {file}\n", image::sum(path)?);
+        println!("{}", path.display());
+    }
+    write(&built.join("SHA256SUMS"), &sums)
+}
+
+/// Package names change with every commit, and a pattern such as `mainstay-etcd_*.deb` must match one file only.
+/// Cargo keeps build scripts of the `dist` profile in the same directory, so only our own names are removed.
+fn remove_previous_release(built: &Path) -> Result<()> {
+    for entry in std::fs::read_dir(built).doing(built.display())? {
+        let entry = entry.doing(built.display())?;
+        let (name, path) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
+        if name.starts_with("etcd-v") || name.starts_with("mainstay-") {
+            let removed =
+                if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
+            removed.doing(path.display())?;
+        }
+    }
+    Ok(())
+}
+
+/// Adds the documents to the binaries in `folder`, and packs it.
+fn tarball(built: &Path, folder: &Path, release: &Release) -> Result<PathBuf> {
     for document in ["README.md", "COMPAT.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "LICENSE"] {
         copy(&root().join(document), &folder.join(document))?;
     }
@@ -79,31 +115,15 @@ pub(crate) fn pack(programs: &Path) -> Result<()> {
     std::os::unix::fs::symlink("docs", folder.join("Documentation")).doing("Documentation")?;
 
     // The same commit gives the same bytes: files are sorted, owned by user 0, and dated by the commit.
+    let name = release.name();
     let tarball = format!("{name}.tar.gz");
     Cmd::new("tar")
-        .dir(&built)
-        .args([
-            "--sort=name",
-            "--owner=0",
-            "--group=0",
-            "--numeric-owner",
-            &format!("--mtime=@{}", release.seconds),
-        ])
+        .dir(built)
+        .args(["--sort=name", "--owner=0", "--group=0", "--numeric-owner"])
+        .args([format!("--mtime=@{}", release.seconds)])
         .args(["--use-compress-program=gzip -n9", "-cf", &tarball, &name])
         .run()?;
-    let mut made = vec![
-        built.join(tarball),
-        image::make(&built, &folder, &release)?,
-        parts::write(&built, &name, &release.time)?,
-    ];
-    made.extend(packages::make(&built, &folder, &release)?);
-    let mut sums = String::new();
-    for path in &made {
-        let file = path.file_name().unwrap_or_default().to_string_lossy();
-        sums += &format!("{}  {file}\n", image::sum(path)?);
-        println!("{}", path.display());
-    }
-    std::fs::write(built.join("SHA256SUMS"), sums).doing("SHA256SUMS")
+    Ok(built.join(tarball))
 }
 
 /// The build target of this machine, with glibc: it has name lookups built in, so they work in static
@@ -115,7 +135,28 @@ fn target() -> Result<String> {
     Ok(format!("{}-unknown-linux-gnu", std::env::consts::ARCH))
 }
 
+fn empty_directory(path: &Path) -> Result<()> {
+    if path.exists() {
+        std::fs::remove_dir_all(path).doing(path.display())?;
+    }
+    std::fs::create_dir_all(path).doing(path.display())
+}
+
+fn create_parent(path: &Path) -> Result<()> {
+    path.parent().map_or(Ok(()), |parent| std::fs::create_dir_all(parent).doing(parent.display()))
+}
+
+fn read(path: &Path) -> Result<String> {
+    std::fs::read_to_string(path).doing(path.display())
+}
+
+fn write(path: &Path, text: &str) -> Result<()> {
+    create_parent(path)?;
+    std::fs::write(path, text).doing(path.display())
+}
+
 fn copy(from: &Path, to: &Path) -> Result<()> {
+    create_parent(to)?;
     std::fs::copy(from, to).doing(from.display()).map(drop)
 }
 

@@ -31,8 +31,9 @@ usage: cargo xtask VERB
   sim [ARGS]       the simulator: --seed N, --seeds A..B, --mutants, --mutant NAME --seed N
   fuzz [ARGS]      AFL++ on the parsers of outside bytes: [--minutes N] [TARGET...]; an hour each, if not said
   profile          measure which code the programs of a release use most, so that the compiler favours it
-  dist [FOLDER]    tarball, container image and packages of a release, in target/dist; with a folder, of the programs
-                   that are there already
+  dist             build the tarball, container image, SBOM and packages of a release, in target/dist
+  dist --binaries DIR
+                   the same from etcd, etcdctl and etcdutl in DIR, without compiling them
 ";
 
 fn main() -> ExitCode {
@@ -52,7 +53,8 @@ fn main() -> ExitCode {
         ("fuzz", arguments) => fuzz::run(arguments),
         ("profile", []) => dist::profile::record(),
         ("dist", []) => dist::run(),
-        ("dist", [programs]) => dist::pack(Path::new(programs)),
+        ("dist", [flag, programs]) if flag == "--binaries" => dist::pack(Path::new(programs)),
+        ("dist", [programs]) if !programs.starts_with('-') => dist::pack(Path::new(programs)),
         ("help" | "--help" | "-h", _) => {
             print!("{USAGE}");
             return ExitCode::SUCCESS;

@@ -1,13 +1,13 @@
 //! The container image, as a file that `docker load`, `podman load` and `ctr images import` read.
 //!
 //! It is an OCI layout that also has the list of images that `docker load` needs. Its content is like that of
-//! etcd's own image: the programs in `/usr/local/bin`, no shell, `etcd` as the command.
+//! etcd's own image: the programs in `/usr/local/bin`, CA certificates, no shell, `etcd` as the command.
 
 use std::path::{Path, PathBuf};
 
 use super::release::Release;
-use super::{PROGRAMS, copy};
-use crate::shell::{Cmd, Doing, Result};
+use super::{PROGRAMS, copy, empty_directory, read, write};
+use crate::shell::{Cmd, Doing, Failure, Result};
 
 /// Files that the programs look for.
 const FILES: [(&str, &str); 3] = [
@@ -15,6 +15,12 @@ const FILES: [(&str, &str); 3] = [
     ("etc/group", "root:x:0:\nnonroot:x:65532:\n"),
     ("etc/nsswitch.conf", "hosts: files dns\n"),
 ];
+
+/// Mozilla's root certificates, as Debian's `ca-certificates` package installs them.
+const MOZILLA_ROOTS: &str = "/usr/share/ca-certificates/mozilla";
+/// The bundles of other distributions.
+const SYSTEM_BUNDLES: [&str; 3] =
+    ["/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem", "/etc/ssl/certs/ca-certificates.crt"];
 
 /// A file of the image, which is named after its digest.
 struct Blob {
@@ -26,9 +32,7 @@ struct Blob {
 pub(super) fn make(built: &Path, folder: &Path, release: &Release) -> Result<PathBuf> {
     let (name, seconds) = (release.name(), &release.seconds);
     let work = built.join("image");
-    if work.exists() {
-        std::fs::remove_dir_all(&work).doing(work.display())?;
-    }
+    empty_directory(&work)?;
     let (root, layout) = (work.join("root"), work.join("layout"));
     let blobs = layout.join("blobs/sha256");
     for dir in ["usr/local/bin", "etc", "tmp", "var/etcd", "var/lib/etcd"] {
@@ -41,6 +45,9 @@ pub(super) fn make(built: &Path, folder: &Path, release: &Release) -> Result<Pat
     for (path, text) in FILES {
         write(&root.join(path), text)?;
     }
+    write(&root.join("etc/ssl/certs/ca-certificates.crt"), &ca_certificates()?)?;
+    // The umask of the build must not keep a container user other than root from reading them.
+    Cmd::new("chmod").dir(&root).args(["-R", "u=rwX,go=rX", "."]).run()?;
     Cmd::new("chmod").dir(&root).args(["1777", "tmp"]).run()?;
 
     let layer = work.join("layer.tar");
@@ -54,6 +61,38 @@ pub(super) fn make(built: &Path, folder: &Path, release: &Release) -> Result<Pat
     tar(&layout, &image, seconds, &["blobs", "index.json", "manifest.json", "oci-layout"])?;
     std::fs::remove_dir_all(&work).doing(work.display())?;
     Ok(image)
+}
+
+/// The certificates that the image trusts. Mozilla's list is preferred to the system's bundle, which also contains the
+/// private CAs of the machine that builds the release.
+fn ca_certificates() -> Result<String> {
+    let files = if let Some(chosen) = std::env::var_os("IMAGE_CA_BUNDLE") {
+        vec![PathBuf::from(chosen)]
+    } else if let Ok(entries) = std::fs::read_dir(MOZILLA_ROOTS) {
+        let paths = entries.map(|entry| entry.map(|entry| entry.path()).doing(MOZILLA_ROOTS));
+        let mut paths = paths.collect::<Result<Vec<_>>>()?;
+        paths.sort();
+        paths
+    } else {
+        let bundle = SYSTEM_BUNDLES.iter().map(PathBuf::from).find(|path| path.exists());
+        if let Some(bundle) = &bundle {
+            eprintln!(
+                "The image trusts every CA in {}. IMAGE_CA_BUNDLE selects another file.",
+                bundle.display()
+            );
+        }
+        bundle.into_iter().collect()
+    };
+    let mut bundle = String::new();
+    for file in files {
+        bundle += read(&file)?.trim_end();
+        bundle.push('\n');
+    }
+    if !bundle.contains("-----BEGIN CERTIFICATE-----") {
+        let advice = "install ca-certificates, or set IMAGE_CA_BUNDLE to a PEM file";
+        return Err(Failure::new(format!("found no CA certificates for the image: {advice}")));
+    }
+    Ok(bundle)
 }
 
 /// Writes the files that describe a layer: configuration, manifest, and the two lists of images.
@@ -116,10 +155,6 @@ fn tar(from: &Path, to: &Path, seconds: &str, what: &[&str]) -> Result<()> {
         .args([to])
         .args(what)
         .run()
-}
-
-fn write(path: &Path, text: &str) -> Result<()> {
-    std::fs::write(path, text).doing(path.display())
 }
 
 /// The SHA-256 of a file, in hexadecimal.

@@ -1,42 +1,128 @@
-//! Packages for Debian and for Red Hat, made from the same files: programs, unit, manual pages, completions,
-//! documents, and rules and a dashboard for monitoring. Their scripts are in `deploy/package`.
+//! What the Debian and RPM packages share: their files and the assembly of their scripts from `deploy/package`.
 
+use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
-use super::release::{EPOCH, Release, upstream_version};
-use super::{PROGRAMS, copy, copy_tree, manual};
+use super::dependencies::Dependency;
+use super::release::Release;
+use super::{PROGRAMS, copy, copy_tree, deb, empty_directory, manual, read, rpm, write};
 use crate::shell::{Cmd, Doing, Failure, Result, root};
 
-const NAME: &str = "mainstay-etcd";
-const SUMMARY: &str = "distributed and reliable key-value store, a drop-in for etcd";
-/// Shells, and where each looks for completions of a program.
+/// Files of both packages that are not documentation.
+pub(super) const SHARE: &str = "usr/share/mainstay-etcd";
+pub(super) const MAINTAINER: &str = "The Mainstay authors <mainstay@localhost>";
+/// Where each shell looks for the completions of a binary on Debian.
 const SHELLS: [(&str, &str); 3] = [
     ("bash", "usr/share/bash-completion/completions/PROGRAM"),
     ("zsh", "usr/share/zsh/vendor-completions/_PROGRAM"),
     ("fish", "usr/share/fish/vendor_completions.d/PROGRAM.fish"),
 ];
 
-/// Makes both packages from the programs in `folder`. Without `rpmbuild` the one for Red Hat is left out; in
-/// CI that is an error.
-pub(super) fn make(built: &Path, folder: &Path, release: &Release) -> Result<Vec<PathBuf>> {
-    let work = built.join("packages");
-    if work.exists() {
-        std::fs::remove_dir_all(&work).doing(work.display())?;
+/// The server package includes the tools, so that one file installs everything. A machine has one or the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Package {
+    Server,
+    Client,
+}
+
+impl Package {
+    /// The client's name does not start with the server's, so that `mainstay-etcd*` matches one package.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Package::Server => "mainstay-etcd",
+            Package::Client => "mainstay-client",
+        }
     }
-    let tree = work.join("tree");
-    lay_out(folder, &tree)?;
-    let mut made = Vec::new();
+
+    pub(super) fn summary(self) -> &'static str {
+        match self {
+            Package::Server => "distributed key-value store, a drop-in replacement for etcd",
+            Package::Client => "command-line tools for etcd clusters, without the server",
+        }
+    }
+
+    pub(super) fn description(self) -> &'static str {
+        match self {
+            Package::Server => {
+                "Contains etcd, etcdctl and etcdutl, and services for a member and for backups.\n\
+                 It replaces the distribution's etcd package and copies its data first.\n\
+                 See /usr/share/doc/mainstay-etcd/docs/install.md."
+            }
+            Package::Client => "Contains etcdctl and etcdutl, and a service for backups.",
+        }
+    }
+
+    /// The services, which are also the names of their files in `/etc/default`.
+    pub(super) fn services(self) -> &'static [&'static str] {
+        match self {
+            Package::Server => &["etcd", "etcd-backup"],
+            Package::Client => &["etcd-backup"],
+        }
+    }
+
+    fn programs(self) -> impl Iterator<Item = &'static str> {
+        PROGRAMS.into_iter().filter(move |program| self == Package::Server || *program != "etcd")
+    }
+
+    /// The names and texts of the scripts for `format`, which is `deb` or `rpm`.
+    pub(super) fn scripts(self, format: &str) -> Result<Vec<(String, String)>> {
+        let suffix = if self == Package::Client { "-client" } else { "" };
+        let directory = sources().join(format!("{format}{suffix}"));
+        let mut scripts = Vec::new();
+        for entry in std::fs::read_dir(&directory).doing(directory.display())? {
+            let entry = entry.doing(directory.display())?;
+            scripts.push((entry.file_name().to_string_lossy().into_owned(), script(&entry.path())?));
+        }
+        scripts.sort();
+        Ok(scripts)
+    }
+}
+
+/// What a package is built from.
+pub(super) struct Input<'a> {
+    pub(super) package: Package,
+    pub(super) release: &'a Release,
+    /// The package's files, which the format may add to.
+    pub(super) tree: &'a Path,
+    /// Where the package goes.
+    pub(super) output: &'a Path,
+}
+
+/// Makes both packages in both formats from the binaries in `binaries`.
+pub(super) fn make(
+    built: &Path,
+    binaries: &Path,
+    release: &Release,
+    dependencies: &[Dependency],
+) -> Result<Vec<PathBuf>> {
+    let mut formats: Vec<fn(&Input<'_>) -> Result<PathBuf>> = Vec::new();
     if has("dpkg-deb", "dpkg")? {
-        made.push(deb(built, &work, &tree, release)?);
+        formats.push(deb::build);
     }
     if has("rpmbuild", "rpm")? {
-        made.push(rpm(built, &work, &tree, release)?);
+        formats.push(rpm::build);
     }
-    std::fs::remove_dir_all(&work).doing(work.display())?;
+    let (work, mut made) = (built.join("packages"), Vec::new());
+    let tree = work.join("tree");
+    for package in [Package::Server, Package::Client] {
+        for build in &formats {
+            empty_directory(&work)?;
+            add_programs(package, binaries, &tree, release)?;
+            add_services(package, &tree)?;
+            add_documents(package, &tree, dependencies)?;
+            made.push(build(&Input { package, release, tree: &tree, output: built })?);
+            std::fs::remove_dir_all(&work).doing(work.display())?;
+        }
+    }
     Ok(made)
 }
 
-/// Whether a program is there. Without it there is one package less, but not in CI, which tests them all.
+/// Makes the modes of a tree independent of the umask and the checkout.
+pub(super) fn normalize_modes(tree: &Path) -> Result<()> {
+    Cmd::new("chmod").dir(tree).args(["-R", "u=rwX,go=rX,a-s", "."]).run()
+}
+
+/// Whether a program is installed. Without it a format is left out, except in CI, which tests them all.
 fn has(program: &str, package: &str) -> Result<bool> {
     let is_there = Cmd::new(program).args(["--version"]).output().is_ok();
     if !is_there && std::env::var_os("CI").is_some_and(|ci| ci == "true") {
@@ -48,104 +134,76 @@ fn has(program: &str, package: &str) -> Result<bool> {
     Ok(is_there)
 }
 
-fn lay_out(folder: &Path, tree: &Path) -> Result<()> {
-    let put = |from: PathBuf, to: &str| {
-        let to = tree.join(to);
-        let parent = to.parent().expect("it lies in the tree");
-        std::fs::create_dir_all(parent).doing(parent.display())?;
-        copy(&from, &to)
-    };
-    for program in PROGRAMS {
-        put(folder.join(program), &format!("usr/bin/{program}"))?;
+fn sources() -> PathBuf {
+    root().join("deploy/package")
+}
+
+/// Replaces each line `. ./FILE` with that file, because a script also runs while the package's files are absent.
+fn script(path: &Path) -> Result<String> {
+    let mut text = String::new();
+    for line in read(path)?.lines() {
+        match line.strip_prefix(". ./") {
+            Some(included) => text += &read(&sources().join(included))?,
+            None => text += line,
+        }
+        text.push('\n');
     }
-    let package = root().join("deploy/package");
-    put(package.join("etcd.service"), "usr/lib/systemd/system/etcd.service")?;
-    put(package.join("etcd.default"), "etc/default/etcd")?;
-    for document in ["README.md", "COMPAT.md", "LICENSE"] {
-        put(root().join(document), &format!("usr/share/doc/{NAME}/{document}"))?;
-    }
-    copy_tree(&root().join("docs"), &tree.join(format!("usr/share/doc/{NAME}/docs")))?;
-    for part in ["prometheus", "grafana"] {
-        copy_tree(&root().join("deploy").join(part), &tree.join(format!("usr/share/{NAME}/{part}")))?;
-    }
-    let write = |to: String, text: &str| {
-        let to = tree.join(to);
-        let parent = to.parent().expect("it lies in the tree");
-        std::fs::create_dir_all(parent).doing(parent.display())?;
-        std::fs::write(&to, text).doing(to.display())
-    };
-    for program in PROGRAMS {
-        write(format!("usr/share/man/man1/{program}.1"), &manual::page(&folder.join(program), program)?)?;
-    }
-    for program in ["etcdctl", "etcdutl"] {
-        for (shell, place) in SHELLS {
-            let script = Cmd::new(folder.join(program)).args(["completion", shell]).output()?;
-            write(place.replace("PROGRAM", program), &script)?;
+    Ok(text)
+}
+
+fn add_programs(package: Package, binaries: &Path, tree: &Path, release: &Release) -> Result<()> {
+    for program in package.programs() {
+        let binary = binaries.join(program);
+        copy(&binary, &tree.join("usr/bin").join(program))?;
+        let page = manual::page(&binary, program, release)?;
+        write(&tree.join(format!("usr/share/man/man1/{program}.1")), &page)?;
+        for (shell, place) in SHELLS.iter().filter(|_| program != "etcd") {
+            let script = Cmd::new(&binary).args(["completion", shell]).output()?;
+            write(&tree.join(place.replace("PROGRAM", program)), &script)?;
         }
     }
-    Cmd::new("chmod").args(["-R".as_ref(), "u=rwX,go=rX".as_ref(), tree.as_os_str()]).run()
+    Ok(())
 }
 
-fn deb(built: &Path, work: &Path, tree: &Path, release: &Release) -> Result<PathBuf> {
-    let (version, processor) = (release.package_version(), release.architecture);
-    let (root_dir, control) = (work.join("deb"), work.join("deb/DEBIAN"));
-    copy_tree(tree, &root_dir)?;
-    std::fs::create_dir_all(&control).doing(control.display())?;
-    let text = format!(
-        "Package: {NAME}\nVersion: {EPOCH}:{version}\nArchitecture: {processor}\nSection: net\nPriority: optional\n\
-         Maintainer: The Mainstay authors <mainstay@localhost>\nPre-Depends: coreutils, sed, grep\n\
-         Provides: etcd, etcd-server, etcd-client\nConflicts: etcd, etcd-server, etcd-client\n\
-         Replaces: etcd, etcd-server, etcd-client\nDescription: {SUMMARY}\n \
-         The programs etcd, etcdctl and etcdutl. An installed etcd is replaced and its data are copied first;\n \
-         /usr/share/doc/{NAME}/docs/install.md tells the way back.\n"
-    );
-    std::fs::write(control.join("control"), text).doing("control")?;
-    std::fs::write(control.join("conffiles"), "/etc/default/etcd\n").doing("conffiles")?;
-    for (script, name) in [("before", "preinst"), ("after", "postinst"), ("gone", "prerm")] {
-        copy(&root().join("deploy/package").join(script), &control.join(name))?;
+fn add_services(package: Package, tree: &Path) -> Result<()> {
+    for service in package.services() {
+        for (kind, place) in [
+            ("service", format!("usr/lib/systemd/system/{service}.service")),
+            ("preset", format!("usr/lib/systemd/system-preset/80-mainstay-{service}.preset")),
+            ("default", format!("{SHARE}/{service}.default")),
+        ] {
+            copy(&sources().join(format!("{service}.{kind}")), &tree.join(place))?;
+        }
     }
-    Cmd::new("chmod").dir(&control).args(["755", "preinst", "postinst", "prerm"]).run()?;
-    let package = built.join(format!("{NAME}_{version}_{processor}.deb"));
-    Cmd::new("dpkg-deb")
-        .args(["--root-owner-group".as_ref(), "--build".as_ref(), root_dir.as_os_str(), package.as_os_str()])
-        .env("SOURCE_DATE_EPOCH", &release.seconds)
-        .run()?;
-    Ok(package)
+    Ok(())
 }
 
-fn rpm(built: &Path, work: &Path, tree: &Path, release: &Release) -> Result<PathBuf> {
-    let script = |name: &str| {
-        let path = root().join("deploy/package").join(name);
-        let text = std::fs::read_to_string(&path).doing(path.display())?;
-        // rpm adds the interpreter itself, and takes a percent sign for the start of a macro.
-        Ok::<_, Failure>(text.replace("#!/bin/sh\n", "").replace('%', "%%"))
-    };
-    let (version, revision, tracked) = (upstream_version(), &release.revision, &release.tracked);
-    let spec = format!(
-        "%global debug_package %{{nil}}\n%global __os_install_post %{{nil}}\n%global _build_id_links none\n\
-         %global use_source_date_epoch_as_buildtime 1\n%global clamp_mtime_to_source_date_epoch 1\n\
-         Name: {NAME}\nEpoch: {EPOCH}\nVersion: {version}\nRelease: {revision}\nSummary: {SUMMARY}\nLicense: Apache-2.0\n\
-         Provides: etcd = {tracked}\nConflicts: etcd\nAutoReqProv: no\n\
-         %description\nThe programs etcd, etcdctl and etcdutl.\n\
-         %install\ncp -a '{}'/. %{{buildroot}}/\n\
-         %pre\n{}\n%post\n{}\n%preun\n{}\n\
-         %files\n/usr/bin/*\n/usr/lib/systemd/system/etcd.service\n/usr/share/*\n\
-         %config(noreplace) /etc/default/etcd\n",
-        tree.display(),
-        script("before")?,
-        script("after")?,
-        script("gone")?
+fn add_documents(package: Package, tree: &Path, dependencies: &[Dependency]) -> Result<()> {
+    let documents = tree.join("usr/share/doc").join(package.name());
+    for document in ["README.md", "COMPAT.md", "LICENSE"] {
+        copy(&root().join(document), &documents.join(document))?;
+    }
+    copy_tree(&root().join("docs"), &documents.join("docs"))?;
+    write(&documents.join("copyright"), &copyright(dependencies))?;
+    for part in ["prometheus", "grafana", "kubeadm"] {
+        copy_tree(&root().join("deploy").join(part), &tree.join(SHARE).join(part))?;
+    }
+    Ok(())
+}
+
+/// The copyright file, in Debian's machine-readable format. The binaries are static, so it lists what they contain.
+fn copyright(dependencies: &[Dependency]) -> String {
+    let mut text = format!(
+        "Format: https://www.debian.org/doc/packaging-manuals/copyright-format/1.0/\n\
+         Upstream-Name: Mainstay\nUpstream-Contact: {MAINTAINER}\n\
+         Comment: The binaries are linked statically with the GNU C Library\n \
+         (LGPL-2.1-or-later) and the Rust standard library (MIT OR Apache-2.0), and\n \
+         are built from these crates, which belong to their respective authors:\n .\n"
     );
-    let file = work.join("etcd.spec");
-    std::fs::write(&file, spec).doing(file.display())?;
-    let define = format!("_topdir {}", work.join("rpm").display());
-    Cmd::new("rpmbuild")
-        .args(["-bb", "--quiet", "--define", &define])
-        .args([&file])
-        .env("SOURCE_DATE_EPOCH", &release.seconds)
-        .run()?;
-    let name = format!("{NAME}-{version}-{revision}.{}.rpm", std::env::consts::ARCH);
-    let package = built.join(&name);
-    copy(&work.join("rpm/RPMS").join(std::env::consts::ARCH).join(&name), &package)?;
-    Ok(package)
+    for Dependency { name, version, license } in dependencies {
+        let _ = writeln!(text, "  {name} {version}: {}", license.as_deref().unwrap_or("see the crate"));
+    }
+    text + "\nFiles: *\nCopyright: The Mainstay authors\nLicense: Apache-2.0\n \
+            The full text is in the file LICENSE in this directory, and on Debian systems\n \
+            in /usr/share/common-licenses/Apache-2.0.\n"
 }

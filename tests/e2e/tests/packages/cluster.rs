@@ -1,8 +1,4 @@
-//! The packages of `cargo xtask dist`, installed into root folders of their own; that for Debian takes the place of three
-//! of Debian's members, one after the other.
-
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
+//! The Debian package replaces three of Debian's members, one after the other, without chroot (`DPKG_ROOT`).
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -113,9 +109,7 @@ fn three_of_debians_members_are_replaced_one_by_one() {
     let version =
         Command::new(DEBIANS).arg("--version").output().map(|output| output.stdout).unwrap_or_default();
     if !String::from_utf8_lossy(&version).contains("Version: 3.4.") {
-        assert!(std::env::var_os("CI").is_none_or(|ci| ci != "true"), "Debian's etcd-server is missing");
-        eprintln!("SKIPPED: Debian's etcd-server is not installed");
-        return;
+        return crate::skip("Debian's etcd-server is not installed");
     }
     let scratch = tempfile::tempdir().expect("scratch is writable");
     let mut machines = machines(scratch.path(), 3);
@@ -143,90 +137,4 @@ fn three_of_debians_members_are_replaced_one_by_one() {
     let before = entries();
     install_deb(&package, &machines[0].root);
     assert_eq!(entries(), before);
-}
-
-/// `apt` removes Debian's package before ours comes, and then there is no program to ask for its version. Nothing was
-/// copied, and the member spoke as 3.7 to those of 3.4. A copy that found no room was left there, on a full disk.
-#[test]
-fn the_data_of_a_package_that_was_removed_first_are_copied() {
-    if Command::new("dpkg-query").arg("--version").output().is_err() {
-        eprintln!("SKIPPED: there is no dpkg-query");
-        return;
-    }
-    let scratch = tempfile::tempdir().expect("scratch is writable");
-    let root = scratch.path();
-    let write = |file: &str, text: &str| {
-        let file = root.join(file);
-        std::fs::create_dir_all(file.parent().expect("it is in a folder")).expect("scratch is writable");
-        std::fs::write(file, text).expect("scratch is writable");
-    };
-    write("volume/member/snap/db", "data");
-    std::os::unix::fs::symlink("volume", root.join("data")).expect("scratch is writable");
-    write("etc/default/etcd", "ETCD_DATA_DIR=\"/data\"\n");
-    write(
-        "var/lib/dpkg/status",
-        "Package: etcd-server\nStatus: deinstall ok config-files\nArchitecture: amd64\nMaintainer: nobody\n\
-         Version: 3.4.23-4+b4\nConfig-Version: 3.4.23-4+b4\nDescription: etcd\n",
-    );
-    let before = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/package/before");
-    let install = |first: &str| {
-        let script = format!("{first} . \"$0\"");
-        let mut shell = Command::new("sh");
-        shell.args(["-c", &script]).arg(&before).arg("install").env("DPKG_ROOT", root);
-        shell.output().expect("there is a shell").status.success()
-    };
-    assert!(!install("cp() { for to; do :; done; mkdir \"$to\"; return 1; };"));
-    assert!(!root.join("var/lib/etcd-before-mainstay-3.4.23.part").exists());
-    assert!(install(""));
-    assert!(root.join("var/lib/etcd-before-mainstay-3.4.23/member/snap/db").exists());
-    let speaks = root.join("etc/systemd/system/etcd.service.d/emulated-version.conf");
-    assert!(speaks.exists());
-    // The cluster has moved on since, and would refuse a member that speaks as before.
-    std::fs::remove_file(&speaks).expect("it is there");
-    assert!(install(""));
-    assert!(!speaks.exists(), "ours was purged and comes again");
-}
-
-/// They stand in another file there, which goes with that package.
-#[test]
-fn the_settings_of_the_package_for_fedora_are_taken_over() {
-    let scratch = tempfile::tempdir().expect("scratch is writable");
-    let root = scratch.path();
-    std::fs::create_dir_all(root.join("etc/etcd")).expect("scratch is writable");
-    std::fs::create_dir_all(root.join("etc/default")).expect("scratch is writable");
-    let settings = root.join("etc/default/etcd");
-    let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/package");
-    std::fs::copy(deploy.join("etcd.default"), &settings).expect("scratch is writable");
-    let old = root.join("etc/etcd/etcd.conf");
-    std::fs::write(&old, "#[Member]\nETCD_DATA_DIR=\"/var/lib/etcd/default.etcd\"\n")
-        .expect("scratch is writable");
-    let install = |first: &str| {
-        let mut shell = Command::new("sh");
-        let status = shell.arg(deploy.join("after")).arg(first).env("DPKG_ROOT", root).status();
-        assert!(status.expect("there is a shell").success());
-        std::fs::read_to_string(&settings).expect("it is there").matches("default.etcd").count()
-    };
-    assert_eq!(install("configure"), 0, "dpkg asks about files that a package's script has changed");
-    assert_eq!(install("1"), 1);
-    assert_eq!(install("1"), 1, "settings that are there already count");
-}
-
-#[test]
-fn the_package_for_red_hat_installs_and_starts() {
-    let Some(package) = made("mainstay-etcd-", ".rpm") else { return };
-    let scratch = tempfile::tempdir().expect("scratch is writable");
-    let mut machines = machines(scratch.path(), 1);
-    let output = Command::new("rpm")
-        .arg(format!("--root={}", machines[0].root.display()))
-        .args(["--nodeps", "--noscripts", "-i"])
-        .arg(&package)
-        .output();
-    let output = output.expect("rpm is there: the package was made with it");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    for file in ["usr/lib/systemd/system/etcd.service", "etc/default/etcd", "usr/share/man/man1/etcdctl.1"] {
-        assert!(machines[0].root.join(file).exists(), "{file}");
-    }
-    std::fs::create_dir_all(machines[0].root.join("var/lib/etcd")).expect("scratch is writable");
-    machines[0].start();
-    machines[0].writes("red hat");
 }

@@ -1,0 +1,60 @@
+# Users, settings files and services. dpkg sets DPKG_ROOT when it installs into another root without chroot.
+root="${DPKG_ROOT:-}"
+# Passes facts from one script of an installation to the next.
+state="$root/run/mainstay-etcd-install"
+
+note() { echo "mainstay-etcd: $*"; }
+
+remember() { mkdir -p "$state" && : > "$state/$1"; }
+remembered() { [ -e "$state/$1" ]; }
+
+has_systemd() { [ -z "$root" ] && [ -d /run/systemd/system ]; }
+
+reload_units() {
+  if has_systemd; then systemctl daemon-reload || note "systemctl daemon-reload failed."; fi
+}
+
+# invoke ACTION UNIT. On Debian, deb-systemd-invoke consults policy-rc.d first.
+invoke() {
+  has_systemd || return 0
+  if command -v deb-systemd-invoke > /dev/null; then
+    deb-systemd-invoke "$1" "$2"
+  else
+    systemctl "$1" "$2"
+  fi || note "could not $1 $2. See: journalctl -u $2"
+}
+
+is_enabled() {
+  case "$(systemctl is-enabled "$1" 2> /dev/null)" in
+    enabled*) return 0 ;;
+    *) return 1 ;;
+  esac
+}
+
+is_active() { has_systemd && systemctl --quiet is-active "$1"; }
+
+start_if_enabled() {
+  if has_systemd && is_enabled "$1"; then invoke start "$1"; fi
+}
+
+# A member that is still starting is not active yet, so try-restart decides instead of is_active.
+restart_if_running() {
+  [ "$(readlink "$root/etc/systemd/system/$1")" = /dev/null ] || invoke try-restart "$1"
+}
+
+create_user() {
+  [ -z "$root" ] || return 0
+  getent group etcd > /dev/null || groupadd --system etcd
+  getent passwd etcd > /dev/null ||
+    useradd --system --gid etcd --home-dir /var/lib/etcd --no-create-home --shell /usr/sbin/nologin etcd
+}
+
+# Only for a first installation: later, the owner and mode are the administrator's choice. The directory may be the
+# mount point of a new volume.
+create_data_directory() {
+  mkdir -p "$root/var/lib/etcd"
+  chmod 700 "$root/var/lib/etcd"
+  [ -n "$root" ] || chown etcd:etcd /var/lib/etcd
+}
+
+has_settings() { grep -q '^[[:space:]]*[A-Za-z]' "$1" 2> /dev/null; }

@@ -1,0 +1,59 @@
+# Checks that the scenarios share. A failed command fails the scenario.
+set -eE -o pipefail
+trap 'echo "failed in line $LINENO of ${BASH_SOURCE[0]}: $BASH_COMMAND"; tail -n 5 /tmp/journal' ERR
+
+mv /usr/bin/systemctl /usr/bin/systemctl.real
+install -m 755 /run/machine/systemctl /usr/bin/systemctl
+ln -sf /usr/bin/systemctl.real /sbin/runlevel
+rm -rf /usr/sbin/policy-rc.d /var/lib/etcd/* /etc/systemd/system/etcd.service*
+systemctl --quiet enable etcd
+drop_ins=/etc/systemd/system/etcd.service.d
+copy=/var/lib/etcd-before-mainstay-$(etcd --version | sed -n 's/^etcd Version: //p')
+checks=0
+
+check() {
+  checks=$((checks + 1))
+  "$@" || { echo "wrong: $*" && return 1; }
+}
+not() { ! "$@"; }
+finish() { echo "checks: $checks"; }
+
+eventually() {
+  for _ in $(seq 300); do
+    if "$@"; then return 0; fi
+    sleep 0.2
+  done
+  return 1
+}
+
+ctl() { etcdctl --dial-timeout 30s --command-timeout 30s "$@"; }
+is() { [ "$(systemctl is-enabled "${2:-etcd}" || true)" = "$1" ]; }
+running() { systemctl is-active "${1:-etcd}"; }
+pid() { cat /run/etcd.service.pid; }
+is_mainstay() { [[ $("/proc/$(pid)/exe" --version) == *Mainstay* ]]; }
+has_data() { [ "$(ctl get key --print-value-only)" = before ]; }
+emulates() { [[ $(curl -s http://127.0.0.1:2379/version) == *\"etcdserver\":\"$1.* ]]; }
+has_cluster_version() { [[ $(curl -s http://127.0.0.1:2379/version) == *\"etcdcluster\":\"3* ]]; }
+
+start_with_data() {
+  systemctl start etcd
+  eventually has_cluster_version
+  ctl put key before
+}
+
+check_taken_over() {
+  check running
+  check is_mainstay
+  check has_data
+  check emulates 3.5
+  check test -s "$copy/member/snap/db"
+  check compgen -G "$copy/member/wal/*.wal"
+}
+
+# The old release must be able to start on the copy alone.
+check_copy_starts() {
+  "$1" --data-dir "$copy" --listen-client-urls http://127.0.0.1:3379 --advertise-client-urls http://127.0.0.1:3379 \
+    --listen-peer-urls http://127.0.0.1:3380 >> /tmp/journal 2>&1 &
+  ETCDCTL_ENDPOINTS=127.0.0.1:3379 check eventually has_data
+  kill $!
+}

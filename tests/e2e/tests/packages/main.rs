@@ -1,0 +1,42 @@
+//! What `cargo xtask dist` makes, judged by the tools that use it: dpkg, rpm, systemd, man, shells, kubeadm and an
+//! SPDX validator.
+
+// Tests of processes wait and watch the clock.
+#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
+
+mod cluster;
+mod completions;
+mod contents;
+mod scenarios;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// Reports a missing prerequisite, which is a failure in CI.
+fn skip(reason: &str) {
+    assert!(std::env::var_os("CI").is_none_or(|ci| ci != "true"), "{reason}");
+    harness::say(&format!("SKIPPED: {reason}"));
+}
+
+/// Whether a tool is on the `PATH`. If it is not, the test is skipped.
+fn has(tool: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let found = std::env::split_paths(&path).any(|directory| directory.join(tool).exists());
+    if !found {
+        skip(&format!("{tool} is not installed"));
+    }
+    found
+}
+
+fn repository(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)
+}
+
+/// Runs a command that must succeed. Returns its standard output and standard error.
+fn succeed(command: &mut Command) -> (String, String) {
+    let output = harness::output(command, harness::BUILD_LIMIT);
+    let [stdout, stderr] =
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    assert!(output.status.success(), "{command:?}: {}\n{stdout}{stderr}", output.status);
+    (stdout, stderr)
+}
