@@ -35,7 +35,11 @@ impl Method {
     /// `AuthStatus` goes through the raft log, and a member older than 3.4.31 that finds it there crashes at every
     /// start. So it is used only if no member can be older than 3.5.
     pub(super) async fn detect(client: &Client) -> Result<Method, Error> {
-        let status = client.call(pb::StatusRequest {}, context()).await?;
+        let status = match client.call(pb::StatusRequest {}, context()).await {
+            // Some releases require the root role for it, which following the keys does not.
+            Err(error) if is_denial(&error) => return Ok(Method::Enumerate),
+            status => status?,
+        };
         let version = status.version.parse::<Version>().map_or(Minor::new(3, 4), Version::minor);
         // Members differ by at most one minor version.
         let is_safe =

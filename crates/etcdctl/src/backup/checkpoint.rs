@@ -61,7 +61,7 @@ impl Checkpoint {
     }
 
     pub(super) async fn save(&self, store: &Store, life: &Life) -> Result<(), Exit> {
-        store.write(&Checkpoint::path(life), super::record::encode(self)).await
+        store.replace(&Checkpoint::path(life), super::record::encode(self)).await
     }
 
     /// Whether authentication, users or roles changed after the newest full snapshot.

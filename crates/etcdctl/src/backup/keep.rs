@@ -39,6 +39,8 @@ use super::{Changes, Life, Store, lives};
 const RETRY: Duration = Duration::from_secs(1);
 /// The number of revisions at the end of an encrypted change file that the next run compares with the cluster.
 const FINGERPRINTS: usize = 16;
+/// More than one, because the newest may be dated in the future by a wrong clock.
+const RECENT_SNAPSHOTS: usize = 4;
 
 /// The flags of `etcdctl backup`.
 #[derive(Clone, Debug)]
@@ -81,7 +83,14 @@ pub(crate) async fn keep(job: Job<'_>) -> Outcome {
     let mut backup = Backup::new(job);
     let end = backup.run().await;
     backup.cancel_snapshot().await;
-    match end? {
+    let end = end?;
+    if *job.stop.borrow() {
+        log(&match RecoveryPoint::of(&backup.life, None) {
+            Some(point) => format!("stopping; the backup can restore up to revision {}", point.revision),
+            None => "stopping before this run saved anything that can be restored".to_owned(),
+        });
+    }
+    match end {
         End::Stopped if job.wanted.once => {
             Err(Exit::new(INTERRUPTED, "interrupted before the backup was complete"))
         }
@@ -226,7 +235,7 @@ impl<'a> Backup<'a> {
             self.cancel_snapshot().await;
             self.checkpoint = checkpoint;
         }
-        self.life = life;
+        self.life = recent_files(&life);
         let end = Follower::new(self, feed, method, revision).follow(changes, observation).await?;
         if end == End::Complete && job.wanted.once && job.wanted.request.policy.retention.is_some() {
             self.prune_once().await;
@@ -254,7 +263,7 @@ impl<'a> Backup<'a> {
         };
         if let Some((checkpoint, life)) = &newest {
             // Also while the cluster is unreachable, the metrics show how old the backup is.
-            publish(self.job.metrics, life, checkpoint);
+            publish(self.job.metrics, &recent_files(life), checkpoint);
         }
         let at = now();
         let header = present(client).await.map_err(Exit::error)?;
@@ -416,6 +425,15 @@ impl<'a> Backup<'a> {
             self.job.report(&format!("the full snapshot failed: {}", reason(&exit)));
         }
     }
+}
+
+/// The files that decide the recovery point and the next snapshot. Both are computed every few seconds, and a timeline
+/// can have millions of files.
+fn recent_files(life: &Life) -> Life {
+    let full = life.full[life.full.len().saturating_sub(RECENT_SNAPSHOTS)..].to_vec();
+    let first = full.first().map_or(0, |full| full.revision);
+    let changes = life.changes.iter().filter(|changes| changes.last >= first).cloned().collect();
+    Life { name: life.name.clone(), full, changes, ..*life }
 }
 
 /// Updates the metrics from a timeline. While it cannot restore anything, the previous values stay and age.

@@ -24,8 +24,11 @@ pub(super) async fn prune(store: &Store, wanted: &Keep, metrics: &Metrics) -> Re
     let reason = format!("retention {}", duration::format(keep));
     for (life, old) in lives.iter().zip(obsolete(&lives, oldest, snapshots_within(keep, wanted.full_every))) {
         let is_expired = *life == old;
-        let checkpoint = is_expired.then(|| Checkpoint::path(life));
-        for file in old.files().into_iter().chain(checkpoint) {
+        let mut files = old.files();
+        if is_expired && store.read_optional(&Checkpoint::path(life)).await?.is_some() {
+            files.push(Checkpoint::path(life));
+        }
+        for file in files {
             store.remove(&file).await?;
             log(&format!("deleted {file} ({reason})"));
             metrics.update(|values| values.deleted_files += 1);

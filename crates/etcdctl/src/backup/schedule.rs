@@ -66,6 +66,11 @@ impl Schedule {
         due.max(self.failures.until)
     }
 
+    /// Stops periodic snapshots. One that must follow a gap is still due.
+    pub(super) fn skip_periodic(&mut self) {
+        self.every = Duration::from_secs(u32::MAX.into());
+    }
+
     pub(super) fn failed(&mut self) {
         self.failures.extend(RETRY_MAX, Instant::now());
     }

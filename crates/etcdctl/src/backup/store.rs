@@ -173,6 +173,24 @@ impl Store {
         self.inner.put(&Name::from(file), bytes.into()).await.map(drop).map_err(self.refused(file))
     }
 
+    /// Like `write`, but never creates a directory: on the mount point of an unmounted volume, that would make the
+    /// timeline seem present.
+    pub(super) async fn replace(&self, file: &str, bytes: Vec<u8>) -> Result<(), Exit> {
+        let Some(folder) = &self.folder else { return self.write(file, bytes).await };
+        let unfinished = folder.join(format!("{file}#{}", std::process::id()));
+        let target = folder.join(file);
+        let written = tokio::task::spawn_blocking(move || {
+            let mut output = std::fs::File::create(&unfinished)?;
+            output.write_all(&bytes)?;
+            output.sync_data()?;
+            std::fs::rename(unfinished, target)
+        });
+        written
+            .await
+            .map_err(Exit::error)?
+            .map_err(|error| Exit::error(format!("{}/{file}: {error}", self.shown)))
+    }
+
     pub(crate) async fn remove(&self, file: &str) -> Result<(), Exit> {
         match self.inner.delete(&Name::from(file)).await {
             Err(object_store::Error::NotFound { .. }) => Ok(()),
@@ -368,6 +386,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let store = store(folder.path());
         let (life, file) = ("1798001012000-cdf818194e3a8c32", "full-4711-1798001013000.db");
+        store.replace(&format!("{life}/checkpoint.json"), vec![1]).await.unwrap_err();
         assert!(store.must_have(life).is_err());
         store.write(&format!("{life}/{file}"), vec![1]).await.unwrap();
         store.must_have(life).unwrap();

@@ -103,9 +103,6 @@ impl<'b, 'a> Follower<'b, 'a> {
         if matches!(end, Ok(End::Complete | End::Stopped)) {
             self.backup.save_checkpoint().await;
         }
-        if self.stopped_at.is_some() {
-            log(&format!("stopping; changes are saved up to revision {}", self.revision));
-        }
         end
     }
 
@@ -129,7 +126,7 @@ impl<'b, 'a> Follower<'b, 'a> {
                 },
                 _ = flushes.tick() => self.flush().await?,
                 // A single pass polls only to notice a stalled watch, and keeps its target.
-                _ = polls.tick(), if self.poll.is_none() && self.stopped_at.is_none() => self.begin_poll(),
+                _ = polls.tick(), if self.poll.is_none() && self.stopped_at.is_none() => self.begin_poll()?,
                 observation = finished(&mut self.poll) => {
                     self.poll = None;
                     if self.is_stalled(&observation) {
@@ -142,6 +139,10 @@ impl<'b, 'a> Follower<'b, 'a> {
                 result = finished(&mut self.backup.snapshot) => {
                     self.backup.end_snapshot(result).await?;
                     self.flush().await?;
+                    // With a short interval the next snapshot would already be due, and the pass would never end.
+                    if job.wanted.once {
+                        self.backup.schedule.skip_periodic();
+                    }
                     self.reschedule();
                 }
                 () = sleep_until(wake_at), if !has_snapshot || self.stopped_at.is_some() => {}
@@ -202,7 +203,9 @@ impl<'b, 'a> Follower<'b, 'a> {
         Ok(())
     }
 
-    fn begin_poll(&mut self) {
+    fn begin_poll(&mut self) -> Outcome {
+        // On an idle cluster no write would notice an unmounted volume.
+        self.backup.must_have_files()?;
         let job = self.backup.job;
         let is_due = self.method == Method::Status || self.auth_polled.elapsed() >= SLOW_POLL;
         let method = (is_due && !job.wanted.once).then_some(self.method);
@@ -210,6 +213,7 @@ impl<'b, 'a> Follower<'b, 'a> {
             self.auth_polled = Instant::now();
         }
         self.poll = Some(Box::pin(observe(job.client, method)));
+        Ok(())
     }
 
     fn is_stalled(&mut self, observation: &Observation) -> bool {

@@ -28,6 +28,16 @@ fn a_signal_stops_a_backup_whose_cluster_is_down() {
     assert_eq!(service.wait(PATIENCE), 0, "{}", service.log());
 }
 
+/// With an interval shorter than a snapshot takes, `--once` never exited.
+#[test]
+fn a_single_pass_takes_one_snapshot() {
+    let site = Site::new();
+    for snapshots in 1..=2 {
+        site.log_of("backup bk --once --full-every=1ms");
+        assert_eq!(site.files("full-").len(), snapshots);
+    }
+}
+
 /// A bumped revision has no change to compare, so each run started a timeline.
 #[test]
 fn a_bumped_cluster_keeps_one_timeline_until_it_is_restored_again() {

@@ -60,6 +60,21 @@ fn only_a_requested_retention_deletes_and_each_deletion_is_logged() {
 }
 
 #[test]
+fn an_expired_timeline_is_deleted_with_its_directory() {
+    let mut site = Site::new();
+    site.log_of("snapshot save empty.db");
+    site.log_of("put a 1");
+    site.log_of("backup bk --once");
+    site.restore("snapshot restore empty.db");
+    site.log_of("backup bk --once");
+    let (timelines, files) = (site.timelines(), site.files(""));
+    assert_eq!(timelines.len(), 2);
+    let log = site.log_of("backup bk --once --keep 1ms");
+    assert_eq!(site.timelines(), timelines[1..]);
+    assert_eq!(log.matches("deleted").count(), files.len() - site.files("").len(), "{log}");
+}
+
+#[test]
 fn bad_arguments_create_nothing() {
     let site = Site::new();
     let before = super::entries(site.scratch.path());
