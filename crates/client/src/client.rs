@@ -9,7 +9,7 @@ use api::etcdserverpb::AuthenticateRequest;
 
 use crate::call::Context;
 use crate::connection::Dial;
-use crate::endpoint::{Endpoint, Scheme};
+use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::pool::Pool;
 use crate::proxy::Proxy;
@@ -170,11 +170,7 @@ impl Client {
             return Err(Error::Config("etcdclient: no available endpoints".into()));
         };
         // As in Go's client, the first endpoint decides whether TLS is used for all of them.
-        let tls = match first.scheme() {
-            Scheme::Http => None,
-            Scheme::None | Scheme::Unix => config.tls.clone(),
-            Scheme::Https | Scheme::Unixs => Some(config.tls.clone().unwrap_or_default()),
-        };
+        let tls = first.tls(config.tls.as_ref());
         let dial = Dial {
             tls: tls.map(tls::Current::new).transpose()?.map(Arc::new),
             server_name: config.tls.as_ref().and_then(|tls| tls.server_name.clone()),

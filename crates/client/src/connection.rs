@@ -51,7 +51,7 @@ const PLACES_MAX: u32 = 1 << 16;
 const CALL_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 1 << 30;
 /// Type of the first frame from a server.
-const FRAME_SETTINGS: u8 = 4;
+pub(crate) const FRAME_SETTINGS: u8 = 4;
 /// Type of the frame after which a server takes no more calls.
 const FRAME_GOAWAY: u8 = 7;
 /// Length of a frame without its payload.

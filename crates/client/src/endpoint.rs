@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use crate::TlsSettings;
+
 /// The scheme before `://`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scheme {
@@ -72,6 +74,15 @@ impl Endpoint {
     #[must_use]
     pub fn scheme(&self) -> Scheme {
         self.scheme
+    }
+
+    /// The TLS settings for this endpoint, given those of the client. `None` for plaintext.
+    pub(crate) fn tls(&self, configured: Option<&TlsSettings>) -> Option<TlsSettings> {
+        match self.scheme {
+            Scheme::Http => None,
+            Scheme::None | Scheme::Unix => configured.cloned(),
+            Scheme::Https | Scheme::Unixs => Some(configured.cloned().unwrap_or_default()),
+        }
     }
 
     /// `host:port` or the path of the socket, as in log lines.

@@ -25,6 +25,7 @@ mod lease;
 pub mod lookup;
 pub mod names;
 mod pool;
+pub mod probe;
 pub mod proxy;
 pub mod srv;
 pub mod tcp;

@@ -122,7 +122,7 @@ pub(crate) fn block_on(future: impl Future<Output = Outcome>) -> Outcome {
     outcome
 }
 
-fn variable(flag: &str) -> String {
+pub(crate) fn variable(flag: &str) -> String {
     format!("ETCDCTL_{}", flag.to_uppercase().replace('-', "_"))
 }
 

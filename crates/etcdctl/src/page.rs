@@ -1,4 +1,4 @@
-//! The page of metrics of a member, which `check datascale` and `doctor` read.
+//! The HTTP pages of a member, such as `/metrics`, which `check datascale` and `doctor` read.
 
 use client::{Endpoint, Scheme, TlsSettings, http};
 use http_body_util::{BodyExt, Empty, Limited};
@@ -9,9 +9,19 @@ use tokio::time::{Instant, timeout_at};
 /// Most bytes that are read of a page.
 const PAGE_MAX: usize = 8 << 20;
 
-/// Asks for the page, with TLS where calls to this endpoint use it.
+/// Requests `/metrics`.
 pub(crate) async fn ask(
     endpoint: &str,
+    tls: Option<&TlsSettings>,
+    until: Instant,
+) -> Result<http::Answer, String> {
+    get(endpoint, "/metrics", tls, until).await
+}
+
+/// Requests a path, with TLS where calls to this endpoint use it.
+pub(crate) async fn get(
+    endpoint: &str,
+    path: &str,
     tls: Option<&TlsSettings>,
     until: Instant,
 ) -> Result<http::Answer, String> {
@@ -22,7 +32,7 @@ pub(crate) async fn ask(
         Scheme::None | Scheme::Http => "http",
         Scheme::Unix | Scheme::Unixs => return Err("there is no page of metrics behind a socket file".into()),
     };
-    let url = format!("{scheme}://{}/metrics", target.authority());
+    let url = format!("{scheme}://{}{path}", target.authority());
     let request = Request::get(url).body(Empty::<Bytes>::new()).map_err(|error| error.to_string())?;
     http::send_via(http::Route::LikeGrpc, &tls.cloned().unwrap_or_default(), request, until).await
 }

@@ -7,7 +7,8 @@ use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 
 use super::{
-    Arrival, Port, debug, field, gateway, measured, not_found, redirect, set, text, unless_get, version,
+    Arrival, Port, debug, field, gateway, measured, not_found, redirect, set, status, text, unless_get,
+    version,
 };
 use crate::member::handle::Shared;
 
@@ -63,6 +64,12 @@ async fn route(shared: &Arc<Shared>, arrival: &Arrival, request: Request) -> Res
     match path {
         "/version" => return unless_get(&request).unwrap_or_else(|| version::version(shared)),
         "/debug/vars" => return unless_get(&request).unwrap_or_else(|| debug::vars(shared)),
+        "/mainstay/status" => {
+            return match unless_get(&request) {
+                Some(rejection) => rejection,
+                None => status::status(shared).await,
+            };
+        }
         "/debug/requests" | "/debug/events" if debug::has_requests(shared) => return debug::no_requests(),
         _ if gateways.iter().any(|subtree| path.starts_with(subtree)) => {
             return gateway::answer(shared, arrival, request).await;

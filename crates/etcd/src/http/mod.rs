@@ -19,6 +19,7 @@ mod peer_raft;
 mod plain;
 mod query;
 mod scrape;
+mod status;
 mod unread;
 mod version;
 

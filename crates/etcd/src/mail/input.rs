@@ -51,6 +51,8 @@ pub(crate) enum MemberInput {
         /// Who asks.
         answer: oneshot::Sender<Option<f64>>,
     },
+    /// Report the state of raft. The published state lacks the entries that are not committed.
+    RaftStatus(oneshot::Sender<etcdserver::raft::Status>),
     /// Let this many ticks pass at once: a starting member that has connected to its peers need not wait for
     /// a whole election timeout.
     FastForward(usize),

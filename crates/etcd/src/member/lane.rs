@@ -178,6 +178,7 @@ impl Lane {
                 // The receiver may have been dropped.
                 let _gone = answer.send(self.member.node().learner_share(id));
             }
+            MemberInput::RaftStatus(answer) => drop(answer.send(self.member.node().status())),
             MemberInput::FastForward(ticks) => self.member.fast_forward(ticks),
             MemberInput::ConfChange { reply_to, change } => {
                 self.say(Input::Raft(RaftInput::ConfChange { reply_to, change }));

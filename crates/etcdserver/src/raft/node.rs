@@ -270,6 +270,7 @@ impl Node {
             committed: raft.raft_log.committed,
             applied: self.applied,
             last_index: raft.raft_log.last_index(),
+            last_term: raft.raft_log.last_term(),
             voters: conf.voters,
             learners: conf.learners,
         }

@@ -135,6 +135,8 @@ pub struct Status {
     pub applied: u64,
     /// Last entry of the log.
     pub last_index: u64,
+    /// Term of that entry.
+    pub last_term: u64,
     /// Voters, ascending.
     pub voters: Vec<u64>,
     /// Learners, ascending.

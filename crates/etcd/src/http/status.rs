@@ -1,0 +1,63 @@
+//! `/mainstay/status`: what `etcdctl doctor` needs and the Status RPC does not return.
+//!
+//! The route needs no login, because logging in needs quorum and the route matters most once quorum is lost. It
+//! must therefore never contain keys, credentials or the addresses of other members.
+
+use std::path::Path;
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde_json::{Map, Value, json};
+use tokio::sync::oneshot;
+
+use crate::mail::MemberInput;
+use crate::member::handle::Shared;
+
+/// How long the member thread may take to report the state of raft.
+const RAFT_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The flags whose effective values are reported, wherever they were set.
+const SETTINGS: [&str; 9] = [
+    "auto-compaction-mode",
+    "auto-compaction-retention",
+    "election-timeout",
+    "emulated-version",
+    "heartbeat-interval",
+    "max-request-bytes",
+    "max-txn-ops",
+    "pre-vote",
+    "unsafe-no-fsync",
+];
+
+pub(super) async fn status(shared: &Shared) -> Response {
+    let (sender, receiver) = oneshot::channel();
+    shared.member.push(MemberInput::RaftStatus(sender));
+    let Ok(Ok(raft)) = tokio::time::timeout(RAFT_STATUS_TIMEOUT, receiver).await else {
+        return super::text(StatusCode::SERVICE_UNAVAILABLE, "the member is busy or stopping\n");
+    };
+    let config = &shared.config;
+    let settings: Map<String, Value> =
+        SETTINGS.iter().map(|flag| ((*flag).to_owned(), config.raw.text(flag).into())).collect();
+    let state = shared.published.load();
+    let own = state.store.cluster.members().find(|member| member.id == shared.member_id);
+    let body = json!({
+        "cluster_id": shared.cluster_id,
+        "member_id": shared.member_id,
+        "name": config.name,
+        "peer_urls": own.map(|member| member.peer_urls.clone()).unwrap_or_default(),
+        "data_dir": absolute(&config.data_dir),
+        "wal_dir": config.wal_dir.as_deref().map(absolute),
+        "last_term": raft.last_term,
+        "last_index": raft.last_index,
+        "voters": raft.voters,
+        "learners": raft.learners,
+        "settings": settings,
+    });
+    super::json(format!("{body}\n"))
+}
+
+/// The path as it can be used from any directory, or as configured if the working directory was deleted.
+fn absolute(path: &Path) -> String {
+    std::path::absolute(path).as_deref().unwrap_or(path).display().to_string()
+}

@@ -1,0 +1,234 @@
+//! What is known about a cluster and its members.
+
+use std::fmt;
+use std::time::Duration;
+
+use api::etcdserverpb::{AlarmMember, StatusResponse};
+use client::probe::Failure;
+
+use super::command_line::CommandLine;
+use super::metrics::Metrics;
+use super::pages::Pages;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize)]
+pub(crate) struct MemberId(pub(crate) u64);
+
+impl fmt::Display for MemberId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:x}", self.0)
+    }
+}
+
+/// A member of the cluster, or a given endpoint that leads to none.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Member {
+    /// Its name; otherwise its ID or its endpoint.
+    pub(crate) name: String,
+    /// Where it was queried.
+    pub(crate) endpoint: String,
+    /// `None` for an endpoint that leads to no member of this cluster.
+    pub(crate) id: Option<MemberId>,
+    pub(crate) is_learner: bool,
+    pub(crate) peer_urls: Vec<String>,
+    pub(crate) contact: Contact,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) enum Contact {
+    Responded(Box<Observation>),
+    Failed(Problem),
+    /// The member has not published a client URL.
+    #[default]
+    NeverStarted,
+    /// Only other members responded at its client URL.
+    SharedUrl,
+    /// Its client URL is not known, because the member list could not be read.
+    AddressUnknown,
+}
+
+/// Why an endpoint returned no status.
+#[derive(Clone, Debug)]
+pub(crate) enum Problem {
+    Connection(Failure),
+    /// It is a peer port. These are the client URLs to use instead.
+    PeerPort(Vec<String>),
+    Login(Denial),
+    /// The status request failed with this error.
+    Request(String),
+}
+
+/// Why requests are not authenticated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Denial {
+    NoCredentials,
+    WrongPassword,
+    InvalidToken,
+    /// The user lacks the root role.
+    Permission,
+    /// Logging in needs a leader.
+    LoginUnavailable,
+}
+
+/// What a member reported.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Observation {
+    /// From the Status RPC, or assembled from the HTTP pages if that is denied.
+    pub(crate) status: StatusResponse,
+    /// Its status a moment earlier.
+    pub(crate) before: Option<StatusResponse>,
+    pub(crate) denial: Option<Denial>,
+    /// How long a linearizable read took. `None` if none could be tried.
+    pub(crate) read: Option<Result<Duration, String>>,
+    /// Seconds until its certificate expires.
+    pub(crate) certificate_left: Option<i64>,
+    pub(crate) pages: Pages,
+    /// `None` if it took no part in the comparison of data.
+    pub(crate) hash: Option<Result<KvHash, HashError>>,
+}
+
+/// Hashes are comparable if both revisions are equal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct KvHash {
+    pub(crate) revision: i64,
+    pub(crate) compact_revision: i64,
+    pub(crate) hash: u32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum HashError {
+    Denied,
+    TimedOut,
+    /// A compaction ran during the comparison.
+    Compacted,
+    Failed(String),
+}
+
+/// The last entry of a raft log. Of two logs, the one with the greater position is more complete (Raft thesis,
+/// section 3.6.1).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LogPosition {
+    pub(crate) term: u64,
+    pub(crate) index: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Cluster {
+    /// 0 if it is not known.
+    pub(crate) id: u64,
+    /// The members, followed by the given endpoints that lead to none.
+    pub(crate) members: Vec<Member>,
+    /// Whether `members` has every member and its role.
+    pub(crate) is_membership_known: bool,
+    pub(crate) alarms: Vec<AlarmMember>,
+    pub(crate) command_line: CommandLine,
+}
+
+impl Observation {
+    pub(crate) fn member_id(&self) -> MemberId {
+        MemberId(self.status.header.unwrap_or_default().member_id)
+    }
+
+    /// 0 for an upstream member that denied the status request.
+    pub(crate) fn cluster_id(&self) -> u64 {
+        self.status.header.unwrap_or_default().cluster_id
+    }
+
+    pub(crate) fn belongs_to(&self, cluster_id: u64) -> bool {
+        self.cluster_id() == cluster_id || self.cluster_id() == 0
+    }
+
+    pub(crate) fn revision(&self) -> i64 {
+        self.status.header.unwrap_or_default().revision
+    }
+
+    pub(crate) fn has_leader(&self) -> bool {
+        self.status.leader != 0
+    }
+
+    pub(crate) fn metrics(&self) -> &Metrics {
+        &self.pages.metrics
+    }
+
+    /// The quota in bytes; negative if it is disabled. The status of etcd 3.5 does not have it.
+    pub(crate) fn quota(&self) -> Option<i64> {
+        self.metrics().quota.or(Some(self.status.db_size_quota)).filter(|quota| *quota != 0)
+    }
+
+    /// Only Mainstay reports this. The status has the current term and the commit index instead.
+    pub(crate) fn last_entry(&self) -> Option<LogPosition> {
+        let own = self.pages.mainstay.as_ref()?;
+        Some(LogPosition { term: own.last_term, index: own.last_index })
+    }
+}
+
+impl Member {
+    pub(crate) fn observation(&self) -> Option<&Observation> {
+        match &self.contact {
+            Contact::Responded(observation) => Some(observation),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn is_voter(&self) -> bool {
+        self.id.is_some() && !self.is_learner
+    }
+}
+
+/// A member of the cluster that responded.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Responder<'a> {
+    pub(crate) member: &'a Member,
+    pub(crate) seen: &'a Observation,
+}
+
+impl Cluster {
+    pub(crate) fn responder<'a>(&self, member: &'a Member) -> Option<Responder<'a>> {
+        let seen = member.observation().filter(|seen| member.id.is_some() && seen.belongs_to(self.id))?;
+        Some(Responder { member, seen })
+    }
+
+    pub(crate) fn responders(&self) -> impl Iterator<Item = Responder<'_>> {
+        self.members.iter().filter_map(|member| self.responder(member))
+    }
+
+    pub(crate) fn voters(&self) -> usize {
+        self.members.iter().filter(|member| member.is_voter()).count()
+    }
+
+    pub(crate) fn member(&self, id: MemberId) -> Option<&Member> {
+        self.members.iter().find(|member| member.id == Some(id))
+    }
+
+    /// The leader of the newest term in which a member knows one.
+    pub(crate) fn leader(&self) -> Option<MemberId> {
+        let led = self.responders().map(|responder| responder.seen).filter(|seen| seen.has_leader());
+        led.max_by_key(|seen| seen.status.raft_term).map(|seen| MemberId(seen.status.leader))
+    }
+
+    /// Whether the cluster is known to make progress. That does not depend on how many members this machine reaches.
+    pub(crate) fn has_quorum(&self) -> bool {
+        self.responders().any(|Responder { member, seen }| match &seen.read {
+            Some(read) => read.is_ok() && !member.is_learner,
+            None => seen.has_leader() && seen.denial != Some(Denial::LoginUnavailable),
+        })
+    }
+
+    /// Whether a responding member has a peer connection to this one. `None` if none of them reports connections.
+    pub(crate) fn is_connected(&self, member: &Member) -> Option<bool> {
+        let id = member.id?;
+        let reports = self.responders().filter(|responder| responder.seen.metrics().member_id.is_some());
+        reports.map(|responder| responder.seen.metrics().active_peers.contains(&id)).max()
+    }
+
+    /// `etcdctl` with these arguments, directed at working voters other than `except`. The given endpoints may
+    /// include dead members, or even another cluster.
+    pub(crate) fn etcdctl(&self, except: Option<&Member>, arguments: &str) -> String {
+        let usable = self.responders().filter(|Responder { member, seen }| {
+            member.is_voter() && seen.has_leader() && except.is_none_or(|except| except.id != member.id)
+        });
+        let usable: Vec<String> = usable.map(|responder| responder.member.endpoint.clone()).collect();
+        let mut given = self.command_line.endpoints().to_vec();
+        given.retain(|endpoint| usable.contains(endpoint));
+        self.command_line.at(if given.is_empty() { &usable } else { &given }).command(arguments)
+    }
+}

@@ -1,0 +1,54 @@
+//! Derives findings from facts, one file per group of problems.
+//!
+//! Invariants:
+//! - A command in a remedy is complete: it has no placeholders. What is not known becomes a manual step.
+//! - A remedy that needs quorum is offered only while there is quorum.
+//! - No remedy deletes files. A remedy that discards history or may lose writes says so.
+
+mod configuration;
+mod consistency;
+mod host;
+mod membership;
+mod quorum;
+mod reach;
+mod replace;
+mod space;
+#[cfg(test)]
+mod tests;
+
+use super::facts::{Cluster, Responder};
+use super::finding::Finding;
+
+/// All findings, the worst first.
+pub(crate) fn diagnose(cluster: &Cluster) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    findings.extend(quorum::check(cluster));
+    for member in &cluster.members {
+        findings.extend(reach::check(cluster, member));
+    }
+    for responder in cluster.responders() {
+        findings.extend(membership::check_member(cluster, responder));
+        findings.extend(host::check(cluster, responder));
+    }
+    findings.extend(membership::check_size(cluster));
+    findings.extend(space::check(cluster));
+    findings.extend(consistency::check(cluster));
+    findings.extend(configuration::check(cluster));
+    findings.sort_by(|one, other| {
+        other.severity.cmp(&one.severity).then(one.kind.cmp(&other.kind)).then(one.member.cmp(&other.member))
+    });
+    findings
+}
+
+fn names<'a>(responders: impl IntoIterator<Item = Responder<'a>>) -> String {
+    let mut names: Vec<&str> = responders.into_iter().map(|one| one.member.name.as_str()).collect();
+    names.sort_unstable();
+    names.join(", ")
+}
+
+/// The responding members in the order for a rolling restart. The leader is last, which needs only one election.
+fn restart_order(cluster: &Cluster) -> Vec<Responder<'_>> {
+    let mut responders: Vec<Responder<'_>> = cluster.responders().collect();
+    responders.sort_by_key(|one| (one.member.id == cluster.leader(), &one.member.name));
+    responders
+}

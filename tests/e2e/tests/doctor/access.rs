@@ -1,0 +1,117 @@
+//! Mistakes in how `doctor` is pointed at the cluster. Each is named, and none is blamed on a firewall.
+
+use harness::{Authority, Binaries, CLIENT, Deaf, LOOPBACK, Owner, free_port, ours};
+
+use crate::fixture::{Fixture, NO_FLAGS, PASSWORD};
+
+/// Runs `doctor` with these flags, and follows the command that it prints.
+pub(crate) fn correct(fixture: &mut Fixture, flags: &str, kind: &str, words: &str) {
+    fixture.etcdctl = format!("etcdctl {flags}");
+    let finding = fixture.finding(kind).says(words);
+    assert!(!finding.remedy.contains("firewall"), "{finding:#?}");
+    fixture.resolve(&finding, 0);
+}
+
+pub(crate) fn wrong_addresses() {
+    let mut fixture = Fixture::start(1, &[]);
+    let (client, peer) = (fixture.members[0].endpoint(), fixture.members[0].peer_url());
+    correct(&mut fixture, &format!("--endpoints=https://{client}"), "scheme", "does not use TLS");
+    correct(&mut fixture, &format!("--endpoints={peer}"), "peer-port", &client);
+
+    let other = Fixture::start(1, &["--initial-cluster-token=another"]);
+    let flags = format!("--endpoints={client},{}", other.members[0].endpoint());
+    correct(&mut fixture, &flags, "other-cluster", "Leave it out");
+
+    // Packets to this address are dropped, until the member listens there without advertising it.
+    let address = format!("127.0.0.1:{}", free_port());
+    let mut firewall = Some(Deaf::at(address.parse().expect("an address")));
+    fixture.etcdctl = format!("etcdctl --endpoints={address}");
+    let finding = fixture.only(&["unreachable"]).says("firewall");
+    fixture.resolve_with(&finding, 0, |fixture| {
+        firewall.take();
+        fixture.restart(0, &[format!("--listen-client-urls=http://{client},http://{address}")]);
+    });
+    let text = fixture.shell(&format!("{} doctor", fixture.etcdctl)).stdout;
+    assert!(text.starts_with("1 member, leader: m0\n"), "{text}");
+    fixture.assert_clean();
+}
+
+pub(crate) fn authentication() {
+    let mut fixture = Fixture::start(1, &[]);
+    fixture.enable_authentication();
+    let endpoint = format!("--endpoints={}", fixture.members[0].endpoint());
+    correct(&mut fixture, &endpoint, "login", "no user was given");
+    correct(&mut fixture, &format!("{endpoint} --user=root:wrong"), "login", "password is wrong");
+    correct(&mut fixture, &format!("{endpoint} --auth-jwt-token=abc"), "login", "token is invalid");
+    fixture.environment.push(("ETCDCTL_USER", "root:wrong".into()));
+    correct(&mut fixture, &endpoint, "login", "password is wrong");
+
+    fixture.environment = vec![("ETCDCTL_USER", format!("root:{PASSWORD}"))];
+    fixture.etcdctl = format!("etcdctl {endpoint}");
+    fixture.assert_clean();
+}
+
+pub(crate) fn certificates() {
+    certificates_of(&ours());
+}
+
+pub(crate) fn certificates_of(binaries: &Binaries) {
+    let fixture = Fixture::place(binaries, 1, None);
+    let (ca, foreign) =
+        (Authority::new(fixture.scratch(), "ca"), Authority::new(fixture.scratch(), "foreign"));
+    ca.sign("server", LOOPBACK);
+    ca.sign("client", CLIENT);
+    ca.sign("old", Owner { expired: true, ..CLIENT });
+    foreign.sign("stranger", CLIENT);
+    let mut fixture = start_with_tls(fixture);
+    let address = fixture.members[0].endpoint();
+    let (pair, right) = ("--cert=client.pem --key=client.key", fixture.etcdctl.clone());
+    correct(
+        &mut fixture,
+        &format!("--endpoints=http://{address} --cacert=ca.pem {pair}"),
+        "scheme",
+        "requires TLS",
+    );
+    for (flags, kind, words) in [
+        ("--cacert=ca.pem", "tls", "requires a client certificate"),
+        ("--cacert=ca.pem --cert=stranger.pem --key=stranger.key", "tls", "rejected the client certificate"),
+        ("--cacert=ca.pem --cert=old.pem --key=old.key", "certificate-ended", "renewed client certificate"),
+        ("--cacert=foreign.pem --cert=client.pem --key=client.key", "tls", "CA that signed the server"),
+        ("--cacert=missing.pem", "tls", "readable PEM files"),
+    ] {
+        fixture.etcdctl = format!("etcdctl --endpoints=https://{address} {flags}");
+        let finding = fixture.only(&[kind]).says(words);
+        fixture.resolve_with(&finding, 0, |fixture| fixture.etcdctl.clone_from(&right));
+    }
+    let renew = |_: &mut Fixture| drop(ca.sign("server", LOOPBACK));
+    ca.sign("server", Owner { hosts: &["elsewhere.test"], ..LOOPBACK });
+    let finding = fixture.only(&["tls"]).says("that the server certificate lists");
+    fixture.resolve_with(&finding, 0, renew);
+    ca.sign("server", Owner { expired: true, ..LOOPBACK });
+    let finding = fixture.only(&["certificate-ended"]).says("--cert-file");
+    fixture.resolve_with(&finding, 0, renew);
+    let for_ten_days = "openssl req -x509 -key server.key -CA ca.pem -CAkey ca.key -days 10 -subj /CN=node \
+                        -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:false -out server.pem";
+    fixture.shell(for_ten_days).ok();
+    let finding = fixture.only(&["certificate", "alone"]).says("expires in");
+    fixture.resolve_with(&finding, 0, renew);
+    fixture.assert_clean();
+}
+
+/// Starts a single member that requires client certificates.
+fn start_with_tls(mut fixture: Fixture) -> Fixture {
+    let url = format!("https://{}", fixture.members[0].endpoint());
+    let dir = fixture.scratch().display().to_string();
+    let flags = [
+        format!("--listen-client-urls={url}"),
+        format!("--advertise-client-urls={url}"),
+        format!("--cert-file={dir}/server.pem"),
+        format!("--key-file={dir}/server.key"),
+        format!("--trusted-ca-file={dir}/ca.pem"),
+        "--client-cert-auth".to_owned(),
+    ];
+    fixture.add_flags(0, &flags);
+    fixture.access = "--cacert=ca.pem --cert=client.pem --key=client.key".into();
+    fixture.etcdctl = format!("etcdctl --endpoints={url} {}", fixture.access);
+    fixture.launch_all(NO_FLAGS)
+}

@@ -1,0 +1,97 @@
+//! Members whose data, settings or versions differ.
+
+use api::etcdserverpb as pb;
+use e2e::rpc::{Link, runtime};
+use harness::{Options, ours};
+
+use crate::fixture::{Fixture, NO_FLAGS, PASSWORD};
+
+/// Changes a stored value of one member behind its back.
+pub(crate) fn corrupt(fixture: &mut Fixture, i: usize) {
+    fixture.ctl(i, "get ack/0001");
+    fixture.members[i].stop();
+    fixture.members[i].alter_stored("acknowledged-value-0001");
+    fixture.restart(i, NO_FLAGS);
+}
+
+pub(crate) fn differing_data() {
+    let mut fixture = Fixture::place(&ours(), 3, None);
+    let wal = format!("--wal-dir={}", fixture.scratch().join("the wal").display());
+    fixture.add_flags(0, &[wal]);
+    let mut fixture = fixture.launch_all(&[]);
+    corrupt(&mut fixture, 0);
+    fixture.ctl(0, &format!("user add reader:{PASSWORD}"));
+    fixture.enable_authentication();
+
+    fixture.use_endpoints(&[0], &format!("--user=reader --password={PASSWORD}"));
+    let finding = fixture.only(&["unchecked"]).says("root role");
+    fixture.etcdctl = finding.commands(0)[0].strip_suffix(" doctor").expect("doctor").to_owned();
+    // The only given endpoint is the member that must be replaced.
+    let finding = fixture.only(&["data-differs"]).about("m0");
+    fixture.resolve(&finding, 0);
+    fixture.assert_clean();
+}
+
+fn raise_corrupt_alarm(fixture: &Fixture, i: usize) {
+    let request = pb::AlarmRequest {
+        action: pb::alarm_request::AlarmAction::Activate as i32,
+        member_id: fixture.status(i)["header"]["member_id"].as_u64().expect("an ID"),
+        alarm: pb::AlarmType::Corrupt as i32,
+    };
+    let raised =
+        runtime().block_on(async { Link::new(&fixture.members[i].client_url()).call(request).await });
+    raised.expect("the cluster has a leader");
+}
+
+pub(crate) fn corrupt_alarm() {
+    let mut fixture = Fixture::start(3, &[]);
+    raise_corrupt_alarm(&fixture, 1);
+    let finding = fixture.only(&["corrupt"]).says("only the alarm is left");
+    fixture.resolve(&finding, 0);
+
+    corrupt(&mut fixture, 1);
+    raise_corrupt_alarm(&fixture, 1);
+    let finding = fixture.only(&["corrupt"]).says("the data of m1 differs");
+    fixture.resolve(&finding, 0);
+    fixture.assert_clean();
+}
+
+pub(crate) fn differing_settings() {
+    let mut fixture = Fixture::place(&ours(), 3, None);
+    // Another spelling of the same value, and a value from the environment, are no differences.
+    let environment = vec![("ETCD_AUTO_COMPACTION_RETENTION".to_owned(), "60m".to_owned())];
+    fixture.members[0].swap(&ours(), Options { environment, ..Options::default() });
+    fixture.add_flags(1, &["--auto-compaction-retention=1"]);
+    fixture.add_flags(2, &["--election-timeout=2000", "--max-request-bytes=100000", "--max-txn-ops=5"]);
+    fixture.add_flags(2, &["--unsafe-no-fsync", "--pre-vote=false", "--quota-backend-bytes=900000000"]);
+    let mut fixture = fixture.launch_all(&[]);
+    let mut finding = fixture.only(&["settings"]);
+    let mut all = fixture.doctor().findings;
+    all.retain(|finding| finding.kind == "settings");
+    assert_eq!(all.len(), 7, "{all:#?}");
+    finding.remedies[0] = all.iter().flat_map(|finding| finding.remedies[0].clone()).collect();
+    assert!(finding.remedies[0].iter().all(|step| step["member"] == "m2"), "{all:#?}");
+    fixture.resolve(&finding, 0);
+    fixture.assert_clean();
+
+    let mut fixture = Fixture::start(1, &["--unsafe-no-fsync"]);
+    let finding = fixture.only(&["no-fsync", "alone"]);
+    fixture.resolve(&finding, 0);
+}
+
+pub(crate) fn unfinished_upgrade_and_downgrade() {
+    let mut fixture = Fixture::place(&ours(), 3, None);
+    fixture.add_flags(1, &["--emulated-version=3.6"]);
+    let mut fixture = fixture.launch_all(&[]);
+    let finding = fixture.only(&["versions"]).says("on m1");
+    fixture.resolve(&finding, 0);
+    for remedy in [1, 0] {
+        fixture.ctl(0, "downgrade enable 3.6");
+        let report = fixture.report_where("the data is converted", |report| {
+            report.find("downgrade").is_some_and(|finding| finding.remedy.contains("--emulated-version=3.6"))
+        });
+        let finding = report.find("downgrade").expect("it was found").clone().says("m0, m1, m2");
+        fixture.resolve(&finding, remedy);
+    }
+    fixture.assert_clean();
+}

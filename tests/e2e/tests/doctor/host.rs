@@ -1,0 +1,95 @@
+//! Problems of a member's machine and network.
+
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use harness::{Options, ours};
+
+use crate::fixture::{Fixture, NO_FLAGS, wrapped};
+
+/// A single member whose server is started through `wrapper`.
+fn start_wrapped(wrapper: &str) -> Fixture {
+    let mut fixture = Fixture::place(&ours(), 1, None);
+    let binaries = wrapped(fixture.scratch(), wrapper);
+    fixture.members[0].swap(&binaries, Options::default());
+    fixture.launch_all(&[])
+}
+
+fn restart_unwrapped(fixture: &mut Fixture) {
+    fixture.members[0].kill();
+    fixture.members[0].swap(&ours(), Options::default());
+    fixture.restart(0, NO_FLAGS);
+}
+
+pub(crate) fn wrong_clock_and_few_file_descriptors() {
+    // faketime starts the server as a child, which has to exit with it.
+    let mut fixture =
+        start_wrapped("env FAKETIME_DONT_FAKE_MONOTONIC=1 faketime -m -f +5m setpriv --pdeathsig KILL");
+    let finding = fixture.only(&["clock", "alone"]).says("ahead of");
+    fixture.resolve_with(&finding, 0, restart_unwrapped);
+
+    let _leaked: Vec<TcpStream> = (0..200).map(|_| harness::connect(fixture.members[0].endpoint())).collect();
+    let pid = fixture.members[0].pid();
+    fixture.doctor();
+    let open = std::fs::read_dir(format!("/proc/{pid}/fd")).expect("the member runs").count();
+    fixture.shell(&format!("prlimit --pid={pid} --nofile={}", open + 30)).ok();
+    let finding = fixture.only(&["files", "alone"]);
+    fixture.resolve_with(&finding, 0, restart_unwrapped);
+    fixture.assert_clean();
+}
+
+pub(crate) fn slow_disk() {
+    // With -D the server, not strace, is the child of this process.
+    let delay = "-e trace=fdatasync -e inject=fdatasync:delay_exit=600000:when=20..22";
+    let mut fixture = start_wrapped(&format!("strace -D -f --seccomp-bpf -o /dev/null {delay}"));
+    assert!(fixture.fill(0, 0..110, 1));
+    let finding = fixture.finding("slow-disk").says("WAL syncs");
+    fixture.resolve_with(&finding, 0, restart_unwrapped);
+}
+
+/// Forwards connections to `target`, and delays each response by the current number of milliseconds.
+fn delaying_proxy(target: String, delay: Arc<AtomicU64>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let address = listener.local_addr().expect("it is bound").to_string();
+    let copy = |mut from: TcpStream, mut to: TcpStream, delay: Arc<AtomicU64>| {
+        std::thread::spawn(move || {
+            let mut buffer = vec![0; 1 << 20];
+            while let Ok(length @ 1..) = from.read(&mut buffer) {
+                std::thread::sleep(Duration::from_millis(delay.load(Ordering::Relaxed)));
+                if to.write_all(&buffer[..length]).is_err() {
+                    break;
+                }
+            }
+            let _already_closed = to.shutdown(Shutdown::Both);
+        });
+    };
+    std::thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let server = harness::connect(target.as_str());
+            let clone = |stream: &TcpStream| stream.try_clone().expect("a socket can be shared");
+            copy(clone(&client), clone(&server), Arc::default());
+            copy(server, client, Arc::clone(&delay));
+        }
+    });
+    address
+}
+
+pub(crate) fn slow_network() {
+    let mut fixture = Fixture::start(1, &[]);
+    let delay = Arc::new(AtomicU64::new(250));
+    let proxy = delaying_proxy(fixture.members[0].endpoint(), Arc::clone(&delay));
+    fixture.etcdctl = format!("etcdctl --endpoints={proxy}");
+    let finding = fixture.finding("slow").says("network latency");
+    fixture.resolve_with(&finding, 0, |_| delay.store(0, Ordering::Relaxed));
+}
+
+pub(crate) fn frequent_elections() {
+    let mut fixture = Fixture::start(3, &[]);
+    [0, 1, 2, 0, 1].into_iter().for_each(|i| fixture.move_leader(i));
+    let finding = fixture.finding("elections").says("--election-timeout=2000");
+    fixture.resolve(&finding, 1);
+    fixture.assert_clean();
+}

@@ -1,0 +1,143 @@
+//! Every remedy of `etcdctl doctor` is executed. Each scenario creates a fault, follows the printed steps, and checks
+//! that the finding is gone and that no acknowledged write is missing. The findings that were resolved this way must
+//! be all that the binary lists.
+//!
+//! `DOCTOR_SCENARIO=TEXT` runs only the scenarios whose names contain the text.
+
+// Tests of processes wait and watch the clock.
+#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
+
+mod access;
+mod data;
+mod fixture;
+mod host;
+mod members;
+mod quorum;
+mod report;
+mod space;
+mod upstream;
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+use std::time::Instant;
+
+use harness::{ours, ran_in_a_namespace, say};
+
+/// Scenarios mostly wait for timeouts, so more of them run at once than there are CPUs.
+const WORKERS: usize = 5;
+
+macro_rules! scenarios {
+    ($($scenario:path,)*) => { &[$((stringify!($scenario), $scenario),)*] };
+}
+
+/// The longest first.
+const SCENARIOS: &[(&str, fn())] = scenarios![
+    upstream::etcd_3_5,
+    upstream::etcd_3_6,
+    upstream::etcd_3_7,
+    members::cut_off_member,
+    members::dead_and_misplaced_members,
+    quorum::two_unequal_survivors,
+    quorum::two_unequal_survivors_with_authentication,
+    data::differing_settings,
+    data::differing_data,
+    data::corrupt_alarm,
+    data::unfinished_upgrade_and_downgrade,
+    members::growing_cluster,
+    members::shared_client_url,
+    quorum::missing_members_return,
+    space::quota_filled_with_history,
+    space::full_disk,
+    host::frequent_elections,
+    access::authentication,
+    access::certificates,
+    access::wrong_addresses,
+    space::quota_filled_with_current_data,
+    space::uncompacted_history,
+    space::fragmentation_and_growth,
+    host::slow_disk,
+    host::slow_network,
+    host::wrong_clock_and_few_file_descriptors,
+];
+
+/// What the scenarios have done so far.
+struct Tally {
+    resolved: BTreeSet<String>,
+    /// Findings whose fault cannot be created on this machine.
+    skipped: BTreeSet<String>,
+    remedies: usize,
+    commands: usize,
+    writes_checked: usize,
+    clean_reports: usize,
+}
+
+static TALLY: Mutex<Tally> = Mutex::new(Tally {
+    resolved: BTreeSet::new(),
+    skipped: BTreeSet::new(),
+    remedies: 0,
+    commands: 0,
+    writes_checked: 0,
+    clean_reports: 0,
+});
+
+fn tally(update: impl FnOnce(&mut Tally)) {
+    update(&mut TALLY.lock().expect("updates do not panic"));
+}
+
+fn skip(kinds: &[&str]) {
+    tally(|tally| tally.skipped.extend(kinds.iter().map(|kind| (*kind).to_owned())));
+}
+
+fn listed_findings() -> BTreeSet<String> {
+    let list = harness::run(&ours().etcdctl, &["doctor", "--list-findings"]).ok();
+    list.lines().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
+}
+
+#[test]
+fn every_remedy_is_executed() {
+    if ran_in_a_namespace() {
+        return;
+    }
+    let filter = std::env::var("DOCTOR_SCENARIO").unwrap_or_default();
+    let queue = Mutex::new(SCENARIOS.iter().filter(|(name, _)| name.contains(&filter)));
+    let next = || queue.lock().expect("iterating does not panic").next();
+    let failed = Mutex::new(Vec::new());
+    let work = || {
+        while let Some((name, scenario)) = next() {
+            let start = Instant::now();
+            let thread = std::thread::Builder::new().name((*name).to_owned()).spawn(scenario);
+            if thread.expect("a thread starts").join().is_err() {
+                failed.lock().expect("pushing does not panic").push(*name);
+            }
+            println!("{name}: {:.0?}", start.elapsed());
+        }
+    };
+    std::thread::scope(|scope| (0..WORKERS).for_each(|_| drop(scope.spawn(work))));
+    assert_eq!(failed.into_inner().expect("pushing does not panic"), [""; 0], "failed scenarios");
+
+    let (listed, tally) = (listed_findings(), TALLY.lock().expect("updates do not panic"));
+    say(&format!(
+        "doctor: {} of {} findings resolved by {} remedies with {} commands; {} acknowledged writes checked; {} clean reports",
+        tally.resolved.len(),
+        listed.len(),
+        tally.remedies,
+        tally.commands,
+        tally.writes_checked,
+        tally.clean_reports
+    ));
+    if filter.is_empty() {
+        assert_eq!(
+            &tally.resolved | &tally.skipped,
+            listed,
+            "each finding needs a scenario that resolves it"
+        );
+    }
+}
+
+#[test]
+fn every_finding_is_documented() {
+    let page = include_str!("../../../../docs/doctor.md");
+    for kind in listed_findings() {
+        assert!(page.contains(&format!("| `{kind}` |")), "docs/doctor.md lacks {kind}");
+    }
+}

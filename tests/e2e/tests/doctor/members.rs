@@ -1,0 +1,91 @@
+//! Members that are dead, cut off, misplaced or new.
+
+use harness::{Fabric, ours};
+
+use crate::fixture::{Fixture, NO_FLAGS, eventually};
+use crate::skip;
+
+pub(crate) fn cut_off_member() {
+    let done = Fabric::with(3, |fabric| {
+        let mut fixture = Fixture::place(&ours(), 3, Some(fabric)).launch_all(&[]);
+        fixture.move_leader(0);
+        let cut = || fabric.cut(&[(2, 0), (2, 1), (0, 2), (1, 2)]);
+        cut();
+        eventually(|| fixture.fill(0, [0; 1_100], 1).then_some(()).ok_or_else(|| "writes".to_owned()));
+        let leaderless = fixture.only(&["no-leader", "lag"]).about("m2");
+        let lag = fixture.finding("lag").about("m2");
+        fixture.resolve_with(&lag, 0, |_| fabric.heal());
+        fixture.assert_resolved(&leaderless);
+
+        // With this timeout the member goes on believing in its leader.
+        fixture.restart(2, &["--election-timeout=50000"]);
+        cut();
+        let read = fixture.finding("read").about("m2");
+        fixture.resolve_with(&read, 0, |_| fabric.heal());
+    });
+    if done.is_none() {
+        skip(&["no-leader", "lag", "read"]);
+    }
+}
+
+pub(crate) fn dead_and_misplaced_members() {
+    let mut fixture = Fixture::start(3, &[]);
+    fixture.assert_clean();
+    fixture.members[1].kill();
+    std::fs::remove_dir_all(fixture.members[1].data_dir()).expect("it is ours");
+    let finding = fixture.only(&["down"]).about("m1");
+    // The manual step moves the data directory aside, which no longer exists.
+    fixture.resolve_with(&finding, 1, |_| {});
+
+    // A member is started on an empty directory, as a cluster of its own.
+    fixture.members[2].kill();
+    std::fs::remove_dir_all(fixture.members[2].data_dir()).expect("it is ours");
+    let alone = format!("--initial-cluster=m2={}", fixture.members[2].peer_url());
+    fixture.restart(2, &[alone.as_str(), "--initial-cluster-token=another"]);
+    fixture.use_endpoints(&[2, 0, 1], "");
+    let finding = fixture.only(&["other-cluster"]).about("m2");
+    fixture.resolve(&finding, 0);
+    fixture.assert_clean();
+}
+
+pub(crate) fn shared_client_url() {
+    let fixture = Fixture::place(&ours(), 3, None);
+    let shared = format!("--advertise-client-urls={}", fixture.members[0].client_url());
+    let mut fixture = fixture.launch_all(&[&shared]);
+    let unchecked = fixture.only(&["unchecked"]).says("connected to its peers");
+    fixture.members[2].kill();
+    let finding = fixture.only(&["down", "unchecked"]).about("m2");
+    fixture.resolve(&finding, 0);
+    fixture.resolve_with(&unchecked, 0, |fixture| fixture.use_endpoints(&[0, 1, 2], ""));
+    fixture.assert_clean();
+}
+
+pub(crate) fn growing_cluster() {
+    let mut fixture = Fixture::start(1, &[]);
+    // etcdctl rejects a flag whose variable is set.
+    fixture.environment.push(("ETCDCTL_ENDPOINTS", fixture.members[0].endpoint()));
+    fixture.etcdctl = "etcdctl".into();
+    let alone = fixture.only(&["alone"]);
+    fixture.announce("--learner");
+    let finding = fixture.only(&["not-started", "alone"]);
+    fixture.resolve(&finding, 1);
+    fixture.members.pop();
+
+    // A second voter that has not started costs the quorum, so it cannot be removed.
+    fixture.resolve_with(&alone, 0, |fixture| {
+        fixture.announce("");
+        let finding = fixture.only(&["no-quorum", "not-started", "no-leader"]);
+        assert!(!fixture.doctor().json.to_string().contains("member remove"));
+        fixture.resolve(&finding, 0);
+    });
+    let even = fixture.only(&["even"]);
+    fixture.resolve_with(&even, 0, |fixture| {
+        fixture.announce("--learner");
+        let finding = fixture.finding("not-started");
+        fixture.resolve(&finding, 0);
+        let finding = fixture.only(&["learner", "even"]);
+        fixture.resolve(&finding, 0);
+    });
+    fixture.restart(0, NO_FLAGS);
+    fixture.assert_clean();
+}

@@ -1,0 +1,58 @@
+//! The same remedies work on upstream etcd, which reports less about itself.
+
+use harness::go_release;
+
+use crate::access::{certificates_of, correct};
+use crate::data::corrupt;
+use crate::fixture::{Fixture, PASSWORD};
+use crate::space::{QUOTA, exhaust_quota};
+
+pub(crate) fn etcd_3_5() {
+    scenario("3.5");
+}
+
+pub(crate) fn etcd_3_6() {
+    scenario("3.6");
+}
+
+pub(crate) fn etcd_3_7() {
+    scenario("3.7");
+}
+
+fn scenario(version: &str) {
+    let Some(binaries) = go_release(version) else { return };
+    certificates_of(&binaries);
+    let mut fixture = Fixture::place(&binaries, 3, None);
+    fixture.add_flags(2, &["--election-timeout", "2000"]);
+    let mut fixture = fixture.launch_all(&[QUOTA]);
+    let finding = fixture.only(&["settings"]).says("--election-timeout=2000 on m2");
+    fixture.resolve(&finding, 0);
+
+    let (client, peer) = (fixture.members[0].endpoint(), fixture.members[0].peer_url());
+    correct(&mut fixture, &format!("--endpoints=https://{client}"), "scheme", "does not use TLS");
+    // The peer port of 3.5 serves the client API too.
+    if version != "3.5" {
+        correct(&mut fixture, &format!("--endpoints={peer}"), "peer-port", &client);
+    }
+
+    corrupt(&mut fixture, 1);
+    let finding = fixture.only(&["data-differs"]).about("m1");
+    fixture.resolve(&finding, 0);
+
+    exhaust_quota(&fixture, |_| 0);
+    let finding = fixture.only(&["no-space"]).says("Discard the history");
+    fixture.resolve(&finding, 0);
+
+    fixture.enable_authentication();
+    correct(&mut fixture, &format!("--endpoints={client} --user=root:wrong"), "login", "password is wrong");
+    fixture.assert_clean();
+
+    fixture.use_endpoints(&[0], &format!("--user=root:{PASSWORD}"));
+    (1..3).for_each(|i| fixture.members[i].kill());
+    fixture.report_where("a rebuild", |report| report.json.to_string().contains("etcdutl repair"));
+    let finding =
+        fixture.finding("no-quorum").says("m0: last term and index not reported").says("etcdutl check");
+    // The manual steps concern the lost members and other clients, of which there are none.
+    fixture.resolve_with(&finding, 1, |_| {});
+    fixture.assert_clean();
+}
