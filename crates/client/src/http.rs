@@ -172,7 +172,7 @@ async fn connect_proxy(
     target: Target<'_>,
     until: Instant,
 ) -> Result<Box<dyn Stream>, String> {
-    let mut stream: Box<dyn Stream> = Box::new(tcp::connect(&proxy.address(), until, None).await?);
+    let mut stream: Box<dyn Stream> = Box::new(tcp::connect(&proxy.address()?, until, None).await?);
     if let Some(name) = proxy.tls_name() {
         stream = Box::new(handshake(tls, name, stream).await?);
     }

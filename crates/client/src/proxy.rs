@@ -47,6 +47,8 @@ enum Protocol {
     Http,
     Https,
     Socks5,
+    /// The URL is malformed, so every connection fails.
+    Invalid,
 }
 
 /// The user and password of a proxy's URL, percent-decoded.
@@ -96,21 +98,26 @@ impl Proxy {
     }
 
     /// The `host:port` to dial for HTTP requests.
-    #[must_use]
-    pub fn address(&self) -> String {
+    ///
+    /// # Errors
+    /// The variable's value is malformed. The text does not repeat it, because it may contain a password.
+    pub fn address(&self) -> Result<String, String> {
         self.address_or(match self.protocol {
-            Protocol::Http => "80",
+            Protocol::Http | Protocol::Invalid => "80",
             Protocol::Https => "443",
             Protocol::Socks5 => "1080",
         })
     }
 
-    fn grpc_address(&self) -> String {
+    fn grpc_address(&self) -> Result<String, String> {
         if self.protocol == Protocol::Socks5 { self.address() } else { self.address_or("443") }
     }
 
-    fn address_or(&self, default_port: &str) -> String {
-        format!("{}:{}", self.host, self.port.as_deref().unwrap_or(default_port))
+    fn address_or(&self, default_port: &str) -> Result<String, String> {
+        if self.protocol == Protocol::Invalid {
+            return Err("invalid proxy URL: set HTTPS_PROXY and HTTP_PROXY to [SCHEME://][USER:PASSWORD@]HOST:PORT, or unset them".into());
+        }
+        Ok(format!("{}:{}", self.host, self.port.as_deref().unwrap_or(default_port)))
     }
 
     /// The name in the proxy's certificate, if HTTP requests reach the proxy itself over TLS.
@@ -167,8 +174,8 @@ impl Proxy {
         let credentials = self.credentials.as_ref();
         let handshake = async {
             match self.protocol {
-                Protocol::Http | Protocol::Https => tunnel::http_connect(stream, address, credentials).await,
                 Protocol::Socks5 => tunnel::socks5(stream, address, credentials).await,
+                _ => tunnel::http_connect(stream, address, credentials).await,
             }
         };
         timeout_at(until, handshake).await.unwrap_or(Err(TunnelError::TimedOut))
@@ -187,7 +194,7 @@ pub fn failure(why: impl fmt::Display) -> String {
 /// The server or the proxy cannot be reached, or the proxy rejected the tunnel. The text is grpc-go's.
 pub async fn connect_grpc(proxy: Option<&Proxy>, address: &str, until: Instant) -> Result<TcpStream, String> {
     let Some(proxy) = proxy else { return tcp::connect(address, until, None).await };
-    let mut stream = tcp::connect(&proxy.grpc_address(), until, None).await?;
+    let mut stream = tcp::connect(&proxy.grpc_address()?, until, None).await?;
     match proxy.tunnel(&mut stream, address, until).await {
         Ok(()) => Ok(stream),
         Err(TunnelError::Rejected { head }) => {
@@ -224,7 +231,7 @@ mod tests {
             ("[::1]:3128", "[::1]:3128", "[::1]:3128"),
         ] {
             let proxy = url::parse(proxy).unwrap();
-            assert_eq!((proxy.address().as_str(), proxy.grpc_address().as_str()), (http, grpc));
+            assert_eq!((proxy.address(), proxy.grpc_address()), (Ok(http.into()), Ok(grpc.into())));
         }
     }
 }

@@ -3,33 +3,30 @@
 use super::{Credentials, Protocol, Proxy};
 use crate::http::percent_decode;
 
-/// `None` if Go cannot parse the value either. Go then connects directly, and a member that works with such a value
-/// must keep working when its binary is replaced.
+/// Parses a value. For most malformed ones, connections fail in Go instead of bypassing the proxy, and so they do here.
+/// `None` for those that Go ignores: a member that works with such a value must keep working.
 pub(super) fn parse(value: &str) -> Option<Proxy> {
     let is_scheme = |scheme: &str| {
         scheme.starts_with(|c: char| c.is_ascii_alphabetic())
             && scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
     };
-    let explicit = value.split_once("://").filter(|(scheme, _)| is_scheme(scheme));
-    // Like Go, this reads a malformed URL again as an address. Its scheme then becomes the host, so connections fail
-    // instead of bypassing the proxy.
-    explicit
-        .and_then(|(scheme, rest)| parse_after_scheme(scheme, rest))
-        .or_else(|| parse_after_scheme("http", value))
+    let first_segment = value.split('/').next()?;
+    let starts_as_url = first_segment.split_once(':').is_none_or(|(scheme, _)| is_scheme(scheme));
+    let (scheme, rest) = value.split_once("://").filter(|_| starts_as_url).unwrap_or(("http", value));
+    if value.contains(|c: char| c.is_ascii_control()) || percent_decode(value).is_none() {
+        return None;
+    }
+    let invalid = Proxy { protocol: Protocol::Invalid, host: String::new(), port: None, credentials: None };
+    parse_after_scheme(scheme, rest).or(starts_as_url.then_some(invalid))
 }
 
 fn parse_after_scheme(scheme: &str, rest: &str) -> Option<Proxy> {
-    if rest.contains(|c: char| c.is_ascii_control()) {
-        return None;
-    }
     let protocol = match scheme.to_ascii_lowercase().as_str() {
         "https" => Protocol::Https,
         "socks5" | "socks5h" => Protocol::Socks5,
         _ => Protocol::Http,
     };
-    let rest = rest.split(['?', '#']).next()?;
-    let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
-    percent_decode(path)?;
+    let authority = rest.split(['/', '?', '#']).next()?;
     let (credentials, address) = match authority.rsplit_once('@') {
         Some((userinfo, address)) => (Some(parse_credentials(userinfo)?), address),
         None => (None, authority),
@@ -67,12 +64,14 @@ mod tests {
             ("https://[::1]", Protocol::Https, "[::1]:443"),
             ("socks5://10.0.0.1:9/x?y#z", Protocol::Socks5, "10.0.0.1:9"),
             ("u:p@proxy:1", Protocol::Http, "proxy:1"),
-            ("http://proxy:port", Protocol::Http, "http:80"),
         ] {
             let proxy = parse(value).unwrap();
-            assert_eq!((proxy.protocol, proxy.address().as_str()), (protocol, address), "{value}");
+            assert_eq!((proxy.protocol, proxy.address().unwrap().as_str()), (protocol, address), "{value}");
         }
-        for value in [" ", "not a url", "%zz", "http://%zz", "proxy:port", "http://proxy:1\n", "[::1"] {
+        for value in [" ", "not a url", "proxy:port", "http://proxy:1 ", "http://", "http://u:a b@proxy"] {
+            assert!(parse(value).unwrap().address().is_err(), "{value:?}");
+        }
+        for value in ["%zz", "http://%zz", "10.0.0.1:port", "http://proxy:1\n", "[::1"] {
             assert_eq!(parse(value), None, "{value:?}");
         }
     }

@@ -139,7 +139,7 @@ impl Dialer {
     }
 
     async fn connect_proxy(&self, proxy: &Proxy, url: &Address) -> Result<BoxedIo, String> {
-        let socket = self.connect_tcp(&proxy.address()).await?;
+        let socket = self.connect_tcp(&proxy.address()?).await?;
         let mut io: BoxedIo = match proxy.tls_name() {
             Some(name) => Box::new(self.tls.checking(name).connect(name, socket).await?),
             None => Box::new(socket),
