@@ -408,6 +408,25 @@ fn websockets_carry_streams_as_with_go() {
     }
 }
 
+/// Without a Close frame, browsers report every end as abnormal.
+#[test]
+fn a_websocket_ends_with_a_close_frame() {
+    let Some((_scratch, members)) = both() else { return };
+    let create = (frame(1, b"{\"create_request\":{\"key\":\"YQ==\"}}"), 1);
+    let last = |member: &Member, path: &str, frames: &[(Vec<u8>, usize)]| {
+        websocket(port_of(&member.client_url()), path, "", frames).pop().expect("a handshake")
+    };
+    let closed = |code: u16| format!("88 {}", String::from_utf8_lossy(&code.to_be_bytes()));
+    for member in &members {
+        let close = (frame(8, &3073u16.to_be_bytes()), 1);
+        assert_eq!(last(member, "/v3/watch", &[create.clone(), close.clone()]), closed(3073));
+        assert_eq!(last(member, "/v3/kv/range", &[close]), closed(3073));
+        assert_eq!(last(member, "/v3/watch", &[(frame(8, b""), 1)]), "88 ");
+        assert!(last(member, "/v3/watch", &[(frame(3, b""), 1)]).starts_with(&closed(1002)));
+    }
+    assert_eq!(last(&members[1], "/v3/kv/range", &[(frame(1, b"{\"key\":\"YQ==\"}"), 2)]), closed(1000));
+}
+
 #[test]
 fn without_the_gateway_there_are_no_such_paths() {
     let Some(go) = go_release("3.7") else { return };

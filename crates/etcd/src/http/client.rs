@@ -16,10 +16,6 @@ use crate::member::handle::Shared;
 const GATEWAY: [&str; 2] = ["/v3/", "/v3beta/"];
 
 pub(super) async fn answer(shared: &Arc<Shared>, arrival: &Arrival, request: Request) -> Response {
-    // `OPTIONS *` asks about the server as a whole.
-    if request.method() == Method::OPTIONS && request.uri().path() == "*" {
-        return StatusCode::OK.into_response();
-    }
     let host = hostname(field(request.headers(), "host"));
     if arrival.port == Port::Client && !is_welcome(&shared.config.host_whitelist, host) {
         let words = "rejecting HTTP request to prevent DNS rebinding attacks";

@@ -3,15 +3,17 @@
 //! Paths are matched as by Go's multiplexer, because clients can see the difference: an unclean path is
 //! redirected, and so is one that is known only with a slash at its end. Any other path is not found.
 //!
-//! Reading order: this file (sockets, ports, paths, answers), `client.rs`, `health.rs`, `version.rs`,
-//! `metrics.rs`, `debug.rs`, `gateway/`, `peer.rs`, `peer_raft.rs`, `peer_lease.rs`.
+//! Reading order: this file (sockets, ports, paths, answers), `normalize.rs`, `admit.rs`, `client.rs`, `health.rs`,
+//! `version.rs`, `metrics.rs`, `debug.rs`, `gateway/`, `peer.rs`, `peer_raft.rs`, `peer_lease.rs`.
 
+mod admit;
 mod client;
 mod debug;
 mod gateway;
 mod health;
 mod io;
 mod metrics;
+mod normalize;
 mod peer;
 mod peer_accept;
 mod peer_lease;
@@ -28,8 +30,9 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use tokio::sync::mpsc;
@@ -38,6 +41,7 @@ use crate::member::handle::Shared;
 use crate::net::io::Stream;
 pub(crate) use io::Prefixed;
 
+pub(crate) use admit::admit;
 pub(crate) use debug::no_profiles;
 pub(crate) use health::verdict;
 pub(crate) use metrics::page;
@@ -48,6 +52,8 @@ pub(crate) use unread::{Account, Share};
 
 /// Longest wait for the headers of a request.
 const HEADER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(300);
+/// Maximum number of header fields in a request. Beyond 6,553, a `HeaderMap` can panic on names whose hashes collide.
+const HEADER_FIELDS_MAX: usize = 6000;
 
 /// What a listener is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,17 +129,29 @@ where
     serve_until(stream, service, std::future::pending()).await;
 }
 
+/// The HTTP/1 settings of all ports.
+fn server() -> http1::Builder {
+    let mut server = http1::Builder::new();
+    server
+        .timer(hyper_util::rt::TokioTimer::new())
+        .header_read_timeout(HEADER_TIMEOUT)
+        .max_headers(HEADER_FIELDS_MAX)
+        .max_buf_size(normalize::HEAD_MAX_BYTES)
+        .title_case_headers(true);
+    server
+}
+
+/// A connection as [`server`] needs it.
+fn transport<S>(stream: S) -> TokioIo<io::Gentle<normalize::Normalized<S>>> {
+    TokioIo::new(io::Gentle::new(normalize::Normalized::new(stream)))
+}
+
 async fn serve_until<S>(stream: Prefixed, service: S, stops: impl Future<Output = ()>)
 where
     S: hyper::service::Service<hyper::Request<hyper::body::Incoming>, Response = Response>,
     S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    let connection = hyper::server::conn::http1::Builder::new()
-        .timer(hyper_util::rt::TokioTimer::new())
-        .header_read_timeout(HEADER_TIMEOUT)
-        .title_case_headers(true)
-        .serve_connection(TokioIo::new(io::Gentle::new(stream)), service)
-        .with_upgrades();
+    let connection = server().serve_connection(transport(stream), service).with_upgrades();
     let mut connection = std::pin::pin!(connection);
     // An error needs no handling: hyper has sent what can be said to a client that breaks off or sends
     // malformed requests.
@@ -146,16 +164,9 @@ where
     }
 }
 
-async fn answer(State((shared, arrival)): State<(Arc<Shared>, Arrival)>, request: Request) -> Response {
-    if request.version() == Version::HTTP_11 && !request.headers().contains_key(header::HOST) {
-        let mut refused = plain(StatusCode::BAD_REQUEST, "400 Bad Request: missing required Host header");
-        set(&mut refused, "connection", "close");
-        return refused;
-    }
-    if !request.uri().path().starts_with('/') && request.uri().path() != "*" {
-        let mut refused = plain(StatusCode::BAD_REQUEST, "400 Bad Request");
-        set(&mut refused, "connection", "close");
-        return refused;
+async fn answer(State((shared, arrival)): State<(Arc<Shared>, Arrival)>, mut request: Request) -> Response {
+    if let Some(response) = admit(&mut request) {
+        return response;
     }
     match arrival.port {
         Port::Client | Port::SecureClient | Port::NamedClient => {
@@ -200,7 +211,7 @@ pub(crate) fn not_found() -> Response {
 }
 
 /// The redirection of an unclean path, or of one that lacks the slash of a known subtree.
-fn redirect(request: &Request, subtrees: &[&str]) -> Option<Response> {
+pub(crate) fn redirect(request: &Request, subtrees: &[&str]) -> Option<Response> {
     let path = request.uri().path();
     let mut target = clean(path);
     if subtrees.iter().any(|subtree| subtree.strip_suffix('/') == Some(target.as_str())) {

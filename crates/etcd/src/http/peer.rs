@@ -20,13 +20,12 @@ use etcdserver::membership::Member;
 use gotext::number::parse_uint;
 use http_body_util::BodyExt;
 use hyper::body::{Frame, Incoming, SizeHint};
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::io::Gentle;
+use super::admit::below;
 use super::{
-    Arrival, HEADER_TIMEOUT, Port, field, json, not_allowed, not_found, peer_lease, peer_raft, redirect, set,
-    text, typed, unless_get, version,
+    Arrival, Port, field, json, not_allowed, not_found, peer_lease, peer_raft, redirect, set, text, typed,
+    unless_get, version,
 };
 use crate::auth::Credentials;
 use crate::config::file::folded;
@@ -66,12 +65,7 @@ pub(crate) async fn serve(
     });
     // An error needs no handling: hyper has sent what can be said to a peer that breaks off or sends
     // malformed requests.
-    let _over = hyper::server::conn::http1::Builder::new()
-        .timer(hyper_util::rt::TokioTimer::new())
-        .header_read_timeout(HEADER_TIMEOUT)
-        .title_case_headers(true)
-        .serve_connection(TokioIo::new(Gentle::new(io)), service)
-        .await;
+    let _over = super::server().serve_connection(super::transport(io), service).await;
 }
 
 /// A request that is being answered.
@@ -121,12 +115,10 @@ pub(super) async fn answer(shared: &Arc<Shared>, request: Request) -> Response {
         return elsewhere;
     }
     let path = request.uri().path();
-    if let Some(rest) = path.strip_prefix("/raft/stream/") {
-        let rest = rest.to_string();
+    if let Some(rest) = below(path, "/raft/stream/") {
         return unless_get(&request).unwrap_or_else(|| peer_raft::stream(shared, &rest, request.headers()));
     }
-    if let Some(id) = path.strip_prefix("/members/promote/") {
-        let id = id.to_string();
+    if let Some(id) = below(path, "/members/promote/") {
         let who = match field(request.headers(), "authorization") {
             "" => Credentials::None,
             token => Credentials::of_token(token.as_bytes()),

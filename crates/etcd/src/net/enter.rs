@@ -24,7 +24,7 @@ pub(crate) enum Greeting {
 /// The first byte of every TLS connection: a handshake record.
 const TLS_HANDSHAKE: u8 = 0x16;
 /// Longest first line of HTTP/1, in bytes.
-const FIRST_LINE_MAX: usize = 4096;
+const FIRST_LINE_MAX: usize = 64 << 10;
 /// Longest wait for that line, the same as for headers.
 const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Longest wait for the HTTP/2 preface, if only gRPC is served or part of the preface has arrived.
@@ -38,10 +38,8 @@ fn is_http1(first: &[u8]) -> Option<bool> {
     };
     let line = first[..end].strip_suffix(b"\r").unwrap_or(&first[..end]);
     let words: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
-    Some(
-        words.len() > 2
-            && words.last().is_some_and(|version| [&b"HTTP/1.0"[..], b"HTTP/1.1"].contains(version)),
-    )
+    let minor = words.last().and_then(|version| version.strip_prefix(b"HTTP/1."));
+    Some(words.len() > 2 && matches!(minor, Some([b'0'..=b'9'])))
 }
 
 /// Reads until the protocol is known; `first` was read already. `None` if the client has closed the
@@ -116,6 +114,6 @@ mod tests {
         assert_eq!(is_http1(b"INVALID CONNECTION PREFACE\r\n\r\n"), Some(false));
         assert_eq!(is_http1(b"GET /\r\n"), Some(false));
         assert_eq!(is_http1(b"\x16\x03\x01\n"), Some(false));
-        assert_eq!(is_http1(&[b'a'; 5000]), Some(false));
+        assert_eq!(is_http1(&[b'a'; super::FIRST_LINE_MAX + 1]), Some(false));
     }
 }

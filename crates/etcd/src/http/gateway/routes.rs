@@ -2,6 +2,8 @@
 
 use api::methods::Method;
 
+use crate::http::admit::below;
+
 /// Paths below `/v3/`, sorted. A streamed range has none, as in etcd.
 static ROUTES: &[(&str, Method)] = &[
     ("auth/authenticate", Method::Authenticate),
@@ -59,8 +61,8 @@ static ROUTES: &[(&str, Method)] = &[
 
 /// The method that a path calls; the path begins with one of the gateway's prefixes.
 pub(super) fn method(path: &str) -> Option<Method> {
-    let rest = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))?;
-    ROUTES.binary_search_by(|(known, _)| (*known).cmp(rest)).ok().map(|at| ROUTES[at].1)
+    let rest = below(path, "/v3/").or_else(|| below(path, "/v3beta/"))?;
+    ROUTES.binary_search_by(|(known, _)| (*known).cmp(rest.as_str())).ok().map(|at| ROUTES[at].1)
 }
 
 #[cfg(test)]

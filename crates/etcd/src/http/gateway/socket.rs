@@ -5,6 +5,7 @@
 //! message.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::Status;
 use api::error::Code;
@@ -20,9 +21,11 @@ use grpc::Metadata;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use sha1::{Digest, Sha1};
+use tokio::io::AsyncWriteExt;
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
-use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
+use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::{Error, Message, Utf8Bytes};
 
 use super::body::{Lines, Requests};
 use super::{Style, error_object, field, routes, set, text_max};
@@ -31,6 +34,8 @@ use crate::member::inside::Caller;
 
 /// What RFC 6455 has a server add to the client's key.
 const GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+/// Longest wait for a client to take the Close frame.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A websocket to a client.
 type Socket = WebSocketStream<TokioIo<Upgraded>>;
@@ -118,16 +123,41 @@ async fn serve(
     let config = WebSocketConfig::default().max_message_size(Some(max)).max_frame_size(Some(max));
     let mut socket =
         WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;
-    let Some(row) = row else {
-        return refuse(&mut socket, &Status::new(Code::NotFound, "Not Found")).await;
+    let code = match row {
+        Some(row) => relay(&mut socket, &caller, row, meta, unread).await,
+        None => refuse(&mut socket, &Status::new(Code::NotFound, "Not Found")).await,
     };
+    // The connection ends in any case, so a client that has gone or does not read needs no handling.
+    let _delivered = tokio::time::timeout(CLOSE_TIMEOUT, close(socket, code)).await;
+}
+
+/// Sends a Close frame (RFC 6455, 5.5.1), without which a browser reports an abnormal end.
+async fn close(mut socket: Socket, code: CloseCode) -> Result<(), Error> {
+    // If the client has sent its Close frame, the library has queued the reply and rejects a second frame. Flushing
+    // sends whichever there is, and then reports that the connection is closed.
+    let _or_reply = socket.close(Some(CloseFrame { code, reason: Utf8Bytes::default() })).await;
+    let _closed = socket.flush().await;
+    Ok(socket.get_mut().shutdown().await?)
+}
+
+/// Relays one call until either side ends it. Returns the code for the Close frame.
+async fn relay(
+    socket: &mut Socket,
+    caller: &Caller,
+    row: &'static Row,
+    meta: Metadata,
+    unread: &Arc<Share>,
+) -> CloseCode {
     let (call, mut requests) = if row.kind == Kind::BidiStream {
-        (caller.open(row.method, meta, Bytes::new()), Some(Requests::new(row, max)))
+        (caller.open(row.method, meta, Bytes::new()), Some(Requests::new(row, text_max(caller))))
     } else {
-        let Some(text) = next(&mut socket).await else { return };
+        let text = match next(socket).await {
+            Ok(text) => text,
+            Err(code) => return code,
+        };
         match super::message(row, &text) {
             Ok(message) => (caller.open(row.method, meta, message), None),
-            Err(status) => return refuse(&mut socket, &status).await,
+            Err(status) => return refuse(socket, &status).await,
         }
     };
     let mut lines = Lines::new(row, call, None, None, unread);
@@ -136,13 +166,16 @@ async fn serve(
             line = lines.next() => {
                 let is_last = !matches!(line, Some(Ok(_)));
                 let line = line.map(|line| line.unwrap_or_else(|status| lines.error_line(&status)));
-                let Some(line) = line else { return };
-                if !send(&mut socket, line).await || is_last {
-                    return;
+                let Some(line) = line else { return CloseCode::Normal };
+                if !send(socket, line).await || is_last {
+                    return CloseCode::Normal;
                 }
             }
-            text = next(&mut socket) => {
-                let Some(text) = text else { return };
+            text = next(socket) => {
+                let text = match text {
+                    Ok(text) => text,
+                    Err(code) => return code,
+                };
                 if let Some(requests) = &mut requests {
                     requests.push(&text);
                     requests.push(b"\n");
@@ -155,14 +188,17 @@ async fn serve(
     }
 }
 
-/// The client's next message; `None` when it has closed, broken off, or sent a malformed one.
-async fn next(socket: &mut Socket) -> Option<Bytes> {
+/// The client's next message; the code to close with when it has closed, broken off, or sent a malformed one.
+async fn next(socket: &mut Socket) -> Result<Bytes, CloseCode> {
     loop {
-        match socket.next().await?.ok()? {
-            Message::Text(text) => return Some(text.into()),
-            Message::Binary(bytes) => return Some(bytes),
-            Message::Close(_) => return None,
-            _ => {}
+        match socket.next().await {
+            Some(Ok(Message::Text(text))) => return Ok(text.into()),
+            Some(Ok(Message::Binary(bytes))) => return Ok(bytes),
+            Some(Ok(Message::Close(_))) | None => return Err(CloseCode::Normal),
+            Some(Ok(_)) => {}
+            Some(Err(Error::Capacity(_))) => return Err(CloseCode::Size),
+            Some(Err(Error::Utf8(_))) => return Err(CloseCode::Invalid),
+            Some(Err(_)) => return Err(CloseCode::Protocol),
         }
     }
 }
@@ -176,10 +212,11 @@ async fn send(socket: &mut Socket, line: Bytes) -> bool {
     }
 }
 
-async fn refuse(socket: &mut Socket, status: &Status) {
+async fn refuse(socket: &mut Socket, status: &Status) -> CloseCode {
     let mut out = Vec::new();
     error_object(status, Style::Whole, &mut out);
     send(socket, out.into()).await;
+    CloseCode::Normal
 }
 
 #[cfg(test)]
