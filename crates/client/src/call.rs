@@ -253,23 +253,33 @@ impl Client {
         let lasts = matches!(R::METHOD, Method::Lock | Method::ElectionCampaign);
         let picked = self.pool().pick(context.deadline, lasts).await;
         let (connection, _place) = picked.map_err(|error| Failure { error, peer: None })?;
-        let failed = |error| Failure { error, peer: Some(connection.peer().to_owned()) };
+        let _expected_pause = (R::METHOD == Method::MaintenanceDefragment).then(|| connection.expect_pause());
+        let answer = self.call_on(&connection, request, context).await;
+        answer.map_err(|error| Failure { error, peer: Some(connection.peer().to_owned()) })
+    }
+
+    /// Makes a call once, on the given connection.
+    pub(crate) async fn call_on<R: Rpc>(
+        &self,
+        connection: &Connection,
+        request: &R,
+        context: Context,
+    ) -> Result<R::Response, Error> {
         let mut message = Request::new(request.clone());
-        self.describe(&mut message, R::METHOD, context).map_err(failed)?;
+        self.describe(&mut message, R::METHOD, context)?;
         let call = async {
-            let mut grpc = self.grpc(&connection);
+            let mut grpc = self.grpc(connection);
             grpc.ready().await.map_err(|error| Error::unavailable(error.to_string()))?;
             let path = PathAndQuery::from_static(R::METHOD.path());
             let answer = grpc.unary(message, path, ProstCodec::<R, R::Response>::default()).await;
-            answer.map(tonic::Response::into_inner).map_err(|status| judge(&status, &connection))
+            answer.map(tonic::Response::into_inner).map_err(|status| judge(&status, connection))
         };
-        let answer = match context.deadline {
+        match context.deadline {
             None => call.await,
             Some(deadline) => tokio::time::timeout_at(deadline, call)
                 .await
                 .unwrap_or_else(|_| Err(Error::Status(Status::from(ErrorCode::ContextDeadlineExceeded)))),
-        };
-        answer.map_err(failed)
+        }
     }
 
     fn grpc(&self, connection: &Connection) -> tonic::client::Grpc<tonic::transport::Channel> {

@@ -19,7 +19,7 @@ use rustls::pki_types::ServerName;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
@@ -78,8 +78,15 @@ pub(crate) struct Connection {
     calls: AtomicU32,
     /// Shared with the [`Place`] of each call that lasts.
     lasting: Arc<()>,
+    /// Shared with each call during which the member is expected to serve nothing else.
+    pausing: Arc<()>,
     peer: String,
+    /// Taken by the pool, because calls may outlive this value.
+    pub(crate) closer: Option<Closer>,
 }
+
+/// Closes a connection, and fails the calls on it, when a value is sent. Dropping it has no effect.
+pub(crate) type Closer = oneshot::Sender<()>;
 
 /// The place that a call takes up on its connection until this is dropped; `None` for a short call.
 pub(crate) type Place = Option<Arc<()>>;
@@ -113,6 +120,15 @@ impl Connection {
     pub(crate) fn enter(&self, lasts: bool) -> Place {
         self.calls.fetch_add(1, Ordering::Relaxed);
         lasts.then(|| Arc::clone(&self.lasting))
+    }
+
+    /// Marks the member as busy with a call of this client until the result is dropped.
+    pub(crate) fn expect_pause(&self) -> Arc<()> {
+        Arc::clone(&self.pausing)
+    }
+
+    pub(crate) fn is_pause_expected(&self) -> bool {
+        Arc::strong_count(&self.pausing) > 1
     }
 
     /// Why the connection was closed; `None` if it was not.
@@ -173,7 +189,9 @@ async fn open(endpoint: &Endpoint, dial: &Dial, until: Instant) -> Result<Connec
     let (remote, local) = ends;
     let peer = format!("Peer{{Addr: '{remote}', LocalAddr: '{local}', AuthInfo: '{auth}'}}");
     let (report, mut state) = watch::channel(State::Opening);
-    let stream = Observed { stream, head: Vec::new(), frames: Frames::default(), report };
+    let (closer, closing) = oneshot::channel();
+    let stream =
+        Observed { stream, head: Vec::new(), frames: Frames::default(), report, closing: Some(closing) };
     let channel = over(endpoint, dial, stream).await?;
     // Wait for the server's first frame, or for the end of the connection.
     let end = state.wait_for(|state| *state != State::Opening).await.map(|state| state.clone());
@@ -181,7 +199,15 @@ async fn open(endpoint: &Endpoint, dial: &Dial, until: Instant) -> Result<Connec
         Ok(State::Closed(why)) => Err(format!("error reading server preface: {why}")),
         Err(_) => Err("error reading server preface: EOF".into()),
         Ok(State::Leaving) => Err("the server takes no more calls".into()),
-        Ok(_) => Ok(Connection { channel, state, calls: AtomicU32::new(0), lasting: Arc::default(), peer }),
+        Ok(_) => Ok(Connection {
+            channel,
+            state,
+            calls: AtomicU32::new(0),
+            lasting: Arc::default(),
+            pausing: Arc::default(),
+            peer,
+            closer: Some(closer),
+        }),
     }
 }
 
@@ -330,9 +356,26 @@ struct Observed {
     head: Vec<u8>,
     frames: Frames,
     report: watch::Sender<State>,
+    /// The other end of the [`Closer`], while that exists.
+    closing: Option<oneshot::Receiver<()>>,
 }
 
 impl Observed {
+    /// Fails once the [`Closer`] has been used. Reads and writes both check this, because either may be blocked.
+    fn check_closer(&mut self, cx: &mut TaskContext<'_>) -> io::Result<()> {
+        let Some(Poll::Ready(signal)) = self.closing.as_mut().map(|closing| Pin::new(closing).poll(cx))
+        else {
+            return Ok(());
+        };
+        self.closing = None;
+        if signal.is_err() {
+            return Ok(());
+        }
+        let error = io::Error::from(io::ErrorKind::TimedOut);
+        self.close(&io_text(&error));
+        Err(error)
+    }
+
     fn read(&mut self, new: &[u8]) -> io::Result<()> {
         if self.head.len() < 4 {
             self.head.extend_from_slice(&new[..new.len().min(4)]);
@@ -365,6 +408,7 @@ impl AsyncRead for Observed {
         cx: &mut TaskContext<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        self.check_closer(cx)?;
         let before = buf.filled().len();
         let room = buf.remaining();
         let polled = Pin::new(&mut self.stream).poll_read(cx, buf);
@@ -385,10 +429,12 @@ impl AsyncRead for Observed {
 
 impl AsyncWrite for Observed {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.check_closer(cx)?;
         Pin::new(&mut self.stream).poll_write(cx, buf)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<io::Result<()>> {
+        self.check_closer(cx)?;
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
@@ -401,6 +447,7 @@ impl AsyncWrite for Observed {
         cx: &mut TaskContext<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.check_closer(cx)?;
         Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
     }
 

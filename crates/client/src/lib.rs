@@ -8,7 +8,7 @@
 //! Reading order: [`Config`] and [`Client`] (`client.rs`), one call with its retries (`call.rs`). Then the
 //! layers below a call: `pool.rs` (chooses a connection), `connection.rs` (opens one), `proxy.rs`, `tcp.rs` (hosts
 //! with several addresses), `lookup.rs`, `endpoint.rs`, `tls.rs`. Then the layers above: `watch.rs`, `lease.rs`,
-//! `concurrency.rs`. Independent of these are `http.rs` (HTTP/1.1 requests), `srv.rs` (endpoints from
+//! `concurrency.rs`, `monitor.rs`. Independent of these are `http.rs` (HTTP/1.1 requests), `srv.rs` (endpoints from
 //! DNS) and `names.rs` (name lookups in static programs).
 
 // The client waits for sockets and deadlines, so it needs a clock.
@@ -23,6 +23,7 @@ mod error;
 pub mod http;
 mod lease;
 pub mod lookup;
+mod monitor;
 pub mod names;
 mod pool;
 pub mod probe;

@@ -6,6 +6,7 @@
 //! - Calls that last, such as watches, leave room for others on their connection. For further ones another connection
 //!   is opened, which then takes its place.
 //! - A failed endpoint is not dialled again before its backoff ends.
+//! - An endpoint that missed its latest probe (`monitor.rs`) gets calls only if no other has an open connection.
 //! - The lock is held only for short updates, never across an await.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,12 +18,21 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::Error;
-use crate::connection::{Connection, Dial, Place, dial};
+use crate::connection::{Closer, Connection, Dial, Place, dial};
 use crate::endpoint::Endpoint;
 
 /// The first and the longest wait between attempts. Each wait is longer than the last by [`BACKOFF_FACTOR`].
 const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(120));
 const BACKOFF_FACTOR: f64 = 1.6;
+/// Probes that an endpoint must miss in a row, while another one answers, before its connections are closed.
+const MISSES_MAX: u32 = 2;
+
+/// The result of probing an endpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Probe {
+    Answered,
+    Missed,
+}
 
 #[derive(Debug)]
 enum State {
@@ -39,11 +49,32 @@ struct Slot {
     /// A connection without room for calls that last. It takes others until the next one is open.
     full: Option<Arc<Connection>>,
     wait: Duration,
+    /// The result of the latest probe, if there was one.
+    probe: Option<Probe>,
+    /// Probes missed in a row while another endpoint answered.
+    misses: u32,
+    /// For all connections to the endpoint that still carry calls.
+    closers: Vec<Closer>,
 }
 
 impl Slot {
     fn new(endpoint: Endpoint) -> Slot {
-        Slot { endpoint, state: State::Idle, full: None, wait: BACKOFF.0 }
+        Slot {
+            endpoint,
+            state: State::Idle,
+            full: None,
+            wait: BACKOFF.0,
+            probe: None,
+            misses: 0,
+            closers: Vec::new(),
+        }
+    }
+
+    fn connection(&self) -> Option<&Arc<Connection>> {
+        match &self.state {
+            State::Open(connection) if connection.is_open() => Some(connection),
+            _ => None,
+        }
     }
 }
 
@@ -113,9 +144,10 @@ impl Pool {
     /// attempt is due.
     fn look(self: &Arc<Self>, lasts: bool) -> (Vec<Arc<Connection>>, Option<Instant>) {
         let now = Instant::now();
-        let (mut open, mut retry_at) = (Vec::new(), None::<Instant>);
+        let (mut responsive, mut unresponsive, mut retry_at) = (Vec::new(), Vec::new(), None::<Instant>);
         let mut slots = self.slots();
         for slot in slots.iter_mut() {
+            let open = if slot.probe == Some(Probe::Missed) { &mut unresponsive } else { &mut responsive };
             match &slot.state {
                 State::Open(connection) if connection.has_room(lasts) => {
                     open.push(Arc::clone(connection));
@@ -140,7 +172,51 @@ impl Pool {
                 pool.dialled(&endpoint, result);
             });
         }
-        (open, retry_at)
+        (if responsive.is_empty() { unresponsive } else { responsive }, retry_at)
+    }
+
+    /// The open connection of each endpoint; the others are dialled if that is due. Empty with a single endpoint, which
+    /// has no alternative.
+    pub(crate) fn connections_to_probe(self: &Arc<Self>) -> Vec<(Endpoint, Arc<Connection>)> {
+        if self.count() < 2 {
+            return Vec::new();
+        }
+        self.look(false);
+        let slots = self.slots();
+        slots
+            .iter()
+            .filter_map(|slot| Some((slot.endpoint.clone(), Arc::clone(slot.connection()?))))
+            .collect()
+    }
+
+    pub(crate) fn record(&self, endpoint: &Endpoint, probe: Probe) {
+        let mut slots = self.slots();
+        slots.iter_mut().filter(|slot| slot.endpoint == *endpoint).for_each(|slot| slot.probe = Some(probe));
+    }
+
+    pub(crate) fn is_unresponsive(&self, given: &str) -> bool {
+        self.slots().iter().any(|slot| slot.endpoint.given() == given && slot.probe == Some(Probe::Missed))
+    }
+
+    /// Ends a round of probes: closes the connections of the endpoints that have missed too many, and returns those.
+    pub(crate) fn disconnect_unresponsive(&self) -> Vec<Endpoint> {
+        let mut slots = self.slots();
+        let has_alternative =
+            slots.iter().any(|slot| slot.probe == Some(Probe::Answered) && slot.connection().is_some());
+        let mut closed = Vec::new();
+        for slot in slots.iter_mut() {
+            let is_blamed = has_alternative
+                && slot.probe == Some(Probe::Missed)
+                && slot.connection().is_none_or(|connection| !connection.is_pause_expected());
+            slot.misses = if is_blamed { slot.misses.saturating_add(1) } else { 0 };
+            // Only once: calls avoid the next connection until the member has answered again.
+            if slot.misses == MISSES_MAX {
+                // Connections that have ended by themselves do not take the signal.
+                let signalled = slot.closers.drain(..).filter_map(|closer| closer.send(()).ok()).count();
+                closed.extend((signalled > 0).then(|| slot.endpoint.clone()));
+            }
+        }
+        closed
     }
 
     fn dialled(&self, endpoint: &Endpoint, result: Result<Connection, String>) {
@@ -151,7 +227,9 @@ impl Pool {
             // The endpoint may have been replaced meanwhile.
             let Some(slot) = slots.iter_mut().find(is_meant) else { return };
             match result {
-                Ok(connection) => {
+                Ok(mut connection) => {
+                    slot.closers.retain(|closer| !closer.is_closed());
+                    slot.closers.extend(connection.closer.take());
                     slot.state = State::Open(Arc::new(connection));
                     slot.full = None;
                     slot.wait = BACKOFF.0;

@@ -68,6 +68,21 @@ pub struct Watch {
     ask: mpsc::Sender<()>,
     learners: u32,
     ended: bool,
+    overlap: Overlap,
+}
+
+/// Whether streams start one revision early; see [`Watch::with_idle_progress`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Overlap {
+    Never,
+    /// The next stream does.
+    Wanted,
+    /// The current stream does. Events before `from` are dropped.
+    Active {
+        from: i64,
+    },
+    /// The next stream cannot, because that revision has been compacted.
+    Compacted,
 }
 
 impl Watch {
@@ -87,6 +102,7 @@ impl Watch {
             ask,
             learners: 0,
             ended: false,
+            overlap: Overlap::Never,
         }
     }
 
@@ -94,6 +110,14 @@ impl Watch {
     #[must_use]
     pub fn with_leader(self) -> Watch {
         Watch { context: Context::none().with_leader(), ..self }
+    }
+
+    /// Gets progress on an idle cluster too. A member reports none to a watch that starts after its current revision,
+    /// as one does that has seen everything so far. So each stream starts one revision early, and the events of that
+    /// revision are dropped.
+    #[must_use]
+    pub fn with_idle_progress(self) -> Watch {
+        Watch { overlap: Overlap::Wanted, ..self }
     }
 
     /// Returns a handle for requesting progress. A request has no effect while many others are waiting.
@@ -142,7 +166,8 @@ impl Watch {
 
     async fn receive(&mut self) -> Result<Option<WatchResponse>, Error> {
         if self.open.is_none() {
-            self.open = Some(self.open().await?);
+            let start_revision = self.plan_start();
+            self.open = Some(self.open(start_revision).await?);
         }
         let Some(open) = &mut self.open else { return Ok(None) };
         loop {
@@ -160,9 +185,23 @@ impl Watch {
         }
     }
 
-    async fn open(&self) -> Result<Open, Error> {
+    /// Chooses the start revision of the next stream.
+    fn plan_start(&mut self) -> i64 {
+        let from = self.next_revision;
+        match self.overlap {
+            Overlap::Never => return from,
+            Overlap::Wanted | Overlap::Active { .. } if from > 1 => {
+                self.overlap = Overlap::Active { from };
+                return from - 1;
+            }
+            _ => self.overlap = Overlap::Wanted,
+        }
+        from
+    }
+
+    async fn open(&self, start_revision: i64) -> Result<Open, Error> {
         let (requests, outgoing) = mpsc::channel(OUTGOING_MAX);
-        let create = WatchCreateRequest { start_revision: self.next_revision, ..self.options.create.clone() };
+        let create = WatchCreateRequest { start_revision, ..self.options.create.clone() };
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         requests.try_send(create).map_err(|_| Error::unavailable("the request queue is full"))?;
         let answers = self.client.duplex(Outgoing(outgoing), self.context).await?;
@@ -172,6 +211,21 @@ impl Watch {
     /// Updates `next_revision` and merges fragments. Returns the answer if it is for the caller.
     fn take(&mut self, mut answer: WatchResponse) -> Option<WatchResponse> {
         let revision = answer.header.as_ref().map_or(0, |header| header.revision);
+        if let Overlap::Active { from } = self.overlap {
+            if answer.compact_revision == from {
+                // Only the additional revision is gone.
+                self.overlap = Overlap::Compacted;
+                self.open = None;
+                self.fragments.clear();
+                return None;
+            }
+            let had_events = !answer.events.is_empty();
+            answer.events.retain(|event| event.kv.as_ref().is_none_or(|kv| kv.mod_revision >= from));
+            // Without its events, the answer would pass for progress up to its header's revision.
+            if had_events && answer.events.is_empty() {
+                return None;
+            }
+        }
         if answer.canceled {
             self.ended = true;
             return Some(answer);
@@ -254,6 +308,30 @@ mod tests {
             ended = watch.next() => panic!("{ended:?}"),
             () = resumed => {}
         }
+    }
+
+    #[tokio::test]
+    async fn an_overlapping_start_neither_repeats_events_nor_fails_on_a_compaction() {
+        let client = Client::connect(Config::default()).await.unwrap();
+        let create = WatchCreateRequest { start_revision: 5, ..Default::default() };
+        let mut watch = Watch::new(&client, WatchOptions { create }).with_idle_progress();
+        let events = |revisions: &[i64]| {
+            let kv = |mod_revision: &i64| api::mvccpb::KeyValue {
+                mod_revision: *mod_revision,
+                ..Default::default()
+            };
+            let event = |revision| api::mvccpb::Event { kv: Some(kv(revision)), ..Default::default() };
+            WatchResponse { events: revisions.iter().map(event).collect(), ..Default::default() }
+        };
+        let compacted =
+            |compact_revision| WatchResponse { canceled: true, compact_revision, ..Default::default() };
+        assert_eq!(watch.plan_start(), 4);
+        assert_eq!(watch.take(events(&[4])), None);
+        assert_eq!(watch.take(events(&[4, 5, 6])), Some(events(&[5, 6])));
+        assert_eq!(watch.plan_start(), 6);
+        assert_eq!(watch.take(compacted(7)), None);
+        assert_eq!((watch.plan_start(), watch.plan_start()), (7, 6));
+        assert_eq!(watch.take(compacted(8)), Some(compacted(8)));
     }
 
     /// With a learner among the endpoints every second watch ended at once.

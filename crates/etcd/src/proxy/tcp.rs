@@ -1,7 +1,7 @@
 //! Forwards connections to one of several servers, byte by byte.
 //!
 //! - A server that cannot be reached gets no connections until it can be reached again. This is checked once
-//!   per interval.
+//!   per interval, and by each connection that finds no other server.
 //! - Connections go to the best priority (the lowest number) that has a reachable server. Among its servers
 //!   the choice is by weight, or in turn if they have none.
 //! - A connection takes two file descriptors. No more connections are accepted than there are descriptors
@@ -15,6 +15,7 @@ use client::srv::Srv;
 use rand::Rng;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::Failure;
@@ -116,17 +117,43 @@ impl Gateway {
         })
     }
 
-    async fn serve(&self, mut client: TcpStream) {
-        let mut server = loop {
-            let Some(remote) = self.pick(|below| rand::rng().random_range(0..below)) else { return };
+    /// Connects to an active server, or else to an inactive one that is back.
+    async fn connect(&self) -> Option<TcpStream> {
+        let mut untried: Vec<usize> = (0..self.remotes.len()).collect();
+        while let Some(remote) = self.pick(|below| rand::rng().random_range(0..below)) {
             match dial(&remote.address, DIAL_TIMEOUT).await {
-                Ok(server) => break server,
+                Ok(server) => return Some(server),
                 Err(error) => {
                     remote.is_inactive.store(true, Ordering::Relaxed);
                     self.logger.warn("deactivated endpoint", &self.fields(remote, error));
+                    untried.retain(|at| self.remotes[*at].address != remote.address);
                 }
             }
-        };
+        }
+        // All at once, so that a server that drops packets does not delay one that is back. Their failures were logged
+        // when they were deactivated.
+        let mut attempts = JoinSet::new();
+        for at in untried {
+            let address = self.remotes[at].address.clone();
+            attempts.spawn(async move { (at, dial(&address, DIAL_TIMEOUT).await) });
+        }
+        while let Some(attempt) = attempts.join_next().await {
+            if let Ok((at, Ok(server))) = attempt {
+                self.activate(&self.remotes[at]);
+                return Some(server);
+            }
+        }
+        None
+    }
+
+    fn activate(&self, remote: &Remote) {
+        if remote.is_inactive.swap(false, Ordering::Relaxed) {
+            self.logger.info("activated", &[("address", (&remote.address).into())]);
+        }
+    }
+
+    async fn serve(&self, mut client: TcpStream) {
+        let Some(mut server) = self.connect().await else { return };
         // If either side has already gone, copying ends at once.
         let _broken_or_not = tokio::io::copy_bidirectional(&mut client, &mut server).await;
     }
@@ -145,10 +172,7 @@ impl Gateway {
                 tokio::spawn(async move {
                     let remote = &gateway.remotes[at];
                     match dial(&remote.address, DIAL_TIMEOUT).await {
-                        Ok(_) => {
-                            remote.is_inactive.store(false, Ordering::Relaxed);
-                            gateway.logger.info("activated", &[("address", (&remote.address).into())]);
-                        }
+                        Ok(_) => gateway.activate(remote),
                         Err(error) => gateway.logger.warn(
                             "failed to activate endpoint (stay inactive for another interval)",
                             &gateway.fields(remote, error),

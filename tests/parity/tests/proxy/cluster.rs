@@ -11,7 +11,7 @@ use parity::semantics::target::{Metadata, ask_on, ask_on_with, connect};
 
 use super::{LIMIT, Proxy, scratch};
 
-fn run(work: impl Future<Output = ()>) {
+pub(crate) fn run(work: impl Future<Output = ()>) {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime starts");
     runtime.block_on(work);

@@ -4,7 +4,8 @@
 //!
 //! Reading order: this file, then the cases `PX-*`: `cases.rs` (which there are), `json.rs` (the JSON gateway),
 //! `keys.rs`, `watches.rs`, `others.rs` (behind `etcd grpc-proxy`), `tcp.rs` (behind `etcd gateway`). Then `leasing.rs`,
-//! `neighbours.rs`, `cluster.rs`, `guides.rs`, `growth.rs`.
+//! `neighbours.rs`, `cluster.rs`, `guides.rs`, `growth.rs`, `progress.rs`, `outages.rs`. Independent of these are
+//! `variables.rs` (`HTTPS_PROXY` and its relatives) and `http_forms.rs`.
 
 // Tests of processes wait and watch the clock.
 #![allow(clippy::disallowed_methods, reason = "processes are waited for")]
@@ -13,12 +14,16 @@ mod cases;
 mod cluster;
 mod growth;
 mod guides;
+mod http_forms;
 mod json;
 mod keys;
 mod leasing;
 mod neighbours;
 mod others;
+mod outages;
+mod progress;
 mod tcp;
+mod variables;
 mod watches;
 
 use std::path::Path;

@@ -4,6 +4,7 @@ use api::ErrorCode;
 use parity::semantics::answer::rev;
 use parity::semantics::request::{compact, put, watch};
 use parity::semantics::streams::{At, WatchOptions, response};
+use parity::semantics::target::Side;
 use parity::semantics::{Group, Outcome, Target, same};
 
 use super::cases::{Front, behind, directly};
@@ -30,7 +31,10 @@ async fn watchers_are_numbered_by_the_proxy_and_share_events(t: &Target, _: &Fro
     let event = format!("w=1@{revision} @{revision}");
     same("events", told, [format!("0 {event}"), format!("1 {event}")]).at("PX-042")?;
     stream.ask_progress();
-    stream.quiet().await.at("PX-043")?;
+    match t.side() {
+        Side::Go => stream.quiet().await.at("PX-043")?,
+        Side::Ours => stream.says(&format!("-1 @{revision}")).await.at("PX-043")?,
+    }
     stream.cancel(0);
     let answer = stream.message().await?;
     same("answer", (answer.watch_id, answer.canceled, answer.created), (0, true, false)).at("PX-044")

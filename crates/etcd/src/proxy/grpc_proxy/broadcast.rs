@@ -7,7 +7,7 @@
 //! - When the cluster ends a watch, only the watchers that this is about are told. The others get a new one.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use std::time::Duration;
 use api::ErrorCode;
 use api::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use client::{Watch, WatchOptions};
+use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 
@@ -45,25 +46,28 @@ struct Broadcast {
     is_current: Cell<bool>,
     watchers: RefCell<BTreeMap<u64, Rc<Watcher>>>,
     task: RefCell<Option<AbortHandle>>,
+    /// Asks the cluster for the progress of this watch.
+    progress: RefCell<Option<mpsc::Sender<()>>>,
 }
 
 impl Watches {
     /// Lets a watcher join an existing watch, or starts a new one. Returns the watcher's number.
-    pub(super) fn add(&self, proxy: &Rc<Proxy>, keys: &Keys, watcher: Watcher) -> u64 {
+    pub(super) fn add(&self, proxy: &Rc<Proxy>, keys: &Keys, watcher: Rc<Watcher>) -> u64 {
         let number = self.next_number.replace(self.next_number.get() + 1);
         let mut by_keys = self.by_keys.borrow_mut();
         let known = by_keys.entry(keys.clone()).or_default();
         let place = watcher.next.get();
         if let Some(broadcast) = known.iter().find(|broadcast| broadcast.suits(place)) {
-            broadcast.watchers.borrow_mut().insert(number, Rc::new(watcher));
+            broadcast.watchers.borrow_mut().insert(number, watcher);
             return number;
         }
         let broadcast = Rc::new(Broadcast {
             keys: keys.clone(),
             next: Cell::new(place),
             is_current: Cell::new(watcher.is_current()),
-            watchers: RefCell::new(BTreeMap::from([(number, Rc::new(watcher))])),
+            watchers: RefCell::new(BTreeMap::from([(number, watcher)])),
             task: RefCell::default(),
+            progress: RefCell::default(),
         });
         let task = tokio::task::spawn_local(run(proxy.clone(), broadcast.clone()));
         *broadcast.task.borrow_mut() = Some(task.abort_handle());
@@ -81,6 +85,14 @@ impl Watches {
             by_keys.remove(keys);
         }
         watcher
+    }
+
+    /// Asks the cluster for the progress of the watches of these keys, once for each.
+    pub(super) fn request_progress<'a>(&self, keys: impl Iterator<Item = &'a Keys>) {
+        let by_keys = self.by_keys.borrow();
+        let distinct: BTreeSet<&Keys> = keys.collect();
+        let watches = distinct.into_iter().filter_map(|keys| by_keys.get(keys)).flatten();
+        watches.for_each(|broadcast| broadcast.request_progress());
     }
 
     /// Hands the watchers of a watch to another one of the same keys, if one suits them.
@@ -135,6 +147,13 @@ impl Broadcast {
     fn suits(&self, place: i64) -> bool {
         let next = self.next.get();
         next == place || next < place && self.is_current.get()
+    }
+
+    fn request_progress(&self) {
+        if let Some(progress) = &*self.progress.borrow() {
+            // While the queue is full, earlier requests are still waiting.
+            let _or_waiting = progress.try_send(());
+        }
     }
 
     /// Whether the watch has watchers. If not, its task is ended.
@@ -205,8 +224,8 @@ async fn run(proxy: Rc<Proxy>, broadcast: Rc<Broadcast>) {
             prev_kv: true,
             ..Default::default()
         };
-        let mut watch = Watch::new(&client, WatchOptions { create }).with_leader();
-        let progress = watch.progress_handle();
+        let mut watch = Watch::new(&client, WatchOptions { create }).with_leader().with_idle_progress();
+        *broadcast.progress.borrow_mut() = Some(watch.progress_handle());
         let over = loop {
             let mut next = pin!(watch.next());
             let answer = loop {
@@ -215,9 +234,8 @@ async fn run(proxy: Rc<Proxy>, broadcast: Rc<Broadcast>) {
                 }
                 match timeout(SILENCE, &mut next).await {
                     Ok(answer) => break answer,
-                    // The cluster answers once there is nothing left to replay. While the queue is full,
-                    // earlier requests are still waiting.
-                    Err(_) => _ = progress.try_send(()),
+                    // The cluster answers once there is nothing left to replay.
+                    Err(_) => broadcast.request_progress(),
                 }
             };
             match answer {

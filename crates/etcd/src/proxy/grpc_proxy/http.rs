@@ -47,7 +47,10 @@ pub(super) async fn answer_plain(proxy: &Rc<Proxy>, request: Request, tell: &imp
     http::send_plain(answer(proxy, request).await, is_head, &permits, tell).await;
 }
 
-async fn answer(proxy: &Rc<Proxy>, request: Request) -> Response {
+async fn answer(proxy: &Rc<Proxy>, mut request: Request) -> Response {
+    if let Some(response) = http::admit(&mut request).or_else(|| http::redirect(&request, &[])) {
+        return response;
+    }
     let path = request.uri().path();
     let is_health = path == "/health" || path == "/proxy/health";
     if let Some(refused) = http::unless_get(&request).filter(|_| is_health) {
@@ -77,7 +80,7 @@ async fn health(proxy: &Proxy) -> Result<(), String> {
 async fn own_health(proxy: &Proxy) -> Result<(), String> {
     let Some(client) = &proxy.own_client else { return Err("no connection to proxy".into()) };
     match client.call(probe(), Context::timeout(READ_TIMEOUT)).await {
-        Err(error) if !error.is(api::ErrorCode::PermissionDenied) => {
+        Err(error) if !kv::is_unauthorized(&error) => {
             return Err(format!("GET ERROR:{error}"));
         }
         _ => {}
@@ -99,9 +102,11 @@ async fn watch(client: &Client) -> Result<(), Error> {
 
 /// The metrics of one member: the one chosen at the start, or the next one that answers.
 async fn metrics_of_cluster(proxy: &Proxy) -> Response {
-    let endpoints = proxy.client().endpoints();
-    for at in 0..endpoints.len() {
-        let endpoint = &endpoints[(proxy.chosen + at) % endpoints.len()];
+    let mut endpoints = proxy.client.endpoints();
+    let first = proxy.chosen % endpoints.len().max(1);
+    endpoints.rotate_left(first);
+    endpoints.sort_by_key(|endpoint| proxy.client.is_unresponsive(endpoint));
+    for endpoint in &endpoints {
         let scheme = if proxy.dials_tls { "https" } else { "http" };
         let url =
             if endpoint.starts_with("http") { endpoint.clone() } else { format!("{scheme}://{endpoint}") };

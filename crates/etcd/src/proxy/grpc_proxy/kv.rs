@@ -1,11 +1,11 @@
 //! Calls about keys. They use the cache, and add and remove the prefix of the namespace.
 
+use api::ErrorCode;
 use api::Status;
 use api::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
     RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse, request_op,
 };
-use api::{ErrorCode, error::Code};
 use bytes::{BufMut, Bytes, BytesMut};
 use client::{Client, Context, Error, Rpc};
 use prost::Message;
@@ -266,9 +266,15 @@ pub(super) async fn check(
     context: Context,
 ) -> Result<(), String> {
     match read(proxy, client, request, context).await {
-        Err(error) if error.code() != Code::PermissionDenied => Err(error.to_string()),
+        Err(error) if !is_unauthorized(&error) => Err(error.to_string()),
         _ => Ok(()),
     }
+}
+
+/// Whether a read was rejected only because the proxy has no user. Members check that after they have confirmed the
+/// quorum, so this response shows a healthy cluster as well as a value does.
+pub(super) fn is_unauthorized(error: &Error) -> bool {
+    error.is(ErrorCode::PermissionDenied) || error.is(ErrorCode::UserEmpty)
 }
 
 #[cfg(test)]

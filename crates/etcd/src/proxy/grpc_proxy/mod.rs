@@ -6,7 +6,7 @@
 //!
 //! Reading order: this file (flags, and what all connections share), `checks.rs`, `start.rs`, `link.rs` (a
 //! client's connection), `service.rs` (calls by method), `kv.rs` with `cache.rs`, `namespace.rs` and
-//! `leasing`, `watch.rs` with `broadcast.rs`, `lease.rs`, `members.rs`, `http.rs`.
+//! `leasing`, `watch.rs` with `broadcast.rs` and `progress.rs`, `lease.rs`, `members.rs`, `http.rs`.
 
 mod broadcast;
 mod cache;
@@ -18,6 +18,7 @@ mod leasing;
 mod link;
 mod members;
 mod namespace;
+mod progress;
 mod service;
 mod start;
 mod watch;

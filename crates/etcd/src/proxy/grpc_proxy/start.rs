@@ -247,6 +247,7 @@ async fn run(
         Ok(proxy) => Rc::new(proxy),
         Err(error) => return Failure::Error(error),
     };
+    spawn_local(proxy.client().monitor_endpoints());
     if proxy.is_ordered {
         recover_order(&proxy).await;
     }

@@ -7,7 +7,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 use api::ErrorCode;
 use api::Status;
@@ -15,34 +15,59 @@ use api::error::Code;
 use api::etcdserverpb::watch_create_request::FilterType;
 use api::etcdserverpb::watch_request::RequestUnion;
 use api::etcdserverpb::{RangeRequest, ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
+use api::mvccpb::Event;
 use api::mvccpb::event::EventType;
 use bytes::Bytes;
 use client::Client;
 use prost::Message;
 use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
 
 use super::cache::Keys;
 use super::kv;
 use super::link::{Caller, Inbox};
+use super::progress::{Progress, WHOLE_STREAM};
 use super::service::{read, without_code};
 
 /// Id in answers about watchers that were not created.
 const NO_WATCHER: i64 = -1;
 /// Most bytes that may wait for a client to read them.
 const BEHIND_MAX_BYTES: usize = 64 << 20;
+/// Most bytes of events that may be held back for a progress response.
+const HELD_MAX_BYTES: usize = BEHIND_MAX_BYTES / 8;
 
 /// The stream to a client, which its watchers send to.
 pub(super) struct Outlet {
     caller: Caller,
     /// Why the stream has to end, once it has.
     over: RefCell<Option<Status>>,
-    ended: Notify,
+    /// Notified when the stream has to end, and when a watcher has moved while `awaits_progress` is set.
+    moved: Notify,
+    awaits_progress: Cell<bool>,
+    /// The highest revision in a progress response so far.
+    announced: Cell<i64>,
+    held: RefCell<Option<Held>>,
+}
+
+/// Events that wait until a progress response for an earlier revision has been sent; see `progress.rs`.
+#[derive(Default)]
+struct Held {
+    after: i64,
+    responses: Vec<[Bytes; 2]>,
+    bytes: usize,
 }
 
 /// One watcher of a client.
 pub(super) struct Watcher {
     pub(super) outlet: Rc<Outlet>,
     id: i64,
+    pub(super) keys: Keys,
+    /// As the client gave it. Like a member, the proxy reports no progress before the store has reached it.
+    start_revision: i64,
+    /// The highest revision that the cluster has reported as this watcher's progress.
+    progressed: Cell<i64>,
+    /// Whether the cluster has answered a progress request since the stream's current round began.
+    pub(super) is_confirmed: Cell<bool>,
     /// The lowest revision that the watcher was not told of yet.
     pub(super) next: Cell<i64>,
     header: Cell<Option<ResponseHeader>>,
@@ -65,38 +90,76 @@ pub(super) struct Encoded(Vec<((Wants, i64), Option<Bytes>)>);
 /// A client's stream. Its watchers are removed when it is dropped.
 struct Stream {
     outlet: Rc<Outlet>,
-    watchers: BTreeMap<i64, (Keys, u64)>,
+    watchers: BTreeMap<i64, Registration>,
     next_id: i64,
+    progress: Progress,
+}
+
+/// Where a watcher is found among the proxy's watches.
+struct Registration {
+    keys: Keys,
+    number: u64,
+    /// Dangles once the cluster has cancelled the watcher.
+    watcher: Weak<Watcher>,
 }
 
 /// Serves a client's stream of watches.
 pub(super) async fn serve(caller: Caller, inbox: &Inbox) {
-    let outlet = Rc::new(Outlet { caller, over: RefCell::default(), ended: Notify::new() });
-    let mut stream = Stream { outlet: outlet.clone(), watchers: BTreeMap::new(), next_id: 0 };
+    let outlet = Rc::new(Outlet {
+        caller,
+        over: RefCell::default(),
+        moved: Notify::new(),
+        awaits_progress: Cell::new(false),
+        announced: Cell::new(0),
+        held: RefCell::default(),
+    });
+    let mut stream = Stream {
+        outlet: outlet.clone(),
+        watchers: BTreeMap::new(),
+        next_id: 0,
+        progress: Progress::default(),
+    };
     loop {
+        let deadline = stream.progress.deadline();
         tokio::select! {
             message = outlet.caller.next(inbox) => match message {
                 Some(message) => stream.take(message).await,
                 None => outlet.end(Status::new(Code::Canceled, "context canceled")),
             },
-            () = outlet.ended.notified() => {}
+            () = outlet.moved.notified() => {}
+            () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {}
         }
         let over = outlet.over.borrow_mut().take();
         if let Some(status) = over {
             return outlet.caller.finish(Err(status));
         }
+        stream.advance_progress();
     }
 }
 
 impl Stream {
+    fn advance_progress(&mut self) {
+        if !self.progress.is_idle() {
+            let watchers: Vec<_> = self.watchers.values().filter_map(|it| it.watcher.upgrade()).collect();
+            self.progress.advance(self.outlet.caller.proxy(), &self.outlet, &watchers);
+        }
+        self.outlet.awaits_progress.set(!self.progress.is_idle());
+    }
+
     async fn take(&mut self, message: Bytes) {
         match read::<WatchRequest>(&self.outlet.caller, message) {
             Err(status) => self.outlet.end(status),
             Ok(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }) => {
+                // The revision that events are held for may not suit the new watcher.
+                self.outlet.release();
                 self.create(create).await;
             }
             Ok(WatchRequest { request_union: Some(RequestUnion::CancelRequest(cancel)) }) => {
+                self.outlet.release();
                 self.cancel(cancel.watch_id);
+            }
+            Ok(WatchRequest { request_union: Some(RequestUnion::ProgressRequest(_)) }) => {
+                self.progress.request()
             }
             Ok(other) => {
                 let fields = [("request", format!("{other:?}").into())];
@@ -131,9 +194,14 @@ impl Stream {
         }
         let has = |filter: FilterType| create.filters.contains(&(filter as i32));
         let next = if start_revision == 0 { header.revision + 1 } else { start_revision };
-        let watcher = Watcher {
+        let keys = (key, range_end);
+        let watcher = Rc::new(Watcher {
             outlet: self.outlet.clone(),
             id: self.next_id,
+            keys: keys.clone(),
+            start_revision,
+            progressed: Cell::new(0),
+            is_confirmed: Cell::new(false),
             next: Cell::new(next),
             header: Cell::new(Some(header)),
             wants_progress: create.progress_notify,
@@ -142,13 +210,13 @@ impl Stream {
                 deletes: !has(FilterType::Nodelete),
                 previous: create.prev_kv,
             },
-        };
+        });
         self.next_id += 1;
         let (header, watch_id) = (Some(header), watcher.id);
         self.outlet.send(&WatchResponse { header, watch_id, created: true, ..Default::default() });
-        let (proxy, keys) = (self.outlet.caller.proxy(), (key, range_end));
-        let number = proxy.watches.add(proxy, &keys, watcher);
-        self.watchers.insert(watch_id, (keys, number));
+        let proxy = self.outlet.caller.proxy();
+        let number = proxy.watches.add(proxy, &keys, watcher.clone());
+        self.watchers.insert(watch_id, Registration { keys, number, watcher: Rc::downgrade(&watcher) });
     }
 
     /// Checks whether the caller may read the keys. Returns the header of the read that shows it.
@@ -172,7 +240,7 @@ impl Stream {
     }
 
     fn cancel(&mut self, watch_id: i64) {
-        let Some((keys, number)) = self.watchers.remove(&watch_id) else { return };
+        let Some(Registration { keys, number, .. }) = self.watchers.remove(&watch_id) else { return };
         // If the cluster has cancelled the watcher, it is already gone and its client was told.
         if let Some(watcher) = self.outlet.caller.proxy().watches.remove(&keys, number) {
             let header = watcher.header.get();
@@ -183,7 +251,7 @@ impl Stream {
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        for (keys, number) in self.watchers.values() {
+        for Registration { keys, number, .. } in self.watchers.values() {
             self.outlet.caller.proxy().watches.remove(keys, *number);
         }
     }
@@ -202,10 +270,49 @@ impl Outlet {
         }
     }
 
+    pub(super) fn send_progress(&self, response: &WatchResponse) {
+        self.announced.set(response.header.map_or(0, |header| header.revision).max(self.announced.get()));
+        self.send(response);
+    }
+
+    /// The highest revision in a progress response so far.
+    pub(super) fn announced(&self) -> i64 {
+        self.announced.get()
+    }
+
+    /// Holds back the events after a revision until [`Outlet::release`].
+    pub(super) fn hold_after(&self, revision: i64) {
+        *self.held.borrow_mut() = Some(Held { after: revision, ..Held::default() });
+    }
+
+    pub(super) fn held_after(&self) -> Option<i64> {
+        self.held.borrow().as_ref().map(|held| held.after)
+    }
+
+    /// Queues a response behind those that are held back. If these take too much memory, all are sent.
+    fn send_later(&self, pieces: [Bytes; 2]) {
+        let bytes = {
+            let mut held = self.held.borrow_mut();
+            let held = held.as_mut().expect("events are being held back");
+            held.bytes += pieces.iter().map(Bytes::len).sum::<usize>();
+            held.responses.push(pieces);
+            held.bytes
+        };
+        if bytes > HELD_MAX_BYTES {
+            self.release();
+        }
+    }
+
+    /// Sends the events that were held back, and holds back no more.
+    pub(super) fn release(&self) {
+        let responses = self.held.take().map(|held| held.responses).unwrap_or_default();
+        responses.into_iter().for_each(|pieces| self.send_pieces(pieces));
+    }
+
     /// Ends the stream; the first reason counts.
     fn end(&self, status: Status) {
         self.over.borrow_mut().get_or_insert(status);
-        self.ended.notify_one();
+        self.moved.notify_one();
     }
 
     /// Called when the cluster refuses the token. Clients log in again for the next stream, and go on from where they
@@ -242,41 +349,84 @@ impl Watcher {
         (self.outlet.caller.client.clone(), self.token().into())
     }
 
+    /// The revision up to which it has been sent everything, as far as the cluster has confirmed that.
+    pub(super) fn position(&self) -> i64 {
+        self.progressed.get().max(self.next.get() - 1)
+    }
+
+    /// The header of the latest response about it.
+    pub(super) fn header(&self) -> ResponseHeader {
+        self.header.get().unwrap_or_default()
+    }
+
     /// Sends the part of an answer that the watcher wants.
     pub(super) fn tell(&self, answer: &WatchResponse, encoded: &mut Encoded) {
-        let revision = answer.header.map_or(0, |header| header.revision);
-        let head = WatchResponse {
-            header: answer.header,
-            watch_id: self.id,
-            canceled: answer.canceled,
-            compact_revision: answer.compact_revision,
-            // Clients derive the reason from the revision.
-            cancel_reason: if answer.compact_revision == 0 {
-                answer.cancel_reason.clone()
-            } else {
-                String::new()
-            },
-            ..Default::default()
-        };
-        let events = if answer.events.is_empty() {
-            let is_progress = !answer.canceled;
-            if is_progress && (!self.wants_progress || revision + 1 < self.next.get()) {
-                return;
-            }
-            Bytes::new()
+        if answer.canceled {
+            self.tell_canceled(answer);
+        } else if answer.events.is_empty() {
+            self.tell_progress(answer);
         } else {
-            let from = self.next.get();
-            let last =
-                answer.events.last().and_then(|event| event.kv.as_ref()).map_or(0, |kv| kv.mod_revision);
-            self.next.set(from.max(last + 1));
-            match encoded.events(answer, self.wants, from) {
-                Some(events) => events,
-                None => return,
-            }
-        };
-        self.header.set(answer.header);
-        self.outlet.send_pieces([head.encode_to_vec().into(), events]);
+            self.tell_events(answer, encoded);
+        }
+        if self.outlet.awaits_progress.get() {
+            self.outlet.moved.notify_one();
+        }
     }
+
+    fn head(&self, answer: &WatchResponse) -> WatchResponse {
+        WatchResponse { header: answer.header, watch_id: self.id, ..Default::default() }
+    }
+
+    fn tell_canceled(&self, answer: &WatchResponse) {
+        let compact_revision = answer.compact_revision;
+        // Clients derive the reason from the revision.
+        let cancel_reason = if compact_revision == 0 { answer.cancel_reason.clone() } else { String::new() };
+        self.outlet.release();
+        self.outlet.send(&WatchResponse {
+            canceled: true,
+            compact_revision,
+            cancel_reason,
+            ..self.head(answer)
+        });
+    }
+
+    fn tell_progress(&self, answer: &WatchResponse) {
+        let revision = answer.header.map_or(0, |header| header.revision);
+        if revision < self.position().max(self.start_revision) {
+            return;
+        }
+        self.progressed.set(revision);
+        self.header.set(answer.header);
+        if answer.watch_id == WHOLE_STREAM {
+            // The proxy has asked for this one, perhaps for another client.
+            self.is_confirmed.set(true);
+        } else if self.wants_progress && self.outlet.held_after().is_none() {
+            self.outlet.send_progress(&self.head(answer));
+        }
+    }
+
+    fn tell_events(&self, answer: &WatchResponse, encoded: &mut Encoded) {
+        let from = self.next.get();
+        self.next.set(from.max(answer.events.last().map_or(0, revision_of) + 1));
+        let head = || Bytes::from(self.head(answer).encode_to_vec());
+        let Some(limit) = self.outlet.held_after() else {
+            let Some(events) = encoded.events(answer, self.wants, from) else { return };
+            self.header.set(answer.header);
+            return self.outlet.send_pieces([head(), events]);
+        };
+        let due = answer.events.iter().take_while(|event| revision_of(event) <= limit).cloned().collect();
+        let due = WatchResponse { events: due, ..Default::default() };
+        if let Some(events) = Encoded::default().events(&due, self.wants, from) {
+            self.outlet.send_pieces([head(), events]);
+        }
+        if let Some(events) = encoded.events(answer, self.wants, from.max(limit + 1)) {
+            self.outlet.send_later([head(), events]);
+        }
+    }
+}
+
+fn revision_of(event: &Event) -> i64 {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
 impl Encoded {
@@ -304,7 +454,7 @@ impl Encoded {
 
 #[cfg(test)]
 mod tests {
-    use api::mvccpb::{Event, KeyValue};
+    use api::mvccpb::KeyValue;
 
     use super::*;
 
