@@ -53,9 +53,9 @@ fn uses(line: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// The floors from top to bottom, from the rows "| `name` | ..." below the heading "Floors".
+/// The floors from top to bottom, from the rows "| `name` | ..." below the heading "Layers".
 fn table(architecture: &str) -> Vec<String> {
-    let section = architecture.lines().skip_while(|line| *line != "## Floors").skip(1);
+    let section = architecture.lines().skip_while(|line| *line != "## Layers").skip(1);
     let rows = section.take_while(|line| !line.starts_with("## "));
     rows.filter_map(|line| Some(line.strip_prefix("| `")?.split_once('`')?.0.to_owned())).collect()
 }
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     const TABLE: &str =
-        "## Floors\n\n| floor | what |\n|---|---|\n| `main` | a |\n| `net` | b |\n\n## Rest\n| `c` | d |\n";
+        "## Layers\n\n| floor | what |\n|---|---|\n| `main` | a |\n| `net` | b |\n\n## Rest\n| `c` | d |\n";
 
     fn findings(main: &str, net: &str) -> Vec<String> {
         let sources = [
