@@ -1,0 +1,53 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ci-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    # The tests compare with Debian 12's etcd package, and need loop devices and network namespaces.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --volume /dev:/dev
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The package version is derived from the history.
+          fetch-depth: 0
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26"
+          cache: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - name: Install Java, Python and the Rust linters
+        run: |
+          apt-get update -q
+          apt-get install -y -q --no-install-recommends default-jdk-headless maven python3
+          rustup component add clippy rustfmt
+          git config --global --add safe.directory "$PWD"
+      - run: bash .ci/run
+
+  advisories:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          arguments: --workspace
+          command: check advisories

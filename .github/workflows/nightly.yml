@@ -1,0 +1,47 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  simulator:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup default 1.95
+      - name: Run 5,000 seeds that no earlier night has run
+        run: |
+          first=$((1000000 + GITHUB_RUN_NUMBER * 5000))
+          cargo xtask sim --seeds "$first..$((first + 5000))"
+      - name: Check that every planted fault is still found
+        run: cargo xtask sim --mutants
+
+  fuzz:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup default 1.95
+      # AFL++ cannot see crashes that the kernel pipes to a program.
+      - run: sudo sysctl kernel.core_pattern=core
+      - run: cargo xtask fuzz --minutes 20
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: fuzz-corpus
+          path: tests/fuzz/corpus
+
+  advisories:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          arguments: --workspace
+          command: check advisories
