@@ -215,6 +215,7 @@ fn the_timeline_of_an_emptied_cluster_must_be_selected_explicitly() {
     site.put_keys(0..2);
     site.save(&[]);
     assert_eq!(site.restore(&["--time=0s ago"]).code, 1);
+    assert!(site.verify().stderr.contains("a restore needs --timeline"));
     let rejected = site.restore(&[]);
     let choices = rejected.stderr.lines().filter(|line| line.starts_with("  --timeline "));
     let restore =

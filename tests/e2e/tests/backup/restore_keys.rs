@@ -82,7 +82,8 @@ fn existing_keys_are_overwritten_only_on_request_and_only_if_unchanged() {
     site.ctl(&["del", "/app/c", "/app/e"]).ok();
     let arguments = ["backup", "restore", &site.backup, "--prefix=/app/", "--revision=5", "--overwrite"];
     let mut command = etcdctl(&site.member.endpoint(), &arguments);
-    let mut child = Killed(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
+    let mut child =
+        Killed(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
     let mut stdout = BufReader::new(child.0.stdout.take().unwrap());
     let totals = (&mut stdout).lines().map(Result::unwrap).find(|line| line.contains(" to create"));
     assert!(totals.unwrap().starts_with("2 to create, 2 to overwrite"));

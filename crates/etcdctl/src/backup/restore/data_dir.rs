@@ -12,7 +12,7 @@ use super::replay::{Replayed, replay};
 use super::target::Target;
 use super::time::precise;
 use super::warn;
-use crate::backup::checkpoint::AuthState;
+use crate::backup::checkpoint::{AuthState, Checkpoint};
 
 /// What to do if the snapshot has authentication disabled although the cluster had it enabled later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,11 +133,13 @@ fn auth_source(
         }
         return Ok(AuthSource::Doubtful("it was enabled later".into()));
     }
-    Ok(match unreadable {
-        Some(bad) => {
-            AuthSource::Doubtful(format!("a later snapshot may have had it enabled ({})", bad.message))
+    let reason = match (unreadable, &timeline.checkpoint) {
+        (Some(bad), _) => format!("a later snapshot may have had it enabled ({})", bad.message),
+        (None, _) if recorded.is_some() => return Ok(AuthSource::Base),
+        (None, Some(Checkpoint { auth: Some(_), revision, .. })) => {
+            format!("the backup last checked the setting at revision {revision}")
         }
-        None if recorded.is_some() => AuthSource::Base,
-        None => AuthSource::Doubtful("this backup does not record whether it was enabled later".into()),
-    })
+        (None, _) => "this backup does not record whether it was enabled later".to_owned(),
+    };
+    Ok(AuthSource::Doubtful(reason))
 }

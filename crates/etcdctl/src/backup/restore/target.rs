@@ -38,6 +38,10 @@ pub(crate) struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
+    fn latest(timeline: &'a Timeline) -> Target<'a> {
+        Target { is_latest: true, ..Target::at_revision(timeline, timeline.latest_revision()) }
+    }
+
     fn at_revision(timeline: &'a Timeline, revision: i64) -> Target<'a> {
         Target { timeline, point: RestorePoint { revision, time: None }, is_latest: false }
     }
@@ -70,10 +74,7 @@ pub(crate) fn select<'a>(
     wanted: Wanted,
 ) -> Result<Target<'a>, Exit> {
     let target = match wanted {
-        Wanted::Latest => {
-            let timeline = timelines.last().expect("there is a timeline");
-            Target { is_latest: true, ..Target::at_revision(timeline, timeline.latest_revision()) }
-        }
+        Wanted::Latest => Target::latest(timelines.last().expect("there is a timeline")),
         Wanted::Revision(revision) => {
             Target::at_revision(with_revision(reader, timelines, revision)?, revision)
         }
@@ -90,6 +91,14 @@ pub(crate) fn select<'a>(
         warn(&format!("the backup has {} timelines{of}; using {name}. {}", lives.len(), choices(timelines)));
     }
     Ok(target)
+}
+
+/// Warns if a restore without `--timeline` would reject the newest of several timelines.
+pub(crate) fn warn_of_emptied_cluster(reader: &Reader, timelines: &[Timeline]) {
+    let Some(newest) = timelines.last() else { return };
+    if let Err(exit) = reject_emptied_cluster(reader, timelines, Target::latest(newest), Wanted::Latest) {
+        warn(&format!("a restore needs --timeline, because {}", exit.message.unwrap_or_default()));
+    }
 }
 
 fn first_revision(life: &Life) -> i64 {
@@ -193,7 +202,9 @@ fn position_at(reader: &Reader, timeline: &Timeline, time: i64) -> Result<Positi
     let life = &timeline.life;
     let snapshots = life.full.iter().map(|full| (full.at, full.revision));
     let files = life.changes.iter().map(|file| (file.at, file.last));
-    let checkpoint = timeline.checkpoint.as_ref().map(|checkpoint| (checkpoint.time_ms, checkpoint.revision));
+    // A checkpoint's time precedes the read of its revision, so it is used only to notice that the newest files are lost.
+    let checkpoint = timeline.checkpoint.iter().filter(|checkpoint| checkpoint.revision > life.last());
+    let checkpoint = checkpoint.map(|checkpoint| (checkpoint.time_ms, checkpoint.revision));
     let recorded = snapshots.chain(files).chain(checkpoint).filter(|(at, _)| *at <= time);
     let mut revision = recorded.map(|(_, revision)| revision).max().unwrap_or(0);
     let (mut next, mut unreadable) = (None::<Change>, None);
@@ -283,6 +294,7 @@ mod tests {
     use super::super::reader::tests::{Fixture, change};
     use super::*;
     use crate::backup::Full;
+    use crate::backup::checkpoint::Checkpoint;
 
     fn backup() -> Fixture {
         let mut backup = Fixture::new();
@@ -325,6 +337,17 @@ mod tests {
         backup.life.changes[0].term += 1;
         assert!(position(&backup, 215).unwrap_err().message.unwrap().ends_with("--revision 10"));
         assert_eq!(position(&backup, 300), Ok((12, false)));
+    }
+
+    #[test]
+    fn a_checkpoint_selects_a_revision_only_if_its_file_is_lost() {
+        let backup = backup();
+        let at_215 = |revision| {
+            let checkpoint = Some(Checkpoint { revision, time_ms: 215, ..Checkpoint::default() });
+            let timeline = Timeline { life: backup.life.clone(), checkpoint };
+            position_at(&backup.reader, &timeline, 215).unwrap().revision
+        };
+        assert_eq!([at_215(12), at_215(13)], [11, 13]);
     }
 
     #[test]

@@ -27,7 +27,8 @@ fn run(invocation: &Invocation) -> Outcome {
     let reader = Reader::new(existing(invocation)?, &std::env::temp_dir())?;
     let timelines = reader.timelines()?;
     let (mut files, mut problems) = (0, 0);
-    for timeline in target::filter(&timelines, timeline_flag(invocation))? {
+    let timelines = target::filter(&timelines, timeline_flag(invocation))?;
+    for timeline in timelines {
         let life = &timeline.life;
         let (snapshots, changes) =
             (counted(life.full.len(), "full snapshot"), counted(life.changes.len(), "change file"));
@@ -37,6 +38,7 @@ fn run(invocation: &Invocation) -> Outcome {
         files += report.files;
         problems += report.problems.len();
     }
+    target::warn_of_emptied_cluster(&reader, timelines);
     match (files, problems) {
         (0, _) => Err(Exit::error("there is no backup here")),
         (1, 0) => out("1 file is intact\n"),
