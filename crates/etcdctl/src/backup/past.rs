@@ -76,13 +76,20 @@ pub(crate) fn restorable_ranges_with_history(
     life: &Life,
     oldest_revision: impl Fn(&Full) -> i64,
 ) -> Vec<RestorableRange> {
-    let from_snapshot = |full: &Full| {
-        let last = reach(life, full);
-        let applied = life.changes.iter().filter(|changes| (full.revision..=last).contains(&changes.last));
-        let until = applied.map(|changes| changes.at).fold(full.at, i64::max);
-        RestorableRange { first: oldest_revision(full), last, since: full.at, until }
-    };
-    let mut ranges: Vec<_> = life.full.iter().map(from_snapshot).collect();
+    let mut ranges: Vec<RestorableRange> = Vec::new();
+    for full in &life.full {
+        // Snapshots on one chain of change files share its end, so each chain is walked only once.
+        let (last, until) = match ranges.last().filter(|previous| full.revision <= previous.last) {
+            Some(previous) => (previous.last, previous.until),
+            None => {
+                let last = reach(life, full);
+                let applied = life.changes.iter().filter(|file| (full.revision..=last).contains(&file.last));
+                (last, applied.map(|file| file.at).fold(full.at, i64::max))
+            }
+        };
+        let first = oldest_revision(full);
+        ranges.push(RestorableRange { first, last, since: full.at, until: until.max(full.at) });
+    }
     ranges.retain(|range| range.first <= range.last);
     ranges.sort_by_key(|range| (range.first, range.since));
     ranges.dedup_by(|next, merged| {
