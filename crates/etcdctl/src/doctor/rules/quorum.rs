@@ -35,7 +35,7 @@ pub(super) fn check(cluster: &Cluster) -> Option<Finding> {
         format!("{} has the most complete log of the responding members", best.member.name)
     } else {
         format!(
-            "{} has committed the most, but only etcdutl check shows which log is longest",
+            "None has committed more than {}, but only etcdutl check shows which log is the most complete",
             best.member.name
         )
     };
