@@ -270,10 +270,10 @@ impl Db {
         self.remap(needed)
     }
 
-    /// Reserves blocks for the first `target` bytes. The first call also fills holes that another program has
-    /// left.
+    /// Reserves blocks for the first `target` bytes. This also fills holes that another program has left, but
+    /// none beyond `target`: the sparse end of a file may be larger than the free space.
     fn allocate(&mut self, target: u64) -> Result<()> {
-        let target = target.max(if self.reserved == 0 { self.len } else { self.reserved });
+        let target = target.max(self.reserved);
         match self.shared.file.allocate(self.reserved, target - self.reserved) {
             Ok(()) => {
                 self.reserved = target;

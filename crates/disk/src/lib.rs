@@ -7,7 +7,7 @@
 //!
 //! What it must not know: any file format, that etcd exists, what time it is.
 //!
-//! Reading order: this file, `os.rs`, `map.rs` (nearly all `unsafe` of the repository), `mem.rs` and what is
+//! Reading order: this file, `os.rs`, `space.rs`, `map.rs` (nearly all `unsafe` of the repository), `mem.rs` and what is
 //! under it.
 //!
 //! # What is durable after what
@@ -25,6 +25,7 @@ use std::sync::Arc;
 pub mod map;
 pub mod mem;
 pub mod os;
+mod space;
 
 /// How [`Disk::open`] treats a name that exists, or does not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,8 +101,12 @@ impl Error {
 
     /// Whether there was no room: disk or quota full.
     pub fn is_no_space(&self) -> bool {
-        matches!(self.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        is_no_space(&self.source)
     }
+}
+
+fn is_no_space(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 impl fmt::Display for Error {
@@ -144,7 +149,8 @@ pub trait Disk: Send + Sync + fmt::Debug {
     fn remove_dir_all(&self, path: &Path) -> Result<()>;
     /// Makes the names in a directory durable.
     fn sync_dir(&self, path: &Path) -> Result<()>;
-    /// Bytes that can still be allocated on the file system that holds `path`.
+    /// Bytes that this process can still allocate in the directory `path`; `u64::MAX` if the file system reports no
+    /// limit.
     fn free_bytes(&self, path: &Path) -> Result<u64>;
 }
 
@@ -202,7 +208,7 @@ pub trait File: Send + Sync + fmt::Debug {
     fn set_len(&self, len: u64) -> Result<()>;
     /// Reserves blocks for the range and extends the length to its end if it was shorter. Afterwards writes
     /// into the range do not fail for lack of room. If there is no room, fails with `StorageFull` and leaves
-    /// the file unchanged.
+    /// the length and contents unchanged. Blocks that the file already has need no free space.
     fn allocate(&self, offset: u64, len: u64) -> Result<()>;
     /// Starts writing the range to the device and waits until the device has it; no durability promised.
     fn start_write_back(&self, offset: u64, len: u64) -> Result<()>;

@@ -17,6 +17,7 @@
 use std::ffi::CString;
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::fd::{AsRawFd, FromRawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -205,14 +206,88 @@ pub(crate) fn lock_open_file_description(file: &File) -> io::Result<()> {
     retry(|| unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &raw mut lock) })
 }
 
-/// Bytes that an ordinary process can still allocate on the file system that holds `path`.
-pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
+/// The block counts of a file system.
+pub(crate) struct BlockCounts {
+    /// Bytes per block.
+    pub(crate) size: u64,
+    pub(crate) total: u64,
+    pub(crate) free: u64,
+    /// Free blocks that an unprivileged process may allocate.
+    pub(crate) available: u64,
+    pub(crate) is_btrfs: bool,
+}
+
+/// `statfs(2)` of the file system that holds `path`.
+pub(crate) fn block_counts(path: &Path) -> io::Result<BlockCounts> {
+    const BTRFS_SUPER_MAGIC: u32 = 0x9123_683e;
     let path = CString::new(path.as_os_str().as_bytes())?;
-    // SAFETY: `statvfs` consists of plain integers, for which zero is a valid value.
-    let mut answer: libc::statvfs64 = unsafe { std::mem::zeroed() };
+    // SAFETY: `statfs` consists of plain integers, for which zero is a valid value.
+    let mut answer: libc::statfs64 = unsafe { std::mem::zeroed() };
     // SAFETY: both pointers outlive the call.
-    retry(|| unsafe { libc::statvfs64(path.as_ptr(), &raw mut answer) })?;
-    Ok(answer.f_bavail.saturating_mul(answer.f_frsize))
+    retry(|| unsafe { libc::statfs64(path.as_ptr(), &raw mut answer) })?;
+    Ok(BlockCounts {
+        size: answer.f_frsize as u64,
+        total: answer.f_blocks,
+        free: answer.f_bfree,
+        available: answer.f_bavail,
+        is_btrfs: answer.f_type as u32 == BTRFS_SUPER_MAGIC,
+    })
+}
+
+/// `geteuid(2)`.
+pub(crate) fn effective_user() -> libc::uid_t {
+    // SAFETY: no pointers, and the call cannot fail.
+    unsafe { libc::geteuid() }
+}
+
+/// `struct fiemap` of linux/fiemap.h, without its array.
+#[repr(C)]
+#[derive(Default)]
+struct FiemapHeader {
+    start: u64,
+    length: u64,
+    flags: u32,
+    mapped_extents: u32,
+    extent_count: u32,
+    reserved: u32,
+}
+
+/// `struct fiemap_extent`.
+#[repr(C)]
+#[derive(Clone, Copy, Default)]
+struct FiemapExtent {
+    logical: u64,
+    physical: u64,
+    length: u64,
+    flags_and_reserved: [u64; 4],
+}
+
+/// `FS_IOC_FIEMAP`: the first extents of the file that overlap `range`, in order, or `None` if the file system has no
+/// extent map. Unlike `SEEK_HOLE`, it distinguishes reserved blocks that were never written from holes.
+pub(crate) fn extents(file: &File, range: Range<u64>) -> io::Result<Option<Vec<Range<u64>>>> {
+    const FS_IOC_FIEMAP: libc::Ioctl = libc::_IOWR::<FiemapHeader>(b'f' as u32, 11);
+    const EXTENTS: usize = 64;
+    #[repr(C)]
+    struct Fiemap {
+        header: FiemapHeader,
+        extents: [FiemapExtent; EXTENTS],
+    }
+    let header = FiemapHeader {
+        start: range.start,
+        length: range.end - range.start,
+        extent_count: EXTENTS as u32,
+        ..FiemapHeader::default()
+    };
+    let mut map = Fiemap { header, extents: [FiemapExtent::default(); EXTENTS] };
+    // SAFETY: `map` outlives the call, and the kernel writes at most `extent_count` extents after the header.
+    match retry(|| unsafe { libc::ioctl(file.as_raw_fd(), FS_IOC_FIEMAP, &raw mut map) }) {
+        Err(error) if matches!(error.raw_os_error(), Some(libc::EOPNOTSUPP | libc::ENOTTY)) => {
+            return Ok(None);
+        }
+        done => done?,
+    }
+    let mapped = map.extents.iter().take(map.header.mapped_extents as usize);
+    Ok(Some(mapped.map(|extent| extent.logical..extent.logical.saturating_add(extent.length)).collect()))
 }
 
 /// A file that exists in memory only.

@@ -8,7 +8,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, Per
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::{Disk, Error, File, LockKind, Mapping, Metadata, OpenMode, Result, map};
+use crate::{Disk, Error, File, LockKind, Mapping, Metadata, OpenMode, Result, is_no_space, map, space};
 
 /// Files of the operating system.
 #[derive(Clone, Copy, Debug, Default)]
@@ -90,7 +90,7 @@ impl Disk for OsDisk {
     }
 
     fn free_bytes(&self, path: &Path) -> Result<u64> {
-        named("statvfs", path, map::free_bytes(directory(path)))
+        named("statvfs", path, space::free_bytes(directory(path)))
     }
 }
 
@@ -185,6 +185,10 @@ impl File for OsFile {
         let end = offset.saturating_add(len);
         let done = match map::fallocate(&self.file, offset, len) {
             Err(error) if is_unknown_call(&error) => self.allocate_by_writing(old, end),
+            // XFS wants free space even for the blocks that the file already has.
+            Err(error) if is_no_space(&error) && offset < old => {
+                space::allocate_missing(&self.file, offset..end)
+            }
             done => done,
         };
         if done.is_err() && self.len()? > old {

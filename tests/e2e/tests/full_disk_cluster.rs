@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use api::etcdserverpb as pb;
 use e2e::rpc::{Link, runtime};
-use e2e::small_disk::{Small, fill_up};
+use e2e::small_disk::{FileSystem, Small};
 use harness::{Binaries, Cluster, go_release, ours};
 use tonic::{Code, Status};
 
 /// Room for some segments of the log, and for the database twice: a member that is far
 /// behind receives a second copy.
-const MEGABYTES: u32 = 800;
+const MEGABYTES: u64 = 800;
 const VALUE_BYTES: usize = 100_000;
 /// Longest wait for what members find out or do by themselves.
 const LIMIT: Duration = Duration::from_secs(40);
@@ -37,7 +37,8 @@ impl Place {
 
     fn with_flags(releases: &[&Binaries], small: &[usize], flags: &[&str]) -> Option<Place> {
         let scratch = tempfile::tempdir().expect("scratch is writable");
-        let mount = |i: &usize| Small::mount(scratch.path().join(format!("m{i}")), MEGABYTES);
+        let mount =
+            |i: &usize| Small::mount(FileSystem::Tmpfs, scratch.path().join(format!("m{i}")), MEGABYTES);
         let disks: Option<Vec<Small>> = small.iter().map(mount).collect();
         let cluster = Cluster::start(releases, scratch.path(), flags);
         Some(Place { cluster, disks: disks?, _scratch: scratch })
@@ -48,7 +49,7 @@ impl Place {
     }
 
     fn filler(&self, disk: usize) -> PathBuf {
-        self.disks[disk].0.join("filler")
+        self.disks[disk].path().join("filler")
     }
 }
 
@@ -125,7 +126,7 @@ fn one_full_member_of_three_costs_no_write_and_catches_up_when_there_is_room() {
             written += 1;
         }
         let (_requests, mut watched) = links[1].with_leader().watch_all(0).await.expect("there is a leader");
-        fill_up(&place.filler(0));
+        place.disks[0].fill_up();
         // Every write is taken, while the leadership moves to a member with room.
         let start = Instant::now();
         while start.elapsed() < Duration::from_secs(10) || written < 400 {
@@ -198,7 +199,7 @@ fn a_member_without_room_for_a_copy_says_so_until_there_is_some() {
         }
     });
     // A start makes the segment that was prepared ahead anew, and the database would fit into its place meanwhile.
-    for prepared in ["member/wal/0.tmp", "member/wal/1.tmp"].map(|file| place.disks[0].0.join(file)) {
+    for prepared in ["member/wal/0.tmp", "member/wal/1.tmp"].map(|file| place.disks[0].path().join(file)) {
         if prepared.exists() {
             remove(&prepared);
         }
@@ -216,7 +217,7 @@ fn a_member_without_room_for_a_copy_says_so_until_there_is_some() {
         assert!(full.log().contains("does not fit beside the present one"));
         let refused = count(&links[1], false).await.expect_err("it does not know the newest state");
         assert_eq!(refused.code(), Code::Unavailable, "{refused}");
-        place.disks[0].enlarge(MEGABYTES);
+        place.disks[0].leave(MEGABYTES);
         agree(&links, written as i64).await;
     });
 }
@@ -231,7 +232,7 @@ fn two_full_members_of_three_refuse_writes_lose_none_and_come_back_by_themselves
     runtime.block_on(async {
         let mut written = 0;
         for disk in 0..2 {
-            fill_up(&place.filler(disk));
+            place.disks[disk].fill_up();
         }
         let start = Instant::now();
         let refused = loop {
@@ -273,7 +274,7 @@ fn a_full_go_member_ends_and_comes_back_when_it_is_started_again() {
     let _inside = runtime.enter();
     let links: Vec<Link> = (0..3).map(|i| place.link(i)).collect();
     let written = runtime.block_on(async {
-        fill_up(&place.filler(0));
+        place.disks[0].fill_up();
         let start = Instant::now();
         let mut written = 0;
         while place.cluster.member(2).http("/version").is_some() {

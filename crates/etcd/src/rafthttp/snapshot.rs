@@ -255,8 +255,9 @@ pub(crate) struct Place {
 impl Place {
     /// The length of the database, if it does not fit beside the present one.
     fn too_long(&self) -> Option<u64> {
+        // If the file system cannot report its free space, writing the database will show whether it fits.
         let free = self.disk.free_bytes(&self.dir);
-        self.length.filter(|length| !free.is_ok_and(|free| free > *length))
+        self.length.filter(|length| free.is_ok_and(|free| free <= *length))
     }
 }
 

@@ -1,37 +1,16 @@
-//! A disk that is really full: a small file system of its own, which only root may mount.
-
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
+//! A member whose disk is full.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use api::etcdserverpb as pb;
 use e2e::rpc::Link;
-use e2e::small_disk::{Small, fill_up};
-use harness::{Member, Options, PATIENCE, ours};
-use tonic::{Code, Status};
+use harness::{Member, PATIENCE};
+use tonic::Code;
 
-const VALUE_BYTES: usize = 300_000;
+use crate::{Setup, VALUE_BYTES, alarms, check, put, put_all, start_again, value, wait};
+
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
-
-fn wait<T>(future: impl Future<Output = T>) -> T {
-    let runtime = e2e::rpc::runtime();
-    // Some tests make two thousand calls, each of which waits for the disk.
-    let limit = Duration::from_secs(300);
-    runtime.block_on(async { tokio::time::timeout(limit, future).await }).expect("no call hangs")
-}
-
-fn value(nth: usize) -> String {
-    format!("{nth:06}").repeat(VALUE_BYTES / 6)
-}
-
-async fn put(link: &Link, key: &str, value: String) -> Result<i64, Status> {
-    let request =
-        pb::PutRequest { key: key.to_owned().into(), value: value.into(), ..pb::PutRequest::default() };
-    Ok(link.call(request).await?.header.expect("a header").revision)
-}
 
 /// Writes until there is no room, as fast as it goes; what was acknowledged, by number.
 async fn fill(link: &Link) -> BTreeMap<usize, i64> {
@@ -58,31 +37,22 @@ async fn fill(link: &Link) -> BTreeMap<usize, i64> {
     panic!("the disk is not full after all");
 }
 
-/// Everything acknowledged is there, read one by one.
-async fn check(link: &Link, acknowledged: &BTreeMap<usize, i64>) {
-    for (nth, revision) in acknowledged {
-        let key = format!("fill/{nth:04}");
-        let request = pb::RangeRequest { key: key.clone().into(), ..pb::RangeRequest::default() };
-        let answer = link.call(request).await.expect("reads go on");
-        let kv = answer.kvs.first().unwrap_or_else(|| panic!("{key} is lost"));
-        assert!(kv.value == value(*nth) && kv.mod_revision == *revision, "{key} is another");
-    }
-}
-
-async fn alarms(link: &Link) -> Vec<pb::AlarmMember> {
-    let get = pb::AlarmRequest {
-        action: pb::alarm_request::AlarmAction::Get as i32,
-        ..pb::AlarmRequest::default()
-    };
-    link.call(get).await.expect("alarms can be read").alarms
-}
-
 async fn disarm(link: &Link) {
     for alarm in alarms(link).await {
         let action = pb::alarm_request::AlarmAction::Deactivate as i32;
         let disarm = pb::AlarmRequest { action, member_id: alarm.member_id, alarm: alarm.alarm };
         link.call(disarm).await.expect("the alarm can be disarmed");
     }
+}
+
+/// Until the member has noticed the free space, it would raise the alarm again.
+async fn disarm_once_there_is_space(member: &Member, link: &Link) {
+    let start = Instant::now();
+    while member.http("/metrics").is_none_or(|(_, page)| page.contains("\nmainstay_disk_full 1\n")) {
+        assert!(start.elapsed() < PATIENCE, "the disk is still full:\n{}", member.log());
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    disarm(link).await;
 }
 
 /// The alarm comes with the log entry after the one that found no room.
@@ -94,28 +64,10 @@ async fn wait_for_alarm(link: &Link) {
     }
 }
 
-/// Kills the member and starts it again. Under the alarm it is not healthy, but it answers.
-fn start_again(member: &mut Member) {
-    member.kill();
-    member.launch();
-    let start = Instant::now();
-    while member.http("/version").is_none_or(|(status, _)| status != 200) {
-        assert!(start.elapsed() < PATIENCE, "no start on a full disk:\n{}", member.log());
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
-fn start(dir: &Path, flags: &[String]) -> Member {
-    Member::start(&ours(), dir, Options { flags: flags.to_vec(), ..Options::default() })
-}
-
-#[test]
-fn a_full_database_disk_is_freed_by_deletion_compaction_and_defragmentation() {
-    let scratch = tempfile::tempdir().expect("scratch is writable");
-    let Some(small) = Small::mount(scratch.path().join("small"), 64) else { return };
-    let log = format!("--wal-dir={}", scratch.path().join("wal").display());
-    let flags = [log, "--snapshot-count=20".to_owned()];
-    let mut member = start(&small.0.join("data"), &flags);
+pub(crate) fn a_full_database_disk_is_freed_by_deletion_compaction_and_defragmentation(setup: &Setup) {
+    let small = &setup.disk;
+    small.leave(64);
+    let mut member = setup.database_on_disk(&["--snapshot-count=20"]);
     let pid = member.pid();
     let mut acknowledged = BTreeMap::new();
     wait(async {
@@ -148,7 +100,7 @@ fn a_full_database_disk_is_freed_by_deletion_compaction_and_defragmentation() {
         link.call(pb::DefragmentRequest {}).await.expect("defragmentation goes on");
         let status = link.call(pb::StatusRequest {}).await.expect("status");
         assert!(status.db_size < 16 << 20, "{status:?}");
-        disarm(&link).await;
+        disarm_once_there_is_space(&member, &link).await;
         for nth in 0..50 {
             put(&link, &format!("again/{nth}"), value(nth)).await.expect("writes go on");
         }
@@ -162,11 +114,10 @@ fn a_full_database_disk_is_freed_by_deletion_compaction_and_defragmentation() {
     member.kill();
 }
 
-#[test]
-fn a_disk_that_log_and_database_fill_together_loses_nothing() {
-    let scratch = tempfile::tempdir().expect("scratch is writable");
-    let Some(small) = Small::mount(scratch.path().join("small"), 180) else { return };
-    let mut member = start(&small.0.join("data"), &["--snapshot-count=20".to_owned()]);
+pub(crate) fn a_disk_that_log_and_database_fill_together_loses_nothing(setup: &Setup) {
+    let small = &setup.disk;
+    small.leave(180);
+    let mut member = setup.all_on_disk(&["--snapshot-count=20"]);
     let pid = member.pid();
     let mut acknowledged = BTreeMap::new();
     wait(async {
@@ -183,14 +134,11 @@ fn a_disk_that_log_and_database_fill_together_loses_nothing() {
 
 /// The log holds more than the disk of the database has room for, its reserve included. For this the test
 /// replaces the database with an older copy.
-#[test]
-fn a_long_replay_onto_a_full_disk_is_freed_by_deletion_and_compaction() {
-    let scratch = tempfile::tempdir().expect("scratch is writable");
-    let Some(small) = Small::mount(scratch.path().join("small"), 96) else { return };
-    let log = format!("--wal-dir={}", scratch.path().join("wal").display());
-    let mut member = start(&small.0.join("data"), &[log, "--snapshot-count=100000".to_owned()]);
-    let (db, older, filler) =
-        (small.0.join("data/member/snap/db"), small.0.join("older"), small.0.join("filler"));
+pub(crate) fn a_long_replay_onto_a_full_disk_is_freed_by_deletion_and_compaction(setup: &Setup) {
+    let small = &setup.disk;
+    small.leave(96);
+    let mut member = setup.database_on_disk(&["--snapshot-count=100000"]);
+    let (db, older) = (setup.database(), small.path().join("older"));
     let mut acknowledged = BTreeMap::new();
     wait(async {
         put(&Link::new(&member.client_url()), "first", "small".into()).await.expect("there is room")
@@ -203,7 +151,8 @@ fn a_long_replay_onto_a_full_disk_is_freed_by_deletion_and_compaction() {
         }
     });
     member.kill();
-    std::fs::copy(&db, &older).expect("there is room");
+    // `fs::copy` would make a reflink, in which the reserve is a hole.
+    std::fs::write(&older, std::fs::read(&db).expect("it is there")).expect("there is room");
     member.start_again();
     wait(async {
         let link = Link::new(&member.client_url());
@@ -214,7 +163,7 @@ fn a_long_replay_onto_a_full_disk_is_freed_by_deletion_and_compaction() {
     });
     member.kill();
     std::fs::rename(&older, &db).expect("the same file system");
-    fill_up(&filler);
+    let filler = small.fill_up();
     assert!(length() < 20 << 20, "{} bytes may be room enough", length());
 
     start_again(&mut member);
@@ -256,10 +205,10 @@ fn a_long_replay_onto_a_full_disk_is_freed_by_deletion_and_compaction() {
     });
     start_again(&mut member);
     wait(async { check(&Link::new(&member.client_url()), &acknowledged).await });
-    std::fs::remove_file(&filler).expect("it is ours");
+    small.remove(&filler);
     wait(async {
         let link = Link::new(&member.client_url());
-        disarm(&link).await;
+        disarm_once_there_is_space(&member, &link).await;
         for nth in 100..150 {
             acknowledged
                 .insert(nth, put(&link, &format!("fill/{nth:04}"), value(nth)).await.expect("writes go on"));
@@ -273,12 +222,10 @@ fn a_long_replay_onto_a_full_disk_is_freed_by_deletion_and_compaction() {
 
 /// One record of every leaf is deleted. Sweeping all of them at once would need as much room
 /// as everything that is left.
-#[test]
-fn a_compaction_larger_than_the_reserve_is_swept_on_a_full_disk() {
-    let scratch = tempfile::tempdir().expect("scratch is writable");
-    let Some(small) = Small::mount(scratch.path().join("small"), 96) else { return };
-    let log = format!("--wal-dir={}", scratch.path().join("wal").display());
-    let mut member = start(&small.0.join("data"), &[log, "--snapshot-count=100000".to_owned()]);
+pub(crate) fn a_compaction_larger_than_the_reserve_is_swept_on_a_full_disk(setup: &Setup) {
+    let small = &setup.disk;
+    small.leave(96);
+    let mut member = setup.database_on_disk(&["--snapshot-count=100000"]);
     let key = |nth: usize| format!("k{nth:05}");
     let mut size = 0;
     wait(async {
@@ -300,14 +247,11 @@ fn a_compaction_larger_than_the_reserve_is_swept_on_a_full_disk() {
     });
     // Leave little of the room that the file has reserved ahead.
     member.kill();
-    let file = std::fs::OpenOptions::new()
-        .write(true)
-        .open(small.0.join("data/member/snap/db"))
-        .expect("it is there");
+    let file = std::fs::OpenOptions::new().write(true).open(setup.database()).expect("it is there");
     assert!(file.metadata().expect("it is there").len() > size + (1 << 20), "{size} bytes are in use");
     file.set_len(size + (512 << 10)).expect("it can be cut");
     drop(file);
-    fill_up(&small.0.join("filler"));
+    small.fill_up();
     start_again(&mut member);
     let mut revision = 0;
     wait(async {
@@ -348,12 +292,10 @@ fn a_compaction_larger_than_the_reserve_is_swept_on_a_full_disk() {
 
 /// There is room for one segment of the log and a quarter. That is no reason for an alarm until it runs out, and then
 /// what is left serves deletions, however many writes are tried.
-#[test]
-fn a_disk_too_small_for_a_second_segment_raises_the_alarm_when_the_first_is_full() {
-    let scratch = tempfile::tempdir().expect("scratch is writable");
-    let Some(small) = Small::mount(scratch.path().join("small"), 76) else { return };
-    let log = format!("--wal-dir={}", small.0.join("wal").display());
-    let mut member = start(&scratch.path().join("data"), &[log]);
+pub(crate) fn a_disk_too_small_for_a_second_segment_raises_the_alarm_when_the_first_is_full(setup: &Setup) {
+    let small = &setup.disk;
+    small.leave(76);
+    let mut member = setup.wal_on_disk(&[]);
     let mut acknowledged = BTreeMap::new();
     wait(async {
         let link = Link::new(&member.client_url());
@@ -378,11 +320,11 @@ fn a_disk_too_small_for_a_second_segment_raises_the_alarm_when_the_first_is_full
         link.call(pb::CompactionRequest { revision, physical: true }).await.expect("compaction goes on");
     });
     start_again(&mut member);
-    small.enlarge(160);
+    small.leave(90);
     wait(async {
         let link = Link::new(&member.client_url());
         check(&link, &acknowledged).await;
-        disarm(&link).await;
+        disarm_once_there_is_space(&member, &link).await;
         for nth in 0..10 {
             acknowledged
                 .insert(nth, put(&link, &format!("fill/{nth:04}"), value(nth)).await.expect("writes go on"));
@@ -395,13 +337,10 @@ fn a_disk_too_small_for_a_second_segment_raises_the_alarm_when_the_first_is_full
 
 /// Regression: the member thread waited for room for a request, and did nothing else meanwhile. It did not even notice
 /// that the disk was full.
-#[test]
-fn a_request_without_room_in_the_log_does_not_stop_the_member() {
-    let scratch = tempfile::tempdir().expect("scratch is writable");
-    let Some(small) = Small::mount(scratch.path().join("small"), 76) else { return };
-    let log = format!("--wal-dir={}", small.0.join("wal").display());
-    let flags = [log, "--max-request-bytes=100000000".to_owned()];
-    let mut member = start(&scratch.path().join("data"), &flags);
+pub(crate) fn a_request_without_room_in_the_log_does_not_stop_the_member(setup: &Setup) {
+    let small = &setup.disk;
+    small.leave(76);
+    let mut member = setup.wal_on_disk(&["--max-request-bytes=100000000"]);
     let is_full =
         || member.http("/metrics").is_some_and(|(_, page)| page.contains("\nmainstay_disk_full 1\n"));
     wait(async {
@@ -410,7 +349,7 @@ fn a_request_without_room_in_the_log_does_not_stop_the_member() {
         assert!(!is_full());
         put(&link, "large", "x".repeat(90_000_000)).await.expect_err("there is no room");
         assert!(is_full(), "{}", member.log());
-        small.enlarge(400);
+        small.leave(330);
         let start = Instant::now();
         while put(&link, "small", "2".to_owned()).await.is_err() {
             assert!(start.elapsed() < PATIENCE, "writes do not go on");
@@ -420,13 +359,11 @@ fn a_request_without_room_in_the_log_does_not_stop_the_member() {
     member.kill();
 }
 
-#[test]
-fn a_snapshot_that_finds_no_room_is_saved_later() {
-    let scratch = tempfile::tempdir().expect("scratch is writable");
-    let Some(small) = Small::mount(scratch.path().join("small"), 64) else { return };
-    let log = format!("--wal-dir={}", scratch.path().join("wal").display());
-    let mut member = start(&small.0.join("data"), &[log, "--snapshot-count=20".to_owned()]);
-    let (db, filler) = (small.0.join("data/member/snap/db"), small.0.join("filler"));
+pub(crate) fn a_snapshot_that_finds_no_room_is_saved_later(setup: &Setup) {
+    let small = &setup.disk;
+    small.leave(64);
+    let mut member = setup.database_on_disk(&["--snapshot-count=20"]);
+    let db = setup.database();
     // The database takes its reserve with its first commit. Without that, the commit would raise the alarm before a
     // snapshot is due.
     wait(async {
@@ -435,7 +372,7 @@ fn a_snapshot_that_finds_no_room_is_saved_later() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     });
-    fill_up(&filler);
+    let filler = small.fill_up();
     wait(async {
         let link = Link::new(&member.client_url());
         for nth in 0..30 {
@@ -447,11 +384,38 @@ fn a_snapshot_that_finds_no_room_is_saved_later() {
     });
     let log = member.log();
     assert!(log.contains("triggering snapshot") && !log.contains("saved snapshot to disk"), "{log}");
-    std::fs::remove_file(&filler).expect("it is ours");
+    small.remove(&filler);
     let start = Instant::now();
     while !member.log().contains("saved snapshot to disk") {
         assert!(start.elapsed() < PATIENCE, "the snapshot is not tried again");
         std::thread::sleep(Duration::from_millis(20));
     }
     member.kill();
+}
+
+/// Holds on every file system. With copy-on-write even reserved space can be missing, and then the member exits.
+pub(crate) fn no_acknowledged_write_is_lost_even_if_the_member_exits(setup: &Setup) {
+    setup.disk.leave(180);
+    let mut member = setup.all_on_disk(&[]);
+    let mut acknowledged = wait(async { put_all(&Link::new(&member.client_url()), 0..10).await });
+    let filler = setup.disk.fill_up();
+    wait(async {
+        let link = Link::new(&member.client_url());
+        for nth in 10.. {
+            let Ok(revision) = put(&link, &format!("fill/{nth:04}"), value(nth)).await else { break };
+            acknowledged.insert(nth, revision);
+            assert!(nth < 2_000, "the disk is not full");
+        }
+    });
+    member.kill();
+    setup.disk.remove(&filler);
+    setup.disk.leave(250);
+    start_again(&mut member);
+    wait(async {
+        let link = Link::new(&member.client_url());
+        link.call(pb::HashRequest {}).await.expect("the database is up to date");
+        disarm_once_there_is_space(&member, &link).await;
+        acknowledged.extend(put_all(&link, 0..10).await);
+        check(&link, &acknowledged).await;
+    });
 }
