@@ -38,7 +38,7 @@ pub const LOG_BYTES_ALONE: u64 = 4 << 20;
 /// Bytes of all log entries in memory. Beyond it a follower drops appends until its disk and apply have caught
 /// up.
 pub const LOG_BYTES_HARD_MAX: u64 = 1 << 30;
-/// The in-memory log is cut in steps of at least this many entries.
+/// The in-memory log is cut in steps of this many entries, and whenever `--snapshot-count` entries were applied.
 pub const LOG_CUT_STEP: u64 = 100;
 /// The share of the leader's log that a learner must have to become a voter.
 pub const LEARNER_READY: f64 = 0.9;

@@ -316,3 +316,25 @@ fn gos_learner_joins_ours_by_snapshot_is_promoted_and_leads() {
     let Some(go) = go_release("3.7") else { return };
     joins_by_snapshot(&ours(), &go, SMALL_LOG);
 }
+
+/// Operators' tests set small values to force a snapshot. The raft log was only compacted every 100 entries.
+#[test]
+fn a_small_snapshot_count_forces_a_snapshot_as_upstream() {
+    for binaries in [Some(ours()), go_release("3.7")].into_iter().flatten() {
+        let scratch = tempfile::tempdir().expect("scratch is writable");
+        let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=10"];
+        let mut cluster = Cluster::start(&[&binaries; 3], scratch.path(), &flags);
+        let leader = cluster.leader();
+        let follower = (leader + 1) % 3;
+        cluster.member_mut(follower).kill();
+        for nth in 0..30 {
+            cluster.ctl_on(leader, &["put", &format!("k{nth}"), "v"]).ok();
+        }
+        cluster.member_mut(follower).start_again();
+        cluster.agree();
+        cluster.until(&format!("{} sends a snapshot", binaries.label), |cluster| {
+            (0..3).any(|i| cluster.member(i).log().contains("\"sent database snapshot\""))
+        });
+        assert!(cluster.member(follower).log().contains("applied snapshot"), "{}", binaries.label);
+    }
+}

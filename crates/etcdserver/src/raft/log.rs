@@ -118,6 +118,12 @@ impl Log {
         }
     }
 
+    /// Drops all applied entries but the last `catch_up`, however few that removes. Those after `needed_after` are
+    /// kept.
+    pub(crate) fn keep_last(&mut self, catch_up: u64, needed_after: u64) {
+        self.cut_to(self.applied.saturating_sub(catch_up).min(needed_after));
+    }
+
     fn cut_to(&mut self, index: u64) {
         while self.first <= index {
             let entry = self.entries.pop_front().expect("an applied entry is in the log");

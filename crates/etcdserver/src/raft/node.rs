@@ -47,6 +47,8 @@ pub struct Node {
     pub(super) snapshot_count: u64,
     pub(crate) buffers: limits::Buffers,
     pub(super) catch_up_entries: u64,
+    /// The applied index at which `--snapshot-count` last triggered a compaction of the raft log.
+    pub(super) log_compacted_at: u64,
     pub(super) fast_lease_keep_alive: bool,
     pub(super) ids: RequestIds,
     pub(super) timeouts: Timeouts,
@@ -115,6 +117,7 @@ impl Node {
             timeout_ns: config.request_timeout_ns(),
             snapshot_count: config.snapshot_count,
             catch_up_entries: config.catch_up_entries,
+            log_compacted_at: start.applied,
             buffers: config.buffers,
             fast_lease_keep_alive: config.fast_lease_keep_alive,
             ids: RequestIds::new(start.id, now.wall_ns / MILLISECOND),

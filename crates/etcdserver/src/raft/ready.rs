@@ -305,6 +305,13 @@ impl Node {
         let bytes_max = if self.is_alone() { limits::LOG_BYTES_ALONE } else { self.buffers.log };
         let (entries, hard_max) = (self.catch_up_entries, self.buffers.log_hard);
         let log = self.raft.mut_store();
+        // Upstream compacts the raft log with every snapshot (`snapshotIfNeededAndCompactRaftLog`), so a small
+        // `--snapshot-count` forces a snapshot on a follower that lags. Our snapshots are written in the background;
+        // counting separately keeps the result independent of the disk's speed.
+        if self.applied.saturating_sub(self.log_compacted_at) > self.snapshot_count {
+            self.log_compacted_at = self.applied;
+            log.keep_last(entries, needed_after);
+        }
         log.cut(entries, bytes_max, needed_after);
         log.cut(u64::MAX, hard_max, u64::MAX);
     }
