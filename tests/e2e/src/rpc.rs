@@ -12,7 +12,7 @@ use harness::PATIENCE;
 use tokio::sync::mpsc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::codegen::tokio_stream::Stream;
-use tonic::metadata::MetadataValue;
+use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstCodec;
@@ -26,6 +26,8 @@ pub struct Link {
     channel: Channel,
     /// Whether requests go to a member only while it knows a leader.
     wants_leader: bool,
+    /// The auth token that requests carry.
+    token: Option<MetadataValue<Ascii>>,
 }
 
 /// The runtime of a client with a thread of its own.
@@ -69,18 +71,28 @@ impl Link {
     pub fn new(url: &str) -> Link {
         let endpoint = Endpoint::from_shared(url.to_owned()).expect("a URL made by a test is valid");
         let channel = endpoint.connect_timeout(Duration::from_secs(2)).connect_lazy();
-        Link { channel, wants_leader: false }
+        Link { channel, wants_leader: false, token: None }
     }
 
     /// The same connection for requests and streams that the member ends when it knows no leader.
     pub fn with_leader(&self) -> Link {
-        Link { channel: self.channel.clone(), wants_leader: true }
+        Link { wants_leader: true, ..self.clone() }
+    }
+
+    /// Logs in, and returns the same connection for requests with the new token.
+    pub async fn as_user(&self, name: &str, password: &str) -> Link {
+        let request = api::etcdserverpb::AuthenticateRequest { name: name.into(), password: password.into() };
+        let token = self.call(request).await.expect("the password is right").token;
+        Link { token: Some(token.parse().expect("a token is ASCII")), ..self.clone() }
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if self.wants_leader {
             request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+        }
+        if let Some(token) = &self.token {
+            request.metadata_mut().insert("token", token.clone());
         }
         request
     }

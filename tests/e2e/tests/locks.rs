@@ -88,8 +88,12 @@ fn a_lock_ends_as_its_command_did() {
 
 /// A member with the users `root` and `some`, who may read and write below `q/`.
 fn with_users(dir: &Path) -> Member {
+    with_users_and(dir, Options::default())
+}
+
+fn with_users_and(dir: &Path, options: Options) -> Member {
     let server = ours();
-    let member = Member::start(&server, dir, Options::default());
+    let member = Member::start(&server, dir, options);
     let endpoint = format!("--endpoints={}", member.endpoint());
     for command in [
         "user add root:pw",
@@ -220,4 +224,74 @@ fn a_place_in_a_queue_is_lost_with_its_lease() {
         campaign(1).await.expect("nobody leads");
         assert_eq!(told_after_its_end(&link, "e", campaign(2)).await, "election: not leader");
     });
+}
+
+/// What a `Lock` and a `Campaign` of the user `some` return when `meanwhile` happens while they wait, and then their
+/// turn comes. Checks that a call keeps its key exactly if it succeeds.
+fn outcome_of_waiting(token_flags: &[&str], meanwhile: impl FnOnce(&Member)) -> [Result<(), String>; 2] {
+    let scratch = tempfile::tempdir().expect("scratch is writable");
+    let flags = token_flags.iter().chain(&["--bcrypt-cost=4"]).map(ToString::to_string).collect();
+    let member = with_users_and(&scratch.path().join("member"), Options { flags, ..Options::default() });
+    let queues = ["q/lock", "q/election"];
+    let keys =
+        |prefix: &str| as_root(&member, &format!("get {prefix} --prefix --keys-only")).replace("\n\n", "\n");
+    for queue in queues {
+        as_root(&member, &format!("put {queue}/0 x"));
+    }
+    let url = member.client_url();
+    let wait = async {
+        let link = Link::new(&url).as_user("some", "pw").await;
+        let lease = link.call(pb::LeaseGrantRequest { id: 1, ttl: 600 }).await.expect("a lease").id;
+        let (lock, campaign) = tokio::join!(
+            link.call(LockRequest { name: queues[0].into(), lease }),
+            link.call(CampaignRequest { name: queues[1].into(), lease, value: "v".into() })
+        );
+        [lock.map(drop), campaign.map(drop)]
+            .map(|result| result.map_err(|status| status.message().to_owned()))
+    };
+    let outcomes = std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| runtime().block_on(wait));
+        until_lines(4, || keys("q/"));
+        meanwhile(&member);
+        for queue in queues {
+            as_root(&member, &format!("del {queue}/0"));
+        }
+        waiting.join().expect("the calls return")
+    });
+    for (queue, outcome) in queues.iter().zip(&outcomes) {
+        let expected = if outcome.is_ok() { format!("{queue}/1\n") } else { String::new() };
+        assert_eq!(keys(queue), expected, "{outcome:?}");
+    }
+    outcomes
+}
+
+/// A waiter whose token expired got an error, but its key held the lock for as long as its lease was renewed.
+#[test]
+fn a_wait_outlasts_its_token() {
+    let outcomes = outcome_of_waiting(&["--auth-token-ttl=3"], |_| sleep(Duration::from_secs(5)));
+    assert_eq!(outcomes, [Ok(()), Ok(())]);
+}
+
+/// Any change of users or roles invalidates every JWT.
+#[test]
+fn a_wait_outlasts_the_auth_revision_of_its_jwt() {
+    let key = tempfile::NamedTempFile::new().expect("scratch is writable");
+    std::fs::write(&key, "a secret for this test").expect("scratch is writable");
+    let jwt = format!("--auth-token=jwt,priv-key={},sign-method=HS256", key.path().display());
+    assert_eq!(
+        outcome_of_waiting(&[&jwt], |member| drop(as_root(member, "role add other"))),
+        [Ok(()), Ok(())]
+    );
+}
+
+#[test]
+fn a_waiter_that_loses_its_permission_is_removed_from_the_queue() {
+    for change in ["role revoke-permission some --prefix q/", "user delete some"] {
+        for outcome in outcome_of_waiting(&[], |member| drop(as_root(member, change))) {
+            assert!(
+                outcome.as_ref().is_err_and(|error| error.contains("permission denied")),
+                "{change}: {outcome:?}"
+            );
+        }
+    }
 }

@@ -19,7 +19,7 @@ use prost::Message;
 use tokio::sync::Semaphore;
 
 use super::lock_queue::{
-    Gone, Listener, Service, by_creation, end_of, get, key_of, next_events, prefix_of, put,
+    Gone, Listener, Service, Waiter, by_creation, end_of, get, key_of, next_events, prefix_of, put,
 };
 use super::maintenance::Feed;
 use super::{Handler, Waiting};
@@ -35,7 +35,7 @@ impl Handler<'_> {
         match method {
             Method::ElectionCampaign => {
                 let request: CampaignRequest = api::wire::decode(message)?;
-                self.told_task(call, |service, gone| campaign(service, gone, request));
+                self.told_task(call, |waiter, gone| campaign(waiter, gone, request));
             }
             Method::ElectionProclaim => {
                 let request: ProclaimRequest = api::wire::decode(message)?;
@@ -108,12 +108,13 @@ fn known(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
     leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))
 }
 
-async fn campaign(service: Service, mut gone: Gone, request: CampaignRequest) -> Result<Vec<u8>, Status> {
+async fn campaign(waiter: Waiter, mut gone: Gone, request: CampaignRequest) -> Result<Vec<u8>, Status> {
     let prefix = prefix_of(&request.name);
-    let lease = service.lease(request.lease).await?;
+    let lease = waiter.client.lease(request.lease).await?;
     let key = key_of(&prefix, lease);
     let create = vec![put(&key, &request.value, lease)];
-    let trying = service.if_created_at((&key, 0), create, vec![get(&key)]);
+    let oldest = Request::RequestRange(by_creation(&prefix, SortOrder::Ascend));
+    let trying = waiter.client.if_created_at((&key, 0), create, vec![get(&key), oldest]);
     let tried = match request.lease {
         // Nobody else knows the lease. The key is deleted below if the client has gone.
         0 => trying.await?,
@@ -121,23 +122,24 @@ async fn campaign(service: Service, mut gone: Gone, request: CampaignRequest) ->
         _ => gone.unless_gone(trying).await?,
     };
     let mut own = LeaderKey { name: request.name, key, rev: tried.header.revision, lease };
-    if let Some(Some(known)) = tried.found.first().filter(|_| !tried.succeeded) {
-        own.rev = known.create_revision;
-        if known.value != request.value
-            && let Err(status) = proclaim(&service, &own, &request.value).await
-        {
-            let _goes_with_its_lease = resign(&service, &own).await;
+    let known = tried.found.first().and_then(Option::as_ref).filter(|_| !tried.succeeded);
+    own.rev = known.map_or(own.rev, |known| known.create_revision);
+    // A leader that campaigns again does not wait, so that a failed read cannot cost it the leadership.
+    let leads = matches!(tried.found.get(1), Some(Some(oldest)) if oldest.create_revision == own.rev);
+    let turn = async {
+        if known.is_some_and(|known| known.value != request.value) {
+            proclaim(&waiter.user, &own, &request.value).await?;
+        }
+        Ok(leads || waiter.user.wait_for_turn(&mut gone, &prefix, (&own.key, own.rev)).await?.is_some())
+    };
+    let turn = turn.await;
+    match gone.check().and(turn) {
+        Ok(true) => {}
+        Ok(false) => return Err(Status::unknown("election: not leader")),
+        Err(status) => {
+            waiter.leave_queue(&own.key, own.rev).await;
             return Err(status);
         }
-    }
-    let turn = service.wait_for_turn(&mut gone, &prefix, (&own.key, own.rev)).await;
-    if let Err(cancelled) = gone.check() {
-        let _goes_with_its_lease = resign(&service, &own).await;
-        return Err(cancelled);
-    }
-    // If the waiting fails while the client is still there, the key stays: the next campaign goes on with it.
-    if turn?.is_none() {
-        return Err(Status::unknown("election: not leader"));
     }
     // The header of the first step, as in etcd, not of the moment of winning.
     Ok(CampaignResponse { header: Some(tried.header), leader: Some(own) }.encode_to_vec())

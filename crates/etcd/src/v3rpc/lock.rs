@@ -9,14 +9,14 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::Handler;
-use super::lock_queue::{Gone, Service, by_creation, get, key_of, prefix_of, put};
+use super::lock_queue::{Gone, Waiter, by_creation, get, key_of, prefix_of, put};
 
 impl Handler<'_> {
     pub(super) fn lock(&mut self, call: u32, method: Method, message: &[u8]) -> Result<(), Status> {
         let message = Bytes::copy_from_slice(message);
         if method == Method::Lock {
             let request: LockRequest = api::wire::decode(message)?;
-            self.told_task(call, |service, gone| lock(service, gone, request));
+            self.told_task(call, |waiter, gone| lock(waiter, gone, request));
         } else {
             let request: UnlockRequest = api::wire::decode(message)?;
             self.service_task(call, |service| async move {
@@ -28,14 +28,14 @@ impl Handler<'_> {
     }
 }
 
-async fn lock(service: Service, mut gone: Gone, request: LockRequest) -> Result<Vec<u8>, Status> {
+async fn lock(waiter: Waiter, mut gone: Gone, request: LockRequest) -> Result<Vec<u8>, Status> {
     let prefix = prefix_of(&request.name);
-    let lease = service.lease(request.lease).await?;
+    let lease = waiter.client.lease(request.lease).await?;
     let key = key_of(&prefix, lease);
     let oldest = || Request::RequestRange(by_creation(&prefix, SortOrder::Ascend));
     // The key may exist already: then this lease holds the lock, or waits for it in another call.
     let create = vec![put(&key, &Bytes::new(), lease), oldest()];
-    let trying = service.if_created_at((&key, 0), create, vec![get(&key), oldest()]);
+    let trying = waiter.client.if_created_at((&key, 0), create, vec![get(&key), oldest()]);
     let tried = match request.lease {
         // Nobody else knows the lease. The key is deleted below if the client has gone.
         0 => trying.await?,
@@ -52,15 +52,14 @@ async fn lock(service: Service, mut gone: Gone, request: LockRequest) -> Result<
         if is_free {
             return Ok(Some(tried.header));
         }
-        service.wait_for_turn(&mut gone, &prefix, (&key, created)).await
+        waiter.user.wait_for_turn(&mut gone, &prefix, (&key, created)).await
     };
     let turn = turn.await;
     match gone.check().and(turn) {
         Ok(None) => Err(Status::unknown("mutex: session is expired")),
         Ok(header) => Ok(LockResponse { header, key }.encode_to_vec()),
         Err(status) => {
-            // Nobody waits with this key any more. If it cannot be deleted now, it goes with its lease.
-            let _goes_with_its_lease = service.delete(key).await;
+            waiter.leave_queue(&key, created).await;
             Err(status)
         }
     }

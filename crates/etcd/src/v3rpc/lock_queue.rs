@@ -1,19 +1,26 @@
 //! The common part of `Lock` and `Election`: keys under one prefix that wait for each other in the order of
 //! their creation, and calls inside this process that are made with the client's credentials.
 //!
+//! A wait can outlast the client's token. So the token is checked by the request that joins the queue, and the wait
+//! continues as that user, with the user's current permissions. If the wait fails, the server removes the key itself:
+//! the key would otherwise hold the lock for a client that was given an error.
+//!
 //! Every error of such a call reaches the client as Unknown with the plain text of that error, as in etcd.
 
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::future::Future;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use api::Status;
+use api::error::ErrorCode;
 use api::etcdserverpb as pb;
 use api::methods::Method;
 use api::mvccpb::KeyValue;
 use api::mvccpb::event::EventType;
 use bytes::Bytes;
+use etcdserver::auth::ROOT;
 use grpc::Metadata;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::range_request::{SortOrder, SortTarget};
@@ -31,6 +38,8 @@ use crate::member::inside::{Call, Caller};
 
 /// Time to live of a lease that the service grants, in seconds. Only the caller can renew it.
 const SESSION_TTL: i64 = 60;
+/// Attempts to remove a key from a queue while changes of users or roles keep overtaking the request.
+const LEAVE_ATTEMPTS: usize = 16;
 
 /// Kept with a waiting call. When the call ends, this is dropped, which tells the task that works for the
 /// call.
@@ -95,8 +104,12 @@ fn cancelled() -> Status {
 impl Handler<'_> {
     /// Makes the calls of a service that consists of other calls, with the credentials of this call's client.
     pub(super) fn service(&self, call: u32) -> Service {
+        self.service_as(call, &self.who)
+    }
+
+    fn service_as(&self, call: u32, who: &Credentials) -> Service {
         let (shared, thread) = (self.services.shared.clone(), self.services.thread);
-        let (token, common_name) = match &self.who {
+        let (token, common_name) = match who {
             Credentials::Token(token) => (Some(("token", token.as_bytes())), None),
             Credentials::CommonName(name) => (None, Some(name.clone())),
             Credentials::None => (None, None),
@@ -105,6 +118,17 @@ impl Handler<'_> {
         let parent = self.trace_parent(call);
         let parent = parent.as_ref().map(|parent| ("traceparent", parent.as_bytes()));
         Service { caller, meta: Metadata::of(token.into_iter().chain(parent)) }
+    }
+
+    fn waiter(&self, call: u32) -> Waiter {
+        // A user is named as a certificate would name it: without expiry, and at the current auth revision.
+        let named = |name: &str| self.service_as(call, &Credentials::CommonName(Arc::from(name)));
+        let user = match self.identity() {
+            Ok(Some(identity)) => named(&identity.username),
+            // Authentication is disabled, or joining the queue is going to report the invalid token.
+            Ok(None) | Err(_) => self.service(call),
+        };
+        Waiter { client: self.service(call), user, server: named(ROOT) }
     }
 
     /// Answers a call with the result of a task, which is aborted when the client no longer waits. An unlock that went
@@ -118,18 +142,47 @@ impl Handler<'_> {
     }
 
     /// The same for a task that may wait for others. It is told when the client has gone, and cleans up.
-    pub(super) fn told_task<F>(&mut self, call: u32, work: impl FnOnce(Service, Gone) -> F)
+    pub(super) fn told_task<F>(&mut self, call: u32, work: impl FnOnce(Waiter, Gone) -> F)
     where
         F: Future<Output = Result<Vec<u8>, Status>> + 'static,
     {
         let (listener, gone) = Listener::new();
-        let work = work(self.service(call), gone);
+        let work = work(self.waiter(call), gone);
         self.calls.insert(call, Waiting::ForLock(listener));
         let (shared, to) = (self.services.shared.clone(), self.reply_to(call));
         tokio::task::spawn_local(async move {
             let answer = work.await.map(Bytes::from);
             shared.tell_call(to, Mail::Done(to, Done::Answer(answer)));
         });
+    }
+}
+
+/// The identities under which a `Lock` or `Campaign` call makes its requests.
+pub(super) struct Waiter {
+    /// The client's own credentials, for joining the queue.
+    pub(super) client: Service,
+    /// The user behind those credentials. Only for use after a request of `client` has succeeded.
+    pub(super) user: Service,
+    server: Service,
+}
+
+impl Waiter {
+    /// Removes the key with which this call joined the queue, even if the user has lost access to it since. Joining
+    /// required write permission for that key. If the cluster is unavailable, the key stays until its lease expires:
+    /// a later attempt could remove it after the client has acquired the lock with another call.
+    pub(super) async fn leave_queue(&self, key: &Bytes, created: i64) {
+        let delete = pb::DeleteRangeRequest { key: key.clone(), ..Default::default() };
+        let txn = txn_if_created_at((key, created), vec![Request::RequestDeleteRange(delete)], Vec::new());
+        let (Service { caller, meta }, txn) = (&self.server, Bytes::from(txn.encode_to_vec()));
+        let mut attempts = 1..LEAVE_ATTEMPTS;
+        while let Err(status) = caller.unary(Method::KvTxn, meta.clone(), txn.clone()).await {
+            if status != ErrorCode::AuthOldRevision.into() || attempts.next().is_none() {
+                let key = String::from_utf8_lossy(key).into_owned();
+                let fields = [("key", key.into()), ("error", status.message.into_owned().into())];
+                let message = "failed to remove the key of a lock waiter; it stays until its lease expires";
+                return caller.shared.logger.warn(message, &fields);
+            }
+        }
     }
 }
 
@@ -173,17 +226,7 @@ impl Service {
         success: Vec<Request>,
         failure: Vec<Request>,
     ) -> Result<Outcome, Status> {
-        let ops = |requests: Vec<Request>| {
-            requests.into_iter().map(|request| pb::RequestOp { request: Some(request) }).collect()
-        };
-        let compare = pb::Compare {
-            result: CompareResult::Equal as i32,
-            target: CompareTarget::Create as i32,
-            key: key.clone(),
-            range_end: Bytes::new(),
-            target_union: Some(TargetUnion::CreateRevision(revision)),
-        };
-        let txn = pb::TxnRequest { compare: vec![compare], success: ops(success), failure: ops(failure) };
+        let txn = txn_if_created_at((key, revision), success, failure);
         let response: pb::TxnResponse = self.unary(Method::KvTxn, &txn).await?;
         let found = response.responses.into_iter().map(|op| match op.response {
             Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
@@ -243,6 +286,24 @@ impl Service {
         }
         Err(Status::unknown("lost watcher waiting for delete"))
     }
+}
+
+fn txn_if_created_at(
+    (key, revision): (&Bytes, i64),
+    success: Vec<Request>,
+    failure: Vec<Request>,
+) -> pb::TxnRequest {
+    let ops = |requests: Vec<Request>| {
+        requests.into_iter().map(|request| pb::RequestOp { request: Some(request) }).collect()
+    };
+    let compare = pb::Compare {
+        result: CompareResult::Equal as i32,
+        target: CompareTarget::Create as i32,
+        key: key.clone(),
+        range_end: Bytes::new(),
+        target_union: Some(TargetUnion::CreateRevision(revision)),
+    };
+    pb::TxnRequest { compare: vec![compare], success: ops(success), failure: ops(failure) }
 }
 
 /// The result of [`Service::if_created_at`].

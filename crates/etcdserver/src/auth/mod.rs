@@ -9,7 +9,7 @@ pub(crate) mod names;
 pub mod perm;
 pub mod store;
 
-pub use perm::{Access, Caller, Need};
+pub use perm::{Access, Caller, Need, ROOT};
 pub use store::{AuthState, AuthStore};
 
 /// A change that applied entries make to the tokens that members keep in memory.

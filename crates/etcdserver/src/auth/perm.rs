@@ -18,7 +18,7 @@ use crate::lease::LeasesView;
 use planted::Fault;
 
 /// Name of the user and of the role that may do everything.
-pub(crate) const ROOT: &str = "root";
+pub const ROOT: &str = "root";
 
 /// How many leases are listed under one lock.
 const LEASES_PER_STEP: usize = 256;
