@@ -163,7 +163,7 @@ fn say_refused(error: &str, logger: &Logger) {
     }
 }
 
-/// A configuration file replaces flags and environment altogether.
+/// A configuration file replaces all of upstream's flags and environment variables.
 fn read_file_or_environment(raw: &mut RawConfig, early: &Logger) -> Result<(), FileError> {
     let variables: Vec<(String, String)> = std::env::vars_os()
         .map(|(key, value)| (key.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()))
@@ -175,33 +175,38 @@ fn read_file_or_environment(raw: &mut RawConfig, early: &Logger) -> Result<(), F
         (path, _) => path.to_string(),
     };
     if path.is_empty() {
-        for note in raw.read_environment(&variables)? {
-            match note {
-                EnvironmentNote::Used(name, value) => early.info(
-                    "recognized and used environment variable",
-                    &[("variable-name", name.into()), ("variable-value", value.into())],
-                ),
-                EnvironmentNote::Special(name, value) => early.warn(
-                    "cannot set special environment variable",
-                    &[("key", name.into()), ("value", value.into())],
-                ),
-                EnvironmentNote::Unknown(variable) => {
-                    early.warn("unrecognized environment variable", &[("environment-variable", variable.into())]);
-                }
-                EnvironmentNote::Shadowed(variable) => early.fatal(
-                    "conflicting environment variable is shadowed by corresponding command-line flag (either unset \
-                     environment variable or disable flag))",
-                    &[("environment-variable", variable.into())],
-                ),
-            }
-        }
+        say_environment(raw.read_environment(&variables)?, early);
         say_raised(raw, early);
         return Ok(());
     }
     let contents =
         std::fs::read(&path).map_err(|error| format!("open {path}: {}", gotext::os_words(&error)))?;
-    *raw = read_file(&path, &contents, early)?;
+    let command_line = std::mem::replace(raw, read_file(&path, &contents, early)?);
+    say_environment(raw.add_own_settings(&command_line, &variables)?, early);
     Ok(())
+}
+
+fn say_environment(notes: Vec<EnvironmentNote>, early: &Logger) {
+    for note in notes {
+        match note {
+            EnvironmentNote::Used(name, value) => early.info(
+                "recognized and used environment variable",
+                &[("variable-name", name.into()), ("variable-value", value.into())],
+            ),
+            EnvironmentNote::Special(name, value) => early.warn(
+                "cannot set special environment variable",
+                &[("key", name.into()), ("value", value.into())],
+            ),
+            EnvironmentNote::Unknown(variable) => {
+                early.warn("unrecognized environment variable", &[("environment-variable", variable.into())]);
+            }
+            EnvironmentNote::Shadowed(variable) => early.fatal(
+                "conflicting environment variable is shadowed by corresponding command-line flag (either unset \
+                 environment variable or disable flag))",
+                &[("environment-variable", variable.into())],
+            ),
+        }
+    }
 }
 
 /// Logs that time-outs between members are raised to the shortest one that etcd accepts.
@@ -263,6 +268,9 @@ fn say_before_running(config: &Config, warnings: &[String], logger: &Logger) {
              ignoring user input.",
             &[],
         );
+    }
+    if config.raw.is_on("memory-mlock") {
+        logger.warn("--memory-mlock has no effect: Mainstay does not lock the database file in memory", &[]);
     }
     if config.raw.text("logger") == "capnslog" {
         logger.warn("--logger=capnslog is removed in v3.5; lines are structured", &[]);

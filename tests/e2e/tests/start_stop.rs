@@ -289,3 +289,19 @@ fn the_log_names_the_commit_that_the_program_is_built_from() {
     let log = member.log();
     assert!(log.contains(&format!("\"git-sha\":\"{commit}\"")), "{commit}:\n{log}");
 }
+
+/// The package sets this variable. It was ignored beside a configuration file, so the data directory was upgraded.
+#[test]
+fn the_emulated_version_applies_beside_a_configuration_file() {
+    let (scratch, client) = (scratch(), url());
+    let settings = lone_member(&scratch.path().join("data"), &client, &url());
+    let lines = settings.iter().map(|flag| flag.trim_start_matches('-').replacen('=', ": ", 1) + "\n");
+    let file = scratch.path().join("etcd.yml");
+    std::fs::write(&file, lines.collect::<String>()).expect("scratch is writable");
+    let flags = [format!("--config-file={}", file.display())];
+    let mut server = after("export ETCD_EMULATED_VERSION=3.5", &flags, &scratch.path().join("log"));
+    server.wait_for(READY, LIMIT);
+    let status = run(&ours().etcdctl, &["--endpoints", &client, "endpoint", "status", "-w", "json"]).ok();
+    assert!(status.contains("\"version\":\"3.5."), "{status}");
+    assert!(server.log().contains("ETCD_EMULATED_VERSION"), "{}", server.log());
+}

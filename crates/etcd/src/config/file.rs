@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::flags::{self, Flag, Kind};
-use super::raw::{RawConfig, Source};
+use super::raw::{self, EnvironmentNote, RawConfig, Source};
 use super::value::{self, Reading};
 use super::yaml::{self, Value};
 
@@ -45,7 +45,7 @@ struct Keys<'a> {
 }
 
 impl RawConfig {
-    /// Reads a configuration file. Flags and environment variables have no effect beside it.
+    /// Reads a configuration file. Upstream's flags and environment variables have no effect beside it.
     pub(crate) fn of_file(path: &str, contents: &[u8]) -> Result<RawConfig, FileError> {
         let mut raw = RawConfig::default();
         let root = yaml::read(contents).map_err(|why| format!("error converting YAML to JSON: {why}"))?;
@@ -72,6 +72,45 @@ impl RawConfig {
         raw.warnings.extend(unknown);
         raw.set(flags::known("config-file"), Reading::of(path), Source::CommandLine);
         Ok(raw)
+    }
+
+    /// Adds Mainstay's own settings from the command line and the environment to those of the file. A file that is
+    /// shared with upstream etcd does not contain them, and ignoring `--emulated-version` would upgrade the data
+    /// directory. The file takes precedence over the flag, and the flag over the variable.
+    pub(crate) fn add_own_settings(
+        &mut self,
+        command_line: &RawConfig,
+        variables: &[(String, String)],
+    ) -> Result<Vec<EnvironmentNote>, String> {
+        let mut notes = Vec::new();
+        for flag in flags::OWN {
+            let variable = raw::variable(flag.name);
+            let from_flag = command_line.is_set(flag.name).then(|| command_line.text(flag.name));
+            let from_variable = variables.iter().find(|(key, text)| *key == variable && !text.is_empty());
+            for (source, name, text) in [
+                (Source::CommandLine, format!("--{}", flag.name), from_flag),
+                (Source::Environment, variable, from_variable.map(|(_, text)| text.as_str())),
+            ] {
+                let Some(text) = text else { continue };
+                match self.source(flag.name) {
+                    None => {
+                        self.give(flag, text, source)
+                            .map_err(|why| format!("invalid value {text:?} for {name}: {why}"))?;
+                        if source == Source::Environment {
+                            notes.push(EnvironmentNote::Used(name, text.to_string()));
+                        }
+                    }
+                    Some(_) if self.text(flag.name) == text => {}
+                    Some(used) => {
+                        let place = if used == Source::File { "configuration file" } else { "command line" };
+                        let (key, value) = (flag.name, self.text(flag.name));
+                        self.warnings
+                            .push(format!("{name}={text} is ignored: the {place} sets {key} to {value}"));
+                    }
+                }
+            }
+        }
+        Ok(notes)
     }
 
     fn read_old(&mut self, old: &'static flags::Dropped, value: &Value) -> Result<(), String> {
@@ -236,6 +275,41 @@ mod tests {
 
     fn of(text: &str) -> Result<RawConfig, FileError> {
         RawConfig::of_file("f.yml", text.as_bytes())
+    }
+
+    /// `ETCD_EMULATED_VERSION` was ignored beside a file, and the data directory was upgraded.
+    #[test]
+    fn own_settings_apply_unless_the_file_has_them() {
+        let resolve = |file: &str, flags: &[&str], variable: &str| {
+            let variables = [("ETCD_EMULATED_VERSION", variable), ("ETCD_NAME", "ignored")];
+            let mut raw = of(file).unwrap();
+            raw.add_own_settings(
+                &RawConfig::of(flags),
+                &variables.map(|(key, text)| (key.into(), text.into())),
+            )?;
+            assert_eq!(raw.text("name"), "default");
+            Ok::<_, String>((raw.text("emulated-version").to_string(), raw.warnings.join("; ")))
+        };
+        let (file, flag) = ("emulated-version: 3.6", &["--emulated-version=3.6", "--name=ignored"][..]);
+        let ignored =
+            |place| format!("ETCD_EMULATED_VERSION=3.5 is ignored: the {place} sets emulated-version to 3.6");
+        for (file, flags, variable, version, warning) in [
+            ("", &[][..], "", "3.7", String::new()),
+            ("", &[], "3.5", "3.5", String::new()),
+            ("emulated-version:", &[], "3.5", "3.5", String::new()),
+            ("", flag, "", "3.6", String::new()),
+            (file, flag, "3.6", "3.6", String::new()),
+            ("", flag, "3.5", "3.6", ignored("command line")),
+            (file, &[], "3.5", "3.6", ignored("configuration file")),
+        ] {
+            assert_eq!(
+                resolve(file, flags, variable),
+                Ok((version.into(), warning)),
+                "{file} {flags:?} {variable}"
+            );
+        }
+        let error = resolve("", &[], "3.4").unwrap_err();
+        assert!(error.starts_with("invalid value \"3.4\" for ETCD_EMULATED_VERSION"), "{error}");
     }
 
     #[test]

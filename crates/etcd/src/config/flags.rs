@@ -188,8 +188,8 @@ const GENERAL: &[Flag] = &[
 ];
 
 #[rustfmt::skip]
-const OWN: &[Flag] = &[
-    Flag { name: "emulated-version", yaml: Some("emulated-version"), kind: Kind::Choice(&["3.5", "3.6", "3.7"]), default: "3.7", shown: "'3.7'", help: "Speak, report and store as this release of etcd would, so that its binaries can take the data directory back." },
+pub(super) const OWN: &[Flag] = &[
+    Flag { name: "emulated-version", yaml: Some("emulated-version"), kind: Kind::Choice(&["3.5", "3.6", "3.7"]), default: "3.7", shown: "'3.7'", help: "Speak, report and store as this release of etcd would, so that its binaries can take the data directory back. Also takes effect with --config-file." },
 ];
 
 #[rustfmt::skip]
@@ -206,9 +206,9 @@ const MEMBER: &[Flag] = &[
     Flag { name: "listen-client-http-urls", yaml: Some("listen-client-http-urls"), kind: Kind::Urls, default: "", shown: "''", help: "URLs for HTTP alone; with it --listen-client-urls serves only gRPC." },
     Flag { name: "max-snapshots", yaml: Some("max-snapshots"), kind: Kind::Uint, default: "5", shown: "'5'", help: "Number of snapshot files that are kept (0: all). Deprecated since 3.6." },
     Flag { name: "max-wals", yaml: Some("max-wals"), kind: Kind::Uint, default: "5", shown: "'5'", help: "Number of log files that are kept (0: all)." },
-    Flag { name: "memory-mlock", yaml: Some("memory-mlock"), kind: Kind::Bool, default: "false", shown: "", help: "Keep the database file in memory." },
+    Flag { name: "memory-mlock", yaml: Some("memory-mlock"), kind: Kind::Bool, default: "false", shown: "", help: "Accepted for compatibility; has no effect. The database file is not locked in memory." },
     Flag { name: "quota-backend-bytes", yaml: Some("quota-backend-bytes"), kind: Kind::Int, default: "0", shown: "'0'", help: "Size of the database in bytes that raises the NOSPACE alarm (0: 2 GiB; below 0: no quota)." },
-    Flag { name: "backend-bbolt-freelist-type", yaml: Some("backend-bbolt-freelist-type"), kind: Kind::Text, default: "", shown: "'map'", help: "Accepted for compatibility: array or map." },
+    Flag { name: "backend-bbolt-freelist-type", yaml: Some("backend-bbolt-freelist-type"), kind: Kind::Text, default: "", shown: "'map'", help: "Accepted for compatibility (array or map); has no effect." },
     Flag { name: "backend-batch-interval", yaml: Some("backend-batch-interval"), kind: Kind::Duration, default: "0s", shown: "''", help: "Longest time between two commits of the database." },
     Flag { name: "backend-batch-limit", yaml: Some("backend-batch-limit"), kind: Kind::Int, default: "0", shown: "'0'", help: "Most changes between two commits of the database." },
     Flag { name: "max-txn-ops", yaml: Some("max-txn-ops"), kind: Kind::Uint, default: "128", shown: "'128'", help: "Most operations in one transaction." },
@@ -222,7 +222,7 @@ const MEMBER: &[Flag] = &[
     Flag { name: "enable-grpc-gateway", yaml: Some("enable-grpc-gateway"), kind: Kind::Bool, default: "true", shown: "", help: "Serve the JSON gateway." },
     Flag { name: "raft-read-timeout", yaml: None, kind: Kind::Duration, default: "5s", shown: "'5s'", help: "Read time-out of connections between members." },
     Flag { name: "raft-write-timeout", yaml: None, kind: Kind::Duration, default: "5s", shown: "'5s'", help: "Write time-out of connections between members." },
-    Flag { name: "feature-gates", yaml: Some("feature-gates"), kind: Kind::Gates, default: "", shown: "''", help: "Features to switch on or off, as NAME=true,NAME=false. The gates are:" },
+    Flag { name: "feature-gates", yaml: Some("feature-gates"), kind: Kind::Gates, default: "", shown: "''", help: "Features to switch on or off, as NAME=true,NAME=false. PriorityRequest and StopGRPCServiceOnDefrag have no effect. The gates are:" },
 ];
 
 #[rustfmt::skip]
@@ -293,7 +293,7 @@ const AUTH: &[Flag] = &[
 
 #[rustfmt::skip]
 const MONITORING: &[Flag] = &[
-    Flag { name: "enable-pprof", yaml: Some("enable-pprof"), kind: Kind::Bool, default: "false", shown: "'false'", help: "Serve profiles below /debug/pprof." },
+    Flag { name: "enable-pprof", yaml: Some("enable-pprof"), kind: Kind::Bool, default: "false", shown: "'false'", help: "Accepted for compatibility. Mainstay has no Go profiles, so /debug/pprof returns 501; use perf(1) instead." },
     Flag { name: "metrics", yaml: Some("metrics"), kind: Kind::Text, default: "basic", shown: "'basic'", help: "How much is measured: 'basic', or 'extensive' with histograms." },
     Flag { name: "listen-metrics-urls", yaml: Some("listen-metrics-urls"), kind: Kind::Urls, default: "", shown: "''", help: "More URLs on which /metrics and the health checks are served." },
 ];

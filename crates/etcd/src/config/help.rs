@@ -15,7 +15,8 @@ pub(crate) const USAGE: &str = "Usage:
     Print this help.
 
   etcd --config-file
-    Take all settings from a file. Flags and environment variables are then left aside.
+    Take all settings from a file. Flags and environment variables are then ignored, except
+    for --emulated-version and ETCD_EMULATED_VERSION, which apply unless the file has that key.
     Durations in the file (heartbeat-interval and election-timeout are plain milliseconds;
     watch-progress-notify-interval and the like) are whole numbers of nanoseconds,
     600000000000 for ten minutes; forms such as \"10m\" belong to the command line.
@@ -60,10 +61,10 @@ mod tests {
     fn the_page_of_flags_is_up_to_date() {
         let mut page = "# Flags of the server
 
-Made from the table that the server reads its command line by; `etcd --help` prints the same. Each flag is also a variable,
-`--listen-client-urls` is `ETCD_LISTEN_CLIENT_URLS`, and a key of the file given by `--config-file`. Set one or the other: with a
-flag and its variable the server refuses to start, and beside a file neither counts. What etcd had in older releases still
-works, see [COMPAT.md](../COMPAT.md).
+This page is generated from the server's table of flags; `etcd --help` prints the same. Each flag has an environment variable
+(`--listen-client-urls` is `ETCD_LISTEN_CLIENT_URLS`) and a key in the file given by `--config-file`. Setting both a flag and its
+environment variable is an error. With `--config-file`, both are ignored. The exception is `--emulated-version`: its flag or
+variable applies unless the file has that key. Flags of older etcd releases still work; see [COMPAT.md](../COMPAT.md).
 "
         .to_owned();
         for (section, flags) in SECTIONS {

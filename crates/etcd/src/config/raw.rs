@@ -61,7 +61,7 @@ pub(crate) enum EnvironmentNote {
 }
 
 /// The environment variable of a flag.
-fn variable(name: &str) -> String {
+pub(super) fn variable(name: &str) -> String {
     format!("ETCD_{}", name.to_uppercase().replace('-', "_"))
 }
 
