@@ -80,6 +80,7 @@ impl Default for Options {
 /// The one writer of a database file.
 #[derive(Debug)]
 pub struct Db {
+    disk: Arc<dyn Disk>,
     pub(crate) shared: Arc<Shared>,
     pub(crate) state: Arc<State>,
     pub(crate) options: Options,
@@ -146,10 +147,11 @@ impl Db {
         if !options.read_only {
             make_durable(&*file, &found)?;
         }
-        Db::load(file, path, options, (found, len), on_entry)
+        Db::load(disk, file, path, options, (found, len), on_entry)
     }
 
     fn load(
+        disk: &Arc<dyn Disk>,
         file: Arc<dyn File>,
         path: &Path,
         options: Options,
@@ -174,6 +176,7 @@ impl Db {
         let directory_bucket = options.directory_bucket;
         let state = Arc::new(State { meta, pages, directory_bucket, directory, sizes });
         Ok(Db {
+            disk: disk.clone(),
             shared: Arc::new(Shared::new(file, state.clone())),
             state,
             options,
@@ -256,7 +259,7 @@ impl Db {
             let step = (needed / 2)
                 .next_multiple_of(GROW_MIN)
                 .clamp(GROW_MIN, self.options.grow_bytes.max(GROW_MIN));
-            let generous = wanted.max(needed + self.options.reserve_bytes) + step;
+            let generous = wanted.max(needed + self.options.reserve_bytes) + step.min(self.spare_bytes());
             if self.allocate(generous.next_multiple_of(GROW_MIN)).is_err()
                 && let Err(error) = self.allocate(wanted)
             {
@@ -268,6 +271,14 @@ impl Db {
             }
         }
         self.remap(needed)
+    }
+
+    /// The most that the file takes ahead of need. The WAL and `.snap` files need the rest of the free space, and so
+    /// does every overwrite on a copy-on-write file system.
+    fn spare_bytes(&self) -> u64 {
+        let dir = self.state.pages.path.parent().unwrap_or(Path::new(""));
+        // If the file system cannot report its free space, the allocation will show whether there is enough.
+        self.disk.free_bytes(dir).map_or(u64::MAX, |free| free / 4)
     }
 
     /// Reserves blocks for the first `target` bytes. This also fills holes that another program has left, but

@@ -118,12 +118,12 @@ impl Small {
     fn adjust_ballast(&self, wanted: u64) {
         let ballast =
             OsDisk.open(&self.path.join("ballast"), OpenMode::Create, 0o600).expect("it can be opened");
-        let (len, free) = (ballast.len().expect("it is open"), self.df("avail"));
-        match free.checked_sub(wanted) {
-            Some(excess) => ballast.allocate(len, excess),
-            None => ballast.set_len(len.saturating_sub(wanted - free)),
+        if self.df("avail") < wanted {
+            // btrfs frees an extent only when all of it is unused, so the ballast cannot shrink gradually.
+            ballast.set_len(0).expect("it is open");
         }
-        .expect("the ballast can be resized");
+        let excess = self.df("avail").saturating_sub(wanted);
+        ballast.allocate(ballast.len().expect("it is open"), excess).expect("the space is free");
         self.sync();
     }
 

@@ -30,6 +30,7 @@ macro_rules! scenarios {
 /// These hold on every file system with a size limit.
 const ANY: &[Scenario] = scenarios![
     low_space::a_restart_needs_no_space_for_the_existing_database,
+    low_space::growth_ahead_of_need_leaves_free_space,
     low_space::a_sparse_database_may_be_longer_than_the_free_space,
     low_space::a_restart_needs_no_space_for_the_existing_wal,
     low_space::a_restore_needs_space_for_one_copy,
