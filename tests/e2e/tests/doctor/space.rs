@@ -1,6 +1,6 @@
 //! Quota, history and disk space.
 
-use e2e::small_disk::{Small, fill_up};
+use e2e::small_disk::{FileSystem, Small};
 use harness::ours;
 
 use crate::fixture::{Fixture, eventually};
@@ -87,13 +87,12 @@ pub(crate) fn fragmentation_and_growth() {
 
 pub(crate) fn full_disk() {
     let fixture = Fixture::place(&ours(), 3, None);
-    let Some(disk) = Small::mount(fixture.members[1].data_dir().to_owned(), 400) else {
+    let Some(disk) = Small::mount(FileSystem::Tmpfs, fixture.members[1].data_dir().to_owned(), 400) else {
         return skip(&["disk-full"]);
     };
     let mut fixture = fixture.launch_all(&[]);
-    let filler = disk.0.join("filler");
     disk.leave(1);
-    fill_up(&filler);
+    disk.fill_up();
     let mut keys = 0..;
     eventually(|| {
         fixture.fill(0, keys.by_ref().take(30), VALUE_BYTES);
@@ -101,7 +100,7 @@ pub(crate) fn full_disk() {
         metrics.contains("\nmainstay_disk_full 1").then_some(()).ok_or_else(|| "a full disk".to_owned())
     });
     let finding = fixture.finding("disk-full").about("m1");
-    fixture.resolve_with(&finding, 0, |_| disk.enlarge(800));
+    fixture.resolve_with(&finding, 0, |_| disk.leave(600));
     fixture.assert_clean();
     fixture.members[1].kill();
     drop(disk);
