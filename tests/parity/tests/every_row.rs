@@ -1,6 +1,6 @@
 //! Every row of the tables under `tests/data/parity` is asked of the real programs, Go's and ours: flags, gates, endpoints,
 //! metrics, calls, commands of the tools, and the words of messages and errors. A row whose answers differ has its reason
-//! in COMPAT.md.
+//! in docs/differences.md.
 
 // Tests of processes wait and watch the clock.
 #![allow(clippy::disallowed_methods, reason = "processes are waited for")]
@@ -16,18 +16,19 @@ use parity::http::{port_of, request};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic_prost::ProstCodec;
 
-const COMPAT: &str = include_str!("../../../COMPAT.md");
+const COMPAT: &str =
+    concat!(include_str!("../../../COMPAT.md"), include_str!("../../../docs/differences.md"));
 
-/// Rows that differ: table, how their names begin, and the words of COMPAT.md that give the reason.
+/// Rows that differ: table, how their names begin, and the words of those pages that give the reason.
 const ON_PURPOSE: &[(&str, &str, &str)] = &[
-    ("flags", "removed", "flags that 3.7 dropped"),
-    ("flags", "default-changed-in-3.4 etcd --enable-v2", "flags that 3.7 dropped"),
+    ("flags", "removed", "Flags that 3.7 removed"),
+    ("flags", "default-changed-in-3.4 etcd --enable-v2", "Flags that 3.7 removed"),
     ("http_endpoints", "client /debug/pprof", "`/debug/pprof/*`"),
     ("http_endpoints", "grpc-proxy /debug/pprof", "`/debug/pprof/*`"),
     ("http_endpoints", "client /v3/cluster/member/update", "`MemberUpdate` with malformed or missing URLs"),
     ("rpcs", "/etcdserverpb.Cluster/MemberUpdate", "`MemberUpdate` with malformed or missing URLs"),
     ("http_endpoints", "peer /leases/internal", "`POST /leases/internal` with an empty body"),
-    ("messages", "etcdserverpb Request Prev", "Data directories of 3.4"),
+    ("messages", "etcdserverpb Request Prev", "data directories of 3.4"),
     ("http_endpoints", "client /debug/requests", "`/debug/requests`"),
     ("http_endpoints", "client /debug/events", "`/debug/events`"),
     ("etcdctl", "defrag --data-dir", "`defrag --data-dir`"),
