@@ -2,7 +2,7 @@
 //!
 //! It stands in for what no local S3 server offers: AWS's credential services, regions, policies and latency.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,7 +21,7 @@ pub(super) struct Request {
 impl Request {
     /// The value of a header, or "".
     pub(super) fn header(&self, name: &str) -> &str {
-        self.headers.iter().find(|(known, _)| known == name).map_or("", |(_, value)| value)
+        value_of(&self.headers, name)
     }
 
     /// The access key ID, date, region and service of the signature.
@@ -103,13 +103,12 @@ fn serve(mut stream: &TcpStream, upstream: &str, rule: &Rule, log: &Mutex<Vec<Re
     let mut reader = BufReader::new(stream);
     loop {
         let (line, headers) = read_head(&mut reader)?;
-        let [method, target, version] = line.split(' ').collect::<Vec<_>>()[..] else { return Ok(()) };
+        let [method, target, _] = line.split(' ').collect::<Vec<_>>()[..] else { return Ok(()) };
         // A request to a proxy has an absolute URL.
         let path = target.strip_prefix("http://").and_then(|rest| rest.find('/').map(|at| &rest[at..]));
         let target = path.unwrap_or(target).into();
-        let mut request = Request { method: method.into(), target, headers, body: Vec::new() };
-        request.body = vec![0; request.header("content-length").parse().unwrap_or(0)];
-        reader.read_exact(&mut request.body)?;
+        let body = read_body(&mut reader, &headers)?;
+        let request = Request { method: method.into(), target, headers, body };
         log.lock().push(request.clone());
         let reply = rule(&request).map_or_else(|| forward(upstream, &request), Ok)?;
         stream.write_all(&message(
@@ -117,23 +116,42 @@ fn serve(mut stream: &TcpStream, upstream: &str, rule: &Rule, log: &Mutex<Vec<Re
             &reply.headers,
             &reply.body,
         ))?;
-        if version == "HTTP/1.0" {
-            return Ok(());
-        }
     }
 }
 
-/// Uses HTTP/1.0, so that the body of the response simply ends with the connection.
+/// Does not wait for the connection to close, which SeaweedFS sometimes delays by minutes.
 fn forward(upstream: &str, request: &Request) -> io::Result<Reply> {
     let mut stream = TcpStream::connect(upstream)?;
-    let line = format!("{} {} HTTP/1.0", request.method, request.target);
+    let line = format!("{} {} HTTP/1.1", request.method, request.target);
     stream.write_all(&message(&line, &request.headers, &request.body))?;
     let mut reader = BufReader::new(stream);
     let (line, headers) = read_head(&mut reader)?;
     let status = line.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or(502);
-    let mut body = Vec::new();
-    reader.read_to_end(&mut body)?;
+    let body = read_body(&mut reader, &headers)?;
     Ok(Reply { status, headers, body })
+}
+
+fn read_body(reader: &mut impl BufRead, headers: &[(String, String)]) -> io::Result<Vec<u8>> {
+    let mut body = Vec::new();
+    if value_of(headers, "transfer-encoding") != "chunked" {
+        body.resize(value_of(headers, "content-length").parse().unwrap_or(0), 0);
+        return reader.read_exact(&mut body).map(|()| body);
+    }
+    loop {
+        let mut line = String::new();
+        reader.read_line(&mut line)?;
+        let size = usize::from_str_radix(line.trim(), 16).map_err(io::Error::other)?;
+        let mut chunk = vec![0; size + "\r\n".len()];
+        reader.read_exact(&mut chunk)?;
+        if size == 0 {
+            return Ok(body);
+        }
+        body.extend_from_slice(&chunk[..size]);
+    }
+}
+
+fn value_of<'a>(headers: &'a [(String, String)], name: &str) -> &'a str {
+    headers.iter().find(|(known, _)| known == name).map_or("", |(_, value)| value)
 }
 
 fn read_head(reader: &mut impl BufRead) -> io::Result<(String, Vec<(String, String)>)> {
@@ -150,7 +168,9 @@ fn read_head(reader: &mut impl BufRead) -> io::Result<(String, Vec<(String, Stri
 
 fn message(line: &str, headers: &[(String, String)], body: &[u8]) -> Vec<u8> {
     let mut lines = vec![line.to_owned(), format!("content-length: {}", body.len())];
-    let kept = headers.iter().filter(|(name, _)| name != "connection" && name != "content-length");
+    let kept = headers
+        .iter()
+        .filter(|(name, _)| !["connection", "content-length", "transfer-encoding"].contains(&name.as_str()));
     lines.extend(kept.map(|(name, value)| format!("{name}: {value}")));
     [lines.join("\r\n").as_bytes(), b"\r\n\r\n", body].concat()
 }

@@ -188,6 +188,7 @@ fn a_large_snapshot_is_uploaded_in_parts(setup: &Setup) {
         setup.operator.put(&format!("large{number}"), vec![number; 1 << 20]);
     }
     setup.operator.save(&setup.place("large"));
-    setup.operator.restore(&setup.place("large"));
+    // Without the gate, so that connections to the server itself are reused.
+    setup.operator.round_trip(&Place::new("s3://backups/large", &setup.server.url));
     assert!(setup.gate.requests().iter().any(|request| request.target.contains("partNumber=2")));
 }

@@ -45,6 +45,9 @@ impl Seaweed {
         let weed = binary()?;
         let directory = tempfile::tempdir().expect("scratch is writable");
         std::fs::write(directory.path().join("s3.json"), IDENTITIES).expect("scratch is writable");
+        // After the first volume, a new master waits 15 seconds before it creates more.
+        let one_volume = "[master.volume_growth]\ncopy_1 = 1\n";
+        std::fs::write(directory.path().join("master.toml"), one_volume).expect("scratch is writable");
         let fixed = "server -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.peers=none \
                      -master.volumeSizeLimitMB=64 -volume.max=100 -volume.minFreeSpace=0 -s3 -s3.config=s3.json \
                      -s3.port.iceberg=0";
