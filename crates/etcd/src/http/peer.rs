@@ -402,7 +402,7 @@ mod tests {
             headers.insert("x-server-from", "a1".parse().unwrap());
             headers.insert("x-server-version", theirs.parse().unwrap());
             headers.insert("x-min-cluster-version", least.parse().unwrap());
-            misfit(&headers, Version { major: 3, minor: 7, patch: 4 })
+            misfit(&headers, Version { major: 3, minor: 7, patch: 5 })
         };
         assert_eq!((explained("3.7.0", "3.0.0"), explained("4.0.0", "3.7.0")), (None, None));
         let words = |lower: &str, theirs: &str| {
