@@ -20,20 +20,21 @@ use shell::{Cmd, Result};
 const USAGE: &str = "\
 usage: cargo xtask VERB
 
-  test [NAME...]   build everything and run every test, or only the test programs with these names
-  tidy [--record]  house rules: crate graph, file heads, sizes, words; --record lowers the recorded sizes
-  codegen          crates/api/proto -> crates/api/src/gen
-  codegen FOLDER   the fields of Kubernetes' objects, from a folder with checkouts of its api, apimachinery,
-                   apiextensions-apiserver and kube-aggregator -> crates/etcdutl/src/inspect/kubernetes.txt
-  peers [VERSION]  build the Go releases that tests compare with, outside the tree
-  bench [ARGS]     build the programs of a release, compare them with Go etcd, write docs/bench.md; with arguments
-                   (see `cargo xtask bench --help`) only what they say
-  sim [ARGS]       the simulator: --seed N, --seeds A..B, --mutants, --mutant NAME --seed N
-  fuzz [ARGS]      AFL++ on the parsers of outside bytes: [--minutes N] [TARGET...]; an hour each, if not said
-  profile          measure which code the programs of a release use most, so that the compiler favours it
+  test [NAME...]   build everything and run all tests, or only the named test binaries
+  tidy [--record]  check the project's rules for crate dependencies, file headers, sizes and wording;
+                   --record lowers the recorded sizes
+  codegen          generate crates/api/src/gen from crates/api/proto
+  codegen FOLDER   generate crates/etcdutl/src/inspect/kubernetes.txt, the fields of Kubernetes objects, from a
+                   directory with checkouts of api, apimachinery, apiextensions-apiserver and kube-aggregator
+  peers [VERSION]  build the upstream etcd releases that tests compare against, outside the source tree
+  bench [ARGS]     build release binaries, benchmark them against upstream etcd and write docs/bench.md;
+                   with arguments, run only what they select (see `cargo xtask bench --help`)
+  sim [ARGS]       run the simulator: --seed N, --seeds A..B, --mutants, --mutant NAME --seed N
+  fuzz [ARGS]      fuzz the parsers of external input with AFL++: [--minutes N] [TARGET...] (default: an hour each)
+  profile          record a profile of the release binaries for profile-guided optimization
   dist             build the tarball, container image, SBOM and packages of a release, in target/dist
   dist --binaries DIR
-                   the same from etcd, etcdctl and etcdutl in DIR, without compiling them
+                   build the same artifacts from etcd, etcdctl and etcdutl in DIR, without compiling them
 ";
 
 fn main() -> ExitCode {

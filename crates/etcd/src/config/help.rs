@@ -15,11 +15,11 @@ pub(crate) const USAGE: &str = "Usage:
     Print this help.
 
   etcd --config-file
-    Take all settings from a file. Flags and environment variables are then ignored, except
+    Read all settings from a file. Flags and environment variables are then ignored, except
     for --emulated-version and ETCD_EMULATED_VERSION, which apply unless the file has that key.
-    Durations in the file (heartbeat-interval and election-timeout are plain milliseconds;
-    watch-progress-notify-interval and the like) are whole numbers of nanoseconds,
-    600000000000 for ten minutes; forms such as \"10m\" belong to the command line.
+    Durations in the file, such as watch-progress-notify-interval, are integers in nanoseconds
+    (600000000000 for ten minutes); forms such as \"10m\" are for the command line.
+    heartbeat-interval and election-timeout are in milliseconds.
 
   etcd gateway
     Run the forwarding TCP proxy.
@@ -43,7 +43,7 @@ pub(crate) fn flags() -> String {
             }
         }
         if *section == "Unsafe feature" {
-            text.push_str("\nAn unsafe flag can break what the consensus protocol promises.\n");
+            text.push_str("\nUnsafe flags can violate the guarantees of the consensus protocol.\n");
         }
     }
     text
@@ -59,18 +59,18 @@ mod tests {
     /// it.
     #[test]
     fn the_page_of_flags_is_up_to_date() {
-        let mut page = "# Flags of the server
+        let mut page = "# Server flags
 
 This page is generated from the server's table of flags; `etcd --help` prints the same. Each flag has an environment variable
 (`--listen-client-urls` is `ETCD_LISTEN_CLIENT_URLS`) and a key in the file given by `--config-file`. Setting both a flag and its
 environment variable is an error. With `--config-file`, both are ignored. The exception is `--emulated-version`: its flag or
-variable applies unless the file has that key. Flags of older etcd releases still work; see [COMPAT.md](../COMPAT.md).
+variable applies unless the file has that key. Flags of older etcd releases still work; see [Differences from etcd](differences.md#configuration).
 "
         .to_owned();
         for (section, flags) in SECTIONS {
             let _ = write!(
                 page,
-                "\n## {section}\n\n| flag | default | key in the file | for |\n|---|---|---|---|\n"
+                "\n## {section}\n\n| flag | default | configuration file key | description |\n|---|---|---|---|\n"
             );
             for flag in *flags {
                 let default =

@@ -9,18 +9,18 @@ use crate::global::{Session, block_on};
 
 pub(super) static COMMAND: Command = Command {
     name: "alarm",
-    short: "Shows and ends alarms. See `etcdctl alarm --help`",
-    long: "Shows and ends alarms.",
+    short: "Lists and disarms alarms. See `etcdctl alarm --help`",
+    long: "Lists and disarms alarms.",
     group: super::MAINTENANCE,
     children: &[&DISARM, &LIST],
     ..Command::EMPTY
 };
 
 static DISARM: Command =
-    Command { name: "disarm", short: "Ends all alarms", run: Some(disarm), ..Command::EMPTY };
+    Command { name: "disarm", short: "Disarms all alarms", run: Some(disarm), ..Command::EMPTY };
 
 static LIST: Command =
-    Command { name: "list", short: "Lists the alarms that are on", run: Some(list), ..Command::EMPTY };
+    Command { name: "list", short: "Lists the active alarms", run: Some(list), ..Command::EMPTY };
 
 /// The alarms that are on.
 pub(super) async fn get(client: &Client, context: Context) -> Result<AlarmResponse, Error> {

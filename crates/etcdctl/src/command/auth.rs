@@ -11,22 +11,22 @@ use crate::global::{Session, block_on};
 
 pub(super) static COMMAND: Command = Command {
     name: "auth",
-    short: "Turns authentication on and off. See `etcdctl auth --help`",
-    long: "Turns authentication on and off.",
+    short: "Enables and disables authentication. See `etcdctl auth --help`",
+    long: "Enables and disables authentication.",
     group: super::AUTHENTICATION,
     children: &[&DISABLE, &ENABLE, &STATUS],
     ..Command::EMPTY
 };
 
 static DISABLE: Command =
-    Command { name: "disable", short: "Turns authentication off", run: Some(disable), ..Command::EMPTY };
+    Command { name: "disable", short: "Disables authentication", run: Some(disable), ..Command::EMPTY };
 
 static ENABLE: Command =
-    Command { name: "enable", short: "Turns authentication on", run: Some(enable), ..Command::EMPTY };
+    Command { name: "enable", short: "Enables authentication", run: Some(enable), ..Command::EMPTY };
 
 static STATUS: Command = Command {
     name: "status",
-    short: "Tells whether authentication is on",
+    short: "Shows whether authentication is enabled",
     run: Some(status),
     ..Command::EMPTY
 };

@@ -18,28 +18,27 @@ use crate::page;
 
 pub(super) static COMMAND: Command = Command {
     name: "check",
-    short: "Tries what a cluster can do. See `etcdctl check --help`",
-    long: "Tries what a cluster can do.",
+    short: "Runs load tests against a cluster. See `etcdctl check --help`",
+    long: "Runs load tests against a cluster.",
     group: super::UTILITY,
     children: &[&DATASCALE, &PERF],
     ..Command::EMPTY
 };
 
-const AUTO_COMPACT: Flag =
-    Flag::switch("auto-compact", "compact at the last revision when the check is over");
-const AUTO_DEFRAG: Flag = Flag::switch("auto-defrag", "defragment when the check is over");
-const LOAD: Flag = Flag::text("load", "s", "how much: s(small), m(medium), l(large), xl(xLarge)");
+const AUTO_COMPACT: Flag = Flag::switch("auto-compact", "compact to the latest revision after the check");
+const AUTO_DEFRAG: Flag = Flag::switch("auto-defrag", "defragment after the check");
+const LOAD: Flag = Flag::text("load", "s", "workload size: s(small), m(medium), l(large), xl(xLarge)");
 
 static DATASCALE: Command = Command {
     name: "datascale",
     usage: "[options]",
-    short: "Measures the memory that data takes on a member",
-    long: "Measures the memory that data takes on the member at the first endpoint.",
+    short: "Measures how much memory a member uses for a data set",
+    long: "Measures how much memory the member at the first endpoint uses for a data set.",
     flags: &[
         AUTO_COMPACT,
         AUTO_DEFRAG,
         LOAD,
-        Flag::text("prefix", "/etcdctl-check-datascale/", "prefix of the keys that are written"),
+        Flag::text("prefix", "/etcdctl-check-datascale/", "prefix for the keys that the check writes"),
     ],
     run: Some(datascale),
     ..Command::EMPTY
@@ -48,12 +47,12 @@ static DATASCALE: Command = Command {
 static PERF: Command = Command {
     name: "perf",
     usage: "[options]",
-    short: "Measures how fast a cluster writes, for a minute",
+    short: "Measures a cluster's write performance for one minute",
     flags: &[
         AUTO_COMPACT,
         AUTO_DEFRAG,
         LOAD,
-        Flag::text("prefix", "/etcdctl-check-perf/", "prefix of the keys that are written"),
+        Flag::text("prefix", "/etcdctl-check-perf/", "prefix for the keys that the check writes"),
     ],
     run: Some(perf),
     ..Command::EMPTY

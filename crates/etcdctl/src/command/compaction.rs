@@ -8,9 +8,9 @@ use crate::global::{Session, block_on};
 pub(super) static COMMAND: Command = Command {
     name: "compaction",
     usage: "[options] <revision>",
-    short: "Forgets the history of keys up to a revision",
+    short: "Discards the key history before a revision",
     group: super::KEYS,
-    flags: &[Flag::switch("physical", "wait until the old revisions are gone from the database")],
+    flags: &[Flag::switch("physical", "wait until the compacted revisions are removed from the database")],
     run: Some(run),
     ..Command::EMPTY
 };

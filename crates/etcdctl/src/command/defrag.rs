@@ -12,11 +12,15 @@ use crate::global::{Session, block_on};
 
 pub(super) static COMMAND: Command = Command {
     name: "defrag",
-    short: "Gives back the space that members do not use",
+    short: "Defragments members' databases to release unused disk space",
     group: super::MAINTENANCE,
     flags: &[
-        Flag::switch("cluster", "take the endpoints of all members from the member list"),
-        Flag::text("data-dir", "", "the directory of a member that does not run, in place of endpoints"),
+        Flag::switch("cluster", "use the endpoints of all members in the member list"),
+        Flag::text(
+            "data-dir",
+            "",
+            "defragment this data directory of a stopped member instead of the endpoints",
+        ),
     ],
     run: Some(run),
     ..Command::EMPTY

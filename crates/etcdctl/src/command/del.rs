@@ -17,10 +17,10 @@ pub(super) static COMMAND: Command = Command {
     short: "Deletes a key or a range of keys [key, range_end)",
     group: super::KEYS,
     flags: &[
-        Flag::switch("from-key", "delete all keys from this one on, in the order of their bytes"),
-        Flag::switch("prefix", "delete all keys that begin with this one"),
-        Flag::switch("prev-kv", "print the deleted keys"),
-        Flag::switch("range", "delete a range without the pause before it"),
+        Flag::switch("from-key", "delete this key and all keys after it in byte order"),
+        Flag::switch("prefix", "delete all keys that have this key as a prefix"),
+        Flag::switch("prev-kv", "print the deleted keys and their values"),
+        Flag::switch("range", "delete a range immediately, without the delay for cancelling"),
     ],
     run: Some(run),
     ..Command::EMPTY

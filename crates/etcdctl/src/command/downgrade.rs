@@ -8,8 +8,8 @@ use crate::global::{Session, block_on};
 
 pub(super) static COMMAND: Command = Command {
     name: "downgrade",
-    short: "Prepares for an older release. See `etcdctl downgrade --help`",
-    long: "Prepares a cluster for an older release.",
+    short: "Manages downgrades to an older release. See `etcdctl downgrade --help`",
+    long: "Prepares a cluster for a downgrade to an older release.",
     group: super::MAINTENANCE,
     children: &[&CANCEL, &ENABLE, &VALIDATE],
     ..Command::EMPTY
@@ -17,7 +17,7 @@ pub(super) static COMMAND: Command = Command {
 
 static CANCEL: Command = Command {
     name: "cancel",
-    short: "Stops a downgrade that is under way",
+    short: "Cancels a downgrade in progress",
     run: Some(|invocation| send(invocation, DowngradeAction::Cancel, String::new())),
     ..Command::EMPTY
 };
@@ -33,7 +33,7 @@ static ENABLE: Command = Command {
 static VALIDATE: Command = Command {
     name: "validate",
     usage: "<TARGET_VERSION>",
-    short: "Tells whether a downgrade could start",
+    short: "Checks whether a downgrade can start",
     run: Some(|invocation| send(invocation, DowngradeAction::Validate, target(invocation)?)),
     ..Command::EMPTY
 };

@@ -10,9 +10,9 @@ use crate::global::{Session, block_on};
 pub(super) static COMMAND: Command = Command {
     name: "elect",
     usage: "<election-name> [proposal]",
-    short: "Takes part in the election of a leader, or watches it",
+    short: "Campaigns in a leader election, or observes it",
     group: super::CONCURRENCY,
-    flags: &[Flag::switch("listen", "watch only").letter('l')],
+    flags: &[Flag::switch("listen", "observe the election without campaigning").letter('l')],
     run: Some(run),
     ..Command::EMPTY
 };

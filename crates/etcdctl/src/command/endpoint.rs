@@ -15,34 +15,33 @@ use crate::print::{Hash, Health, Status};
 
 pub(super) static COMMAND: Command = Command {
     name: "endpoint",
-    short: "Looks at single endpoints. See `etcdctl endpoint --help`",
-    long: "Looks at single endpoints.",
+    short: "Queries individual endpoints. See `etcdctl endpoint --help`",
+    long: "Queries individual endpoints.",
     group: super::MAINTENANCE,
-    persistent: &[Flag::switch("cluster", "take the endpoints of all members from the member list")],
+    persistent: &[Flag::switch("cluster", "use the endpoints of all members in the member list")],
     children: &[&HASH_KV, &HEALTH, &STATUS],
     ..Command::EMPTY
 };
 
 static HASH_KV: Command = Command {
     name: "hashkv",
-    short: "Prints each endpoint's hash over the history of keys",
-    flags: &[Flag::int("rev", "newest revision in the hash (default: the present one)")],
+    short: "Prints a hash of each endpoint's key-value history",
+    flags: &[Flag::int("rev", "last revision to include in the hash (default: the latest)")],
     run: Some(hash_kv),
     ..Command::EMPTY
 };
 
 static HEALTH: Command = Command {
     name: "health",
-    short: "Tells whether each endpoint answers",
+    short: "Checks whether each endpoint is healthy",
     run: Some(health),
     ..Command::EMPTY
 };
 
 static STATUS: Command = Command {
     name: "status",
-    short: "Prints what each endpoint says of itself",
-    long:
-        "Prints what each endpoint says of itself. In the format \"simple\" these are, with commas in between:
+    short: "Prints the status of each endpoint",
+    long: "Prints the status of each endpoint. The \"simple\" output format has these comma-separated fields:
 endpoint, ID, version, storage version, db size, in use, percentage not in use, quota, is leader, is learner,
 raft term, raft index, raft applied index, errors, downgrade target version, downgrade enabled.",
     run: Some(status),

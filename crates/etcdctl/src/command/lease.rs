@@ -9,8 +9,8 @@ use crate::print::Format;
 
 pub(super) static COMMAND: Command = Command {
     name: "lease",
-    short: "Grants and handles leases. See `etcdctl lease --help`",
-    long: "Grants and handles leases.",
+    short: "Manages leases. See `etcdctl lease --help`",
+    long: "Manages leases.",
     group: super::KEYS,
     children: &[&GRANT, &KEEP_ALIVE, &LIST, &REVOKE, &TIME_TO_LIVE],
     ..Command::EMPTY
@@ -22,19 +22,19 @@ static GRANT: Command =
 static KEEP_ALIVE: Command = Command {
     name: "keep-alive",
     usage: "[options] <leaseID>",
-    short: "Renews a lease again and again",
-    flags: &[Flag::switch("once", "renew it once and leave")],
+    short: "Renews a lease continuously",
+    flags: &[Flag::switch("once", "renew the lease once and exit")],
     run: Some(keep_alive),
     ..Command::EMPTY
 };
 
 static LIST: Command =
-    Command { name: "list", short: "Lists the leases that live", run: Some(list), ..Command::EMPTY };
+    Command { name: "list", short: "Lists the active leases", run: Some(list), ..Command::EMPTY };
 
 static REVOKE: Command = Command {
     name: "revoke",
     usage: "<leaseID>",
-    short: "Ends a lease and deletes its keys",
+    short: "Revokes a lease and deletes its keys",
     run: Some(revoke),
     ..Command::EMPTY
 };
@@ -42,8 +42,8 @@ static REVOKE: Command = Command {
 static TIME_TO_LIVE: Command = Command {
     name: "timetolive",
     usage: "<leaseID> [options]",
-    short: "Shows what is left of a lease",
-    flags: &[Flag::switch("keys", "show the keys attached to it")],
+    short: "Shows the remaining TTL of a lease",
+    flags: &[Flag::switch("keys", "also list the keys attached to the lease")],
     run: Some(time_to_live),
     ..Command::EMPTY
 };

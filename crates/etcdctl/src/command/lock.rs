@@ -19,12 +19,12 @@ use crate::signals;
 pub(super) static COMMAND: Command = Command {
     name: "lock",
     usage: "<lockname> [exec-command arg1 arg2 ...]",
-    short: "Takes a lock by name",
-    long: "Takes a lock by name and prints its key, or runs a command while it is held.
+    short: "Acquires a lock by name",
+    long: "Acquires a lock by name and prints its key, or runs a command while holding the lock.
 
-The command finds the key in ETCD_LOCK_KEY and the revision in ETCD_LOCK_REV. Write -- before a command with flags.",
+The command receives the key in ETCD_LOCK_KEY and the revision in ETCD_LOCK_REV. Put -- before a command with flags.",
     group: super::CONCURRENCY,
-    flags: &[Flag::new(Kind::Int, "ttl", "10", "seconds after which the lock of a dead process is free")],
+    flags: &[Flag::new(Kind::Int, "ttl", "10", "seconds until the lock is released if its holder crashes")],
     run: Some(run),
     ..Command::EMPTY
 };

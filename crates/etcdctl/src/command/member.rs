@@ -12,8 +12,8 @@ use crate::print::Format;
 
 pub(super) static COMMAND: Command = Command {
     name: "member",
-    short: "Shows and changes the members. See `etcdctl member --help`",
-    long: "Shows and changes the members of a cluster.",
+    short: "Manages cluster membership. See `etcdctl member --help`",
+    long: "Lists and changes the members of a cluster.",
     group: super::MAINTENANCE,
     children: &[&ADD, &LIST, &PROMOTE, &REMOVE, &UPDATE],
     ..Command::EMPTY
@@ -24,8 +24,8 @@ static ADD: Command = Command {
     usage: "<memberName> [options]",
     short: "Adds a member",
     flags: &[
-        Flag::switch("learner", "add it as a learner, without a vote"),
-        Flag::text("peer-urls", "", "URLs, with commas in between, where the other members reach it"),
+        Flag::switch("learner", "add the member as a non-voting learner"),
+        Flag::text("peer-urls", "", "comma-separated URLs that other members use to connect to this member"),
     ],
     run: Some(add),
     ..Command::EMPTY
@@ -34,9 +34,9 @@ static ADD: Command = Command {
 static LIST: Command = Command {
     name: "list",
     short: "Lists the members",
-    long: "Lists the members. In the format \"simple\" these are, with commas in between:
+    long: "Lists the members. The \"simple\" output format has these comma-separated fields:
 ID, Status, Name, Peer Addrs, Client Addrs, Is Learner.",
-    flags: &[Flag::text("consistency", "l", "linearizable (l) or serializable (s)")],
+    flags: &[Flag::text("consistency", "l", "read consistency: linearizable (l) or serializable (s)")],
     run: Some(list),
     ..Command::EMPTY
 };
@@ -44,7 +44,7 @@ ID, Status, Name, Peer Addrs, Client Addrs, Is Learner.",
 static PROMOTE: Command = Command {
     name: "promote",
     usage: "<memberID>",
-    short: "Gives a learner a vote",
+    short: "Promotes a learner to a voting member",
     run: Some(promote),
     ..Command::EMPTY
 };
@@ -60,8 +60,12 @@ static REMOVE: Command = Command {
 static UPDATE: Command = Command {
     name: "update",
     usage: "<memberID> [options]",
-    short: "Changes where a member is reached by the others",
-    flags: &[Flag::text("peer-urls", "", "URLs, with commas in between, where the other members reach it")],
+    short: "Changes the peer URLs of a member",
+    flags: &[Flag::text(
+        "peer-urls",
+        "",
+        "comma-separated URLs that other members use to connect to this member",
+    )],
     run: Some(update),
     ..Command::EMPTY
 };

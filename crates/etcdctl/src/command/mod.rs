@@ -36,7 +36,7 @@ pub(crate) static TOOL: Tool = Tool {
     root: &ROOT,
     shows_globals: false,
     describes: true,
-    footer: "Use \"etcdctl options\" for the flags that all commands take.\n",
+    footer: "Use \"etcdctl options\" for the global flags, which apply to all commands.\n",
     repeats_errors: false,
 };
 
@@ -48,7 +48,7 @@ const UTILITY: &str = "Utility commands";
 
 static ROOT: Command = Command {
     name: "etcdctl",
-    short: "Reads, writes and looks after an etcd cluster.",
+    short: "Reads and writes keys, and administers an etcd cluster.",
     persistent: crate::global::FLAGS,
     children: &[
         &compaction::COMMAND,
@@ -83,7 +83,7 @@ static ROOT: Command = Command {
 };
 
 static HELP: Command =
-    Command { name: "help", short: "Shows the help of a command", group: UTILITY, ..Command::EMPTY };
+    Command { name: "help", short: "Shows help for a command", group: UTILITY, ..Command::EMPTY };
 
 #[cfg(test)]
 mod tests;

@@ -8,7 +8,7 @@ use crate::global::{Session, block_on};
 pub(super) static COMMAND: Command = Command {
     name: "move-leader",
     usage: "<transferee-member-id>",
-    short: "Hands leadership to another member",
+    short: "Transfers leadership to another member",
     group: super::MAINTENANCE,
     run: Some(run),
     ..Command::EMPTY

@@ -13,20 +13,20 @@ pub(super) static COMMAND: Command = Command {
     short: "Writes a key",
     long: "Writes a key.
 
-A value that begins with '-' would be taken for a flag; write -- before it:
+A value that begins with '-' would be parsed as a flag, so put -- before it:
 
 $ put <key> -- <value>
 $ put -- <key> <value>
 
-Without <value>, and without --ignore-value, the value is all of standard input:
+If neither <value> nor --ignore-value is given, all of standard input is used as the value:
 
 $ cat file | put <key>",
     group: super::KEYS,
     flags: &[
-        Flag::switch("ignore-lease", "keep the lease that the key has"),
-        Flag::switch("ignore-value", "keep the value that the key has"),
-        Flag::text("lease", "0", "lease (its id in hex) to attach the key to"),
-        Flag::switch("prev-kv", "print the key as it was before"),
+        Flag::switch("ignore-lease", "keep the key's current lease"),
+        Flag::switch("ignore-value", "keep the key's current value"),
+        Flag::text("lease", "0", "ID of the lease to attach the key to, in hexadecimal"),
+        Flag::switch("prev-kv", "print the previous key and value"),
     ],
     run: Some(run),
     ..Command::EMPTY

@@ -13,15 +13,15 @@ use crate::global::{Session, block_on};
 
 pub(super) static COMMAND: Command = Command {
     name: "role",
-    short: "Handles roles. See `etcdctl role --help`",
-    long: "Handles roles.",
+    short: "Manages roles. See `etcdctl role --help`",
+    long: "Manages roles.",
     group: super::AUTHENTICATION,
     children: &[&ADD, &DELETE, &GET, &GRANT, &LIST, &REVOKE],
     ..Command::EMPTY
 };
 
 static ADD: Command =
-    Command { name: "add", usage: "<role name>", short: "Makes a role", run: Some(add), ..Command::EMPTY };
+    Command { name: "add", usage: "<role name>", short: "Creates a role", run: Some(add), ..Command::EMPTY };
 
 static DELETE: Command = Command {
     name: "delete",
@@ -39,10 +39,10 @@ static LIST: Command = Command { name: "list", short: "Lists all roles", run: So
 static GRANT: Command = Command {
     name: "grant-permission",
     usage: "[options] <role name> <permission type> <key> [endkey]",
-    short: "Allows a role something (read, write, readwrite) on keys",
+    short: "Grants a role a permission (read, write or readwrite) on keys",
     flags: &[
-        Flag::switch("from-key", "on all keys from this one on, in the order of their bytes"),
-        Flag::switch("prefix", "on all keys that begin with this one"),
+        Flag::switch("from-key", "apply to this key and all keys after it in byte order"),
+        Flag::switch("prefix", "apply to all keys that have this key as a prefix"),
     ],
     run: Some(grant),
     ..Command::EMPTY
@@ -51,10 +51,10 @@ static GRANT: Command = Command {
 static REVOKE: Command = Command {
     name: "revoke-permission",
     usage: "<role name> <key> [endkey]",
-    short: "Takes a permission on keys from a role",
+    short: "Revokes a permission on keys from a role",
     flags: &[
-        Flag::switch("from-key", "on all keys from this one on, in the order of their bytes"),
-        Flag::switch("prefix", "on all keys that begin with this one"),
+        Flag::switch("from-key", "apply to this key and all keys after it in byte order"),
+        Flag::switch("prefix", "apply to all keys that have this key as a prefix"),
     ],
     run: Some(revoke),
     ..Command::EMPTY

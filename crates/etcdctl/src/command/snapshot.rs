@@ -18,17 +18,17 @@ use crate::log;
 
 pub(super) static COMMAND: Command = Command {
     name: "snapshot",
-    short: "Saves, checks and restores the database of a member",
-    examples: "  # Save the database of the member at the default endpoint
+    short: "Saves, checks and restores snapshots of a member's database",
+    examples: "  # Save a snapshot of the member at the default endpoint
   etcdctl snapshot save /backup/etcd-snapshot.db
 
-  # Of another one, with TLS
+  # Save a snapshot of another member, using TLS
   etcdctl --endpoints=https://127.0.0.1:2379 --cacert=ca.crt --cert=etcd.crt --key=etcd.key snapshot save FILE
 
-  # With a login
+  # Authenticate with a user name and password
   etcdctl --user=root --password=password123 snapshot save FILE
 
-  # Into a file named after the time
+  # Include a timestamp in the file name
   etcdctl snapshot save /backup/etcd-$(date +%Y%m%d_%H%M%S).db",
     group: super::MAINTENANCE,
     children: &[&etcdutl::command::RESTORE, &SAVE, &etcdutl::command::STATUS],
@@ -38,7 +38,7 @@ pub(super) static COMMAND: Command = Command {
 static SAVE: Command = Command {
     name: "save",
     usage: "<filename>",
-    short: "Saves the database of a member to a file",
+    short: "Saves a snapshot of a member's database to a file",
     run: Some(save),
     ..Command::EMPTY
 };

@@ -17,14 +17,14 @@ pub(super) static COMMAND: Command = Command {
     name: "txn",
     usage: "[options]",
     short: "Runs several requests as one transaction",
-    long: "Reads a transaction from standard input and runs it as one.
+    long: "Reads a transaction from standard input and runs it atomically.
 
-It has three parts, each a line per item and ended by an empty line:
+The input has three parts. Each part has one item per line and ends with an empty line:
 1) conditions,
-2) requests to run if all conditions hold,
-3) requests to run if one does not.
+2) requests to run if all conditions are true,
+3) requests to run if any condition is false.
 
-In interactive mode each part is asked for:
+Interactive mode prompts for each part:
 
 ---
 etcdctl txn -i
@@ -43,7 +43,7 @@ put key2 \"some extra key\"
 A condition is target(\"key\") operator \"value\". Targets: c, create, lease, m, mod, val, value, ver, version.
 Operators: = != > <.",
     group: super::KEYS,
-    flags: &[Flag::switch("interactive", "ask for each part").letter('i')],
+    flags: &[Flag::switch("interactive", "prompt for each part of the transaction").letter('i')],
     run: Some(run),
     ..Command::EMPTY
 };

@@ -13,24 +13,28 @@ use crate::password;
 
 pub(super) static COMMAND: Command = Command {
     name: "user",
-    short: "Handles users. See `etcdctl user --help`",
-    long: "Handles users.",
+    short: "Manages users. See `etcdctl user --help`",
+    long: "Manages users.",
     group: super::AUTHENTICATION,
     children: &[&ADD, &DELETE, &GET, &GRANT, &LIST, &PASSWD, &REVOKE],
     ..Command::EMPTY
 };
 
-const INTERACTIVE: Flag =
-    Flag::new(Kind::Bool, "interactive", "true", "ask for the password on the terminal, else read a word");
+const INTERACTIVE: Flag = Flag::new(
+    Kind::Bool,
+    "interactive",
+    "true",
+    "prompt for the password on the terminal; if false, read one word from standard input",
+);
 
 static ADD: Command = Command {
     name: "add",
     usage: "<user name or user:password> [options]",
-    short: "Makes a user",
+    short: "Creates a user",
     flags: &[
         INTERACTIVE,
-        Flag::text("new-user-password", "", "the password"),
-        Flag::switch("no-password", "make a user without a password, for the CN of a certificate"),
+        Flag::text("new-user-password", "", "password of the new user"),
+        Flag::switch("no-password", "create a user without a password, for authentication by certificate CN"),
     ],
     run: Some(add),
     ..Command::EMPTY
@@ -48,7 +52,7 @@ static GET: Command = Command {
     name: "get",
     usage: "<user name> [options]",
     short: "Shows a user",
-    flags: &[Flag::switch("detail", "show what the user's roles allow")],
+    flags: &[Flag::switch("detail", "also show the permissions of the user's roles")],
     run: Some(get),
     ..Command::EMPTY
 };
@@ -56,7 +60,7 @@ static GET: Command = Command {
 static GRANT: Command = Command {
     name: "grant-role",
     usage: "<user name> <role name>",
-    short: "Gives a role to a user",
+    short: "Grants a role to a user",
     run: Some(grant),
     ..Command::EMPTY
 };
@@ -75,7 +79,7 @@ static PASSWD: Command = Command {
 static REVOKE: Command = Command {
     name: "revoke-role",
     usage: "<user name> <role name>",
-    short: "Takes a role from a user",
+    short: "Revokes a role from a user",
     run: Some(revoke),
     ..Command::EMPTY
 };

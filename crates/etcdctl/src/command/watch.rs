@@ -24,18 +24,18 @@ use crate::print::Format;
 pub(super) static COMMAND: Command = Command {
     name: "watch",
     usage: "[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
-    short: "Shows changes of keys as they happen",
-    long: "Shows changes of keys as they happen.
+    short: "Watches keys and prints changes as they happen",
+    long: "Watches keys and prints changes as they happen.
 
-The command after -- runs for every event; it finds the event in ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,
+The command after -- runs for every event. It receives the event in ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,
 ETCD_WATCH_KEY and ETCD_WATCH_VALUE. Without a key argument, ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END are used.",
     group: super::KEYS,
     flags: &[
-        Flag::switch("interactive", "start watches by lines of standard input").letter('i'),
-        Flag::switch("prefix", "watch all keys that begin with this one"),
-        Flag::switch("prev-kv", "show keys as they were before, too"),
-        Flag::switch("progress-notify", "show from time to time how far the watch is"),
-        Flag::int("rev", "revision to begin with"),
+        Flag::switch("interactive", "read watch commands from standard input, one per line").letter('i'),
+        Flag::switch("prefix", "watch all keys that have this key as a prefix"),
+        Flag::switch("prev-kv", "also print the previous key and value"),
+        Flag::switch("progress-notify", "print periodic progress notifications"),
+        Flag::int("rev", "revision to start from"),
     ],
     run: Some(run),
     ..Command::EMPTY

@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn scripts_of_gos_tools_get_answers() {
         for (line, answer) in [
-            ("__complete sn", "snapshot\tChecks and restores saved databases\n:4\n"),
+            ("__complete sn", "snapshot\tChecks and restores snapshots\n:4\n"),
             ("__completeNoDesc sn", "snapshot\n:4\n"),
             ("__completeNoDesc snapshot --write-out=json ", "restore\nstatus\n:4\n"),
             ("__completeNoDesc snapshot restore --name m --wal", "--wal-dir\n:4\n"),

@@ -15,8 +15,8 @@ use gotext::quantity;
 
 pub(super) static COMMAND: Command = Command {
     name: "defrag",
-    short: "Gives back the space that a database does not use",
-    flags: &[Flag::text("data-dir", "", "Required. The directory of a member that does not run.")],
+    short: "Defragments a database to release unused disk space",
+    flags: &[Flag::text("data-dir", "", "Required. The data directory of a stopped member.")],
     required: &["data-dir"],
     run: Some(run),
     ..Command::EMPTY

@@ -11,8 +11,8 @@ use crate::{locate, table};
 pub(super) static COMMAND: Command = Command {
     name: "hashkv",
     usage: "<filename>",
-    short: "Prints the hash over the history of keys in a database",
-    flags: &[Flag::int("rev", "newest revision in the hash (default: the newest)")],
+    short: "Prints a hash of the key-value history in a database",
+    flags: &[Flag::int("rev", "last revision to include in the hash (default: the latest)")],
     arguments: Some(1),
     run: Some(run),
     ..Command::EMPTY

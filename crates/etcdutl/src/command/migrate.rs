@@ -20,14 +20,18 @@ use crate::progress::Busy;
 
 pub(super) static COMMAND: Command = Command {
     name: "migrate",
-    short: "Brings the files of a member to the form of another etcd version",
+    short: "Converts a member's files to the storage format of another etcd version",
     flags: &[
-        Flag::text("data-dir", "", "The directory of a member that does not run"),
+        Flag::text("data-dir", "", "The data directory of a stopped member"),
         Flag::switch(
             "force",
-            "Write the version down even if the migration fails. The member may not start afterwards.",
+            "Record the target version even if the migration fails. The member may not start afterwards.",
         ),
-        Flag::text("target-version", "", "The etcd version to migrate to, as \"X.Y\"; 3.5 is the oldest."),
+        Flag::text(
+            "target-version",
+            "",
+            "The etcd version to migrate to, as \"X.Y\". The oldest supported version is 3.5.",
+        ),
     ],
     required: &["data-dir", "target-version"],
     run: Some(run),

@@ -22,13 +22,13 @@ pub static TOOL: Tool =
 
 static ROOT: Command = Command {
     name: "etcdutl",
-    short: "Works on files of a member that does not run.",
+    short: "Operates on the files of a stopped etcd member.",
     persistent: &[
         Flag::new(
             Kind::Duration,
             "timeout",
             "10s",
-            "how long to wait for the lock on the database file, 0 for as long as it takes",
+            "how long to wait for the lock on the database file (0 waits indefinitely)",
         ),
         Flag::text("write-out", "simple", "output format (fields, json, protobuf, simple, table)")
             .letter('w'),
@@ -48,4 +48,4 @@ static ROOT: Command = Command {
     ..Command::EMPTY
 };
 
-static HELP: Command = Command { name: "help", short: "Shows the help of a command", ..Command::EMPTY };
+static HELP: Command = Command { name: "help", short: "Shows help for a command", ..Command::EMPTY };

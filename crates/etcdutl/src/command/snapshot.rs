@@ -16,7 +16,7 @@ use gotext::quantity;
 
 pub(super) static COMMAND: Command = Command {
     name: "snapshot",
-    short: "Checks and restores saved databases",
+    short: "Checks and restores snapshots",
     children: &[&RESTORE, &STATUS],
     ..Command::EMPTY
 };
@@ -25,9 +25,9 @@ pub(super) static COMMAND: Command = Command {
 pub static RESTORE: Command = Command {
     name: "restore",
     usage: "<filename> --data-dir {output dir} [options]",
-    short: "Makes a member's directory from a saved database",
+    short: "Creates a member's data directory from a snapshot",
     flags: &[
-        Flag::new(Kind::Uint, "bump-revision", "0", "how much the revision grows"),
+        Flag::new(Kind::Uint, "bump-revision", "0", "amount to add to the snapshot's revision"),
         Flag::text(
             "data-dir",
             "",
@@ -36,23 +36,26 @@ pub static RESTORE: Command = Command {
         Flag::text(
             "initial-advertise-peer-urls",
             "http://localhost:2380",
-            "where the other members reach this one",
+            "peer URLs that other members use to connect to this member",
         ),
-        Flag::text("initial-cluster", "default=http://localhost:2380", "the members of the new cluster"),
+        Flag::text("initial-cluster", "default=http://localhost:2380", "initial members of the new cluster"),
         Flag::text("initial-cluster-token", "etcd-cluster", "token of the new cluster"),
         Flag::new(
             Kind::Uint,
             "initial-memory-map-size",
             "10737418240",
-            "taken for compatibility: the mapping grows by itself",
+            "accepted for compatibility; the memory map grows automatically",
         ),
         Flag::switch(
             "mark-compacted",
-            "mark everything up to the new revision as compacted (needed with --bump-revision, and only then)",
+            "mark all revisions up to the new one as compacted (required with --bump-revision, and only valid with it)",
         ),
         Flag::text("name", "default", "name of this member"),
-        Flag::switch("skip-hash-check", "take a file without a checksum (one copied from a data directory)"),
-        Flag::text("wal-dir", "", "the directory for the log (in --data-dir without it)"),
+        Flag::switch(
+            "skip-hash-check",
+            "accept a file without a checksum, such as a database copied from a data directory",
+        ),
+        Flag::text("wal-dir", "", "directory for the WAL (inside --data-dir if not set)"),
     ],
     run: Some(run_restore),
     ..Command::EMPTY
@@ -62,7 +65,7 @@ pub static RESTORE: Command = Command {
 pub static STATUS: Command = Command {
     name: "status",
     usage: "<filename>",
-    short: "Shows what is in a saved database",
+    short: "Shows a summary of a snapshot's contents",
     run: Some(run_status),
     ..Command::EMPTY
 };
