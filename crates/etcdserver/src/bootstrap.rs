@@ -228,6 +228,9 @@ fn read_directory(
             store.set_side(change.bucket, change.key, change.value);
         }
     }
+    if restored.consistent_index > 0 && !knows_first_member(&cluster, &replay.entries) {
+        return Err(Error::ForeignDatabase(config.db_path()));
+    }
     versions::check_cluster(config.version, &cluster)?;
     if !config.force_new_cluster
         && let Some(state) = reconcile::unchanged(&from, &replay.entries, restored.consistent_index)
@@ -261,6 +264,18 @@ fn prepare_directories(disk: &dyn Disk, config: &Config) -> Result<Vec<String>, 
         disk::create_dir_durable(disk, &dir, DIR_MODE)?;
     }
     Ok(wal::snap::clean(disk, &config.snap_dir())?)
+}
+
+/// Whether the member that entry 1 adds is a current or removed member. It is true if the WAL was opened at a snapshot,
+/// because the members are then compared with that.
+fn knows_first_member(cluster: &Cluster, entries: &[raftpb::Entry]) -> bool {
+    let is_first =
+        |entry: &&raftpb::Entry| entry.index() == 1 && entry.r#type() == raftpb::EntryType::EntryConfChange;
+    let change =
+        entries.first().filter(is_first).and_then(|entry| raftpb::ConfChange::decode(entry.data()).ok());
+    change.is_none_or(|change| {
+        cluster.member(change.node_id()).is_some() || cluster.is_removed(change.node_id())
+    })
 }
 
 /// Rejects a WAL that ends before the database does. This comes before the WAL is opened for writing, which would

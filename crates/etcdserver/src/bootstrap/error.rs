@@ -7,8 +7,11 @@ use std::path::PathBuf;
 use api::version::Minor;
 use mvcc::schema::Bucket;
 
+use crate::apply;
 use crate::membership::Fault;
-use crate::{apply, raft};
+use crate::raft::Error::AppliedOutOfRange;
+
+const UNREADABLE_RECORD: &str = "the database holds a record that cannot be read";
 
 /// Why a member does not start.
 #[derive(Debug)]
@@ -65,6 +68,8 @@ pub enum Error {
         /// The highest index in the WAL.
         last: u64,
     },
+    /// The database has never known the member that the first entry of the WAL adds.
+    ForeignDatabase(PathBuf),
     /// The voters and learners in the database differ from those of the snapshot.
     MembersMismatch {
         /// Index of the snapshot.
@@ -125,17 +130,11 @@ impl fmt::Display for Error {
             Error::Wal(error) => error.fmt(f),
             Error::Database(error) => error.fmt(f),
             Error::Store(error) => error.fmt(f),
-            Error::Membership(fault) => write!(f, "the database holds a record that cannot be read: {fault}"),
+            Error::Membership(fault) => write!(f, "{UNREADABLE_RECORD}: {fault}"),
             Error::Record { bucket, key, reason } => {
-                let bucket = String::from_utf8_lossy(bucket.name());
-                write!(
-                    f,
-                    "the database holds a record that cannot be read: bucket {bucket}, key {key}: {reason}"
-                )
+                write!(f, "{UNREADABLE_RECORD}: bucket {}, key {key}: {reason}", bucket.name().escape_ascii())
             }
-            Error::Metadata(dir) => {
-                write!(f, "the WAL in {} has no member and cluster id", dir.display())
-            }
+            Error::Metadata(dir) => write!(f, "the WAL in {} has no member and cluster id", dir.display()),
             Error::Founding(text) | Error::Directory(text) => f.write_str(text),
             Error::DatabaseWithoutLog { path, index, wal_dir } => write!(
                 f,
@@ -157,9 +156,8 @@ impl fmt::Display for Error {
                 path.display()
             ),
             Error::Rebuild(error) => write!(f, "failed to rebuild the database from the WAL: {error}"),
-            Error::LogBehindDatabase { applied, last } => {
-                raft::Error::AppliedOutOfRange { applied: *applied, last: *last }.fmt(f)
-            }
+            &Error::LogBehindDatabase { applied, last } => AppliedOutOfRange { applied, last }.fmt(f),
+            Error::ForeignDatabase(path) => write!(f, "{} belongs to another cluster", path.display()),
             Error::MembersMismatch { snapshot, found, expected } => write!(
                 f,
                 "database file does not match with snapshot (index {snapshot}): its voters are {:x?} and its \
@@ -217,6 +215,7 @@ impl Error {
             | Error::DatabaseMissing(_)
             | Error::Rebuild(_)
             | Error::LogBehindDatabase { .. }
+            | Error::ForeignDatabase(_)
             | Error::MembersMismatch { .. }
             | Error::SnapshotDatabase { .. }
             | Error::SnapshotMismatch { .. }

@@ -61,6 +61,7 @@ fn failure(error: &bootstrap::Error) -> Failure {
         | Error::Store(_)
         | Error::Membership(_)
         | Error::Record { .. }
+        | Error::ForeignDatabase(_)
         | Error::MembersMismatch { .. } => Failure::Database(error.to_string()),
         _ => Failure::Wal(error.to_string()),
     }
