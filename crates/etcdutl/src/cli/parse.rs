@@ -70,6 +70,12 @@ pub(crate) fn read(tool: &'static Tool, arguments: Vec<Vec<u8>>) -> Result<Read,
         return Ok(Read::Help(command_help(tool, &path)));
     }
     let Some(run) = command.run else {
+        // Upstream's command groups print their help and succeed, which scripts may rely on. Ours report the mistake.
+        if let Some(first) = parsed.arguments.first().filter(|_| command.is_new) {
+            let children: Vec<&str> = command.children.iter().map(|child| child.name).collect();
+            let first = String::from_utf8_lossy(first);
+            return Err(misused(format!("expected a subcommand ({}), not {first:?}", children.join(", "))));
+        }
         return Ok(Read::Help(command_help(tool, &path)));
     };
     let expected = if command.choices.is_empty() { command.arguments } else { Some(1) };
