@@ -64,8 +64,9 @@ impl Salvage {
 
     /// The plain entries of every leaf in the file, whichever bucket it belongs to and whether or not it is free.
     pub fn all_entries(&self) -> impl Iterator<Item = Entry<'_>> {
-        let elements =
-            self.leaves().flat_map(|leaf| (0..leaf.count()).filter_map(move |i| leaf.element(i).ok()));
+        let elements = self.leaves().flat_map(|leaf| {
+            (0..leaf.count()).filter(move |i| !is_zeroed(leaf, *i)).filter_map(move |i| leaf.element(i).ok())
+        });
         elements.filter(|element| !element.bucket).map(|element| (element.key, element.value))
     }
 
@@ -121,6 +122,15 @@ impl Salvage {
     }
 }
 
+/// Whether an element lies in an overflow page that was zeroed. A key of zeros sorts first, so anywhere else it gives
+/// that away. The zeros may begin in the value before it.
+fn is_zeroed(leaf: Page<'_>, i: usize) -> bool {
+    let has_zero_key =
+        |i| i > 0 && i < leaf.count() && leaf.key(i).is_ok_and(|key| key.iter().all(|byte| *byte == 0));
+    has_zero_key(i)
+        || (has_zero_key(i + 1) && leaf.element(i).is_ok_and(|element| element.value.ends_with(&[0])))
+}
+
 fn collect(leaves: Vec<Option<Page<'_>>>) -> PartialBucket<'_> {
     let mut bucket = PartialBucket::default();
     let mut last: &[u8] = &[];
@@ -131,7 +141,7 @@ fn collect(leaves: Vec<Option<Page<'_>>>) -> PartialBucket<'_> {
         };
         for i in 0..leaf.count() {
             match leaf.element(i) {
-                Ok(element) if (1..=crate::KEY_MAX).contains(&element.key.len()) => {
+                Ok(element) if (1..=crate::KEY_MAX).contains(&element.key.len()) && !is_zeroed(leaf, i) => {
                     bucket.entries.insert(element.key, element.value);
                     last = element.key;
                 }

@@ -25,3 +25,5 @@ pub mod snapshot_db;
 pub mod table;
 mod target;
 pub mod text;
+
+pub use recovery::FINDING_IDS;

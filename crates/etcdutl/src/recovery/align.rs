@@ -122,10 +122,14 @@ pub(super) fn align(log: &Salvage, database: &Database) -> bolt::Result<Alignmen
     let (mut matched, mut misses_in_a_row) = (0, 0);
     // The revision and the entry of the last match.
     let mut place: Option<(i64, u64)> = None;
+    // The records of entries that the WAL has lost cannot match, and must not end the search.
+    let first_index = log.entries(..).next().map_or(applied, |entry| entry.index);
+    let lost_entries = (applied + 1).saturating_sub(first_index + log.entries(..=applied).count() as u64);
+    let misses_in_a_row_max = MISSES_IN_A_ROW_MAX + lost_entries.min(MISSES_MAX as u64) as usize;
     let mut cursor = bucket.cursor();
     let mut next = cursor.last()?;
     while let Some((key, value)) =
-        next.filter(|_| misses_in_a_row < MISSES_IN_A_ROW_MAX && suspects.len() < MISSES_MAX)
+        next.filter(|_| misses_in_a_row < misses_in_a_row_max && suspects.len() < MISSES_MAX)
     {
         next = cursor.prev()?;
         let Some(record) = Record::parse(key, value).filter(Record::is_put) else { continue };
@@ -142,14 +146,8 @@ pub(super) fn align(log: &Salvage, database: &Database) -> bolt::Result<Alignmen
     alignment.is_foreign = matched == 0
         && database.revision > database.compacted
         && newest_put.is_some_and(|logged| log.covers(logged.index, applied));
-    let may_fail = database.has_auth
-        || requests(log, ..)
-            .any(|(_, r)| matches!(r.field, field::ALARM | field::AUTH_ENABLE | field::AUTH_DISABLE))
-        || database
-            .view
-            .bucket(Bucket::Alarm.name())?
-            .map_or(Ok(None), |alarms| alarms.cursor().next())?
-            .is_some();
+    let may_fail = may_puts_fail(log, database)?;
+    let mut originals = Vec::new();
     for suspect in suspects.iter().rev() {
         let original = if matched - suspect.matched >= ANCHORS {
             anchored_original(log, &puts, suspect)
@@ -158,9 +156,27 @@ pub(super) fn align(log: &Salvage, database: &Database) -> bolt::Result<Alignmen
         } else {
             None
         };
-        alignment.corrections.extend(original.map(|put| correction(suspect.record, put)));
+        originals.extend(original.map(|put| (suspect.record, put)));
     }
+    if lost_entries > 0 && !originals.is_empty() {
+        // A record of a lost entry may resemble an older put. That put then has a record of its own.
+        let mut cursor = bucket.cursor();
+        while let Some((key, value)) = cursor.next()? {
+            let Some(Record { kv, .. }) = Record::parse(key, value) else { continue };
+            originals.retain(|(_, put)| (put.key, put.value) != (kv.key, kv.value));
+        }
+    }
+    alignment.corrections = originals.into_iter().map(|(record, put)| correction(record, put)).collect();
     Ok(alignment)
+}
+
+/// Whether authentication or an alarm may have rejected a put.
+fn may_puts_fail(log: &Salvage, database: &Database) -> bolt::Result<bool> {
+    let alarms = database.view.bucket(Bucket::Alarm.name())?;
+    Ok(database.has_auth
+        || requests(log, ..)
+            .any(|(_, r)| matches!(r.field, field::ALARM | field::AUTH_ENABLE | field::AUTH_DISABLE))
+        || alarms.map_or(Ok(None), |alarms| alarms.cursor().next())?.is_some())
 }
 
 fn anchored_original<'a>(log: &Salvage, puts: &'a Puts<'_>, suspect: &Suspect<'_>) -> Option<&'a Put<'a>> {

@@ -1,5 +1,6 @@
 //! The states onto which the WAL can be replayed.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -36,6 +37,8 @@ pub(super) struct Base {
     pub(super) losses: Vec<Loss>,
     /// An estimate of the number of changes in those losses.
     pub(super) lost_changes: u64,
+    /// Entries up to `keys_applied` whose effect was in unreadable pages, and can be restored by applying them again.
+    pub(super) refill: BTreeSet<u64>,
 }
 
 impl Base {
@@ -45,7 +48,15 @@ impl Base {
     }
 
     pub(super) fn new(origin: Origin, view: View, applied: u64) -> Base {
-        Base { origin, view, applied, keys_applied: applied, losses: Vec::new(), lost_changes: 0 }
+        Base {
+            origin,
+            view,
+            applied,
+            keys_applied: applied,
+            losses: Vec::new(),
+            lost_changes: 0,
+            refill: BTreeSet::new(),
+        }
     }
 
     fn of(origin: Origin, database: &Database) -> Base {
@@ -102,9 +113,14 @@ fn given(directory: &Directory, path: &Path) -> Result<Base, Exit> {
     };
     let (log, applied) = (&directory.log, database.applied);
     let local = directory.ids().map(|ids| ids.node_id());
+    let knows_local = local.is_none_or(|id| database.cluster.member(id).is_some());
     let is_related = match log.term(applied.index) {
-        Some(term) => term == applied.term || database.is_before_3_6,
-        None => local.is_none_or(|id| database.cluster.member(id).is_some()),
+        // Terms and indexes of two clusters often coincide, but their members do not.
+        Some(term) => {
+            let may_join_later = log.entries(applied.index..).any(|entry| entry.is_conf_change);
+            (term == applied.term || database.is_before_3_6) && (knows_local || may_join_later)
+        }
+        None => knows_local,
     };
     if !is_related || align::align(log, &database).map_err(Exit::error)?.is_foreign {
         return Err(Exit::error(format!(

@@ -10,36 +10,37 @@ use crate::cli::Exit;
 use crate::database::disk;
 use crate::progress::Busy;
 
-/// The kinds of findings.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    DatabaseMissing,
-    DatabaseCorrupt,
-    DatabaseMismatch,
-    DatabaseStale,
-    WalMissing,
-    WalCorrupt,
-    WalTruncated,
-    WalTorn,
-    SnapCorrupt,
-    SnapshotCorrupt,
+/// Declares the kinds together with their ids, so that no kind can be missing from the list that tests go by.
+macro_rules! kinds {
+    ($($kind:ident = $id:literal,)*) => {
+        /// The kinds of findings.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Kind {
+            $($kind,)*
+        }
+
+        /// The ids of all findings of `etcdutl check`.
+        pub const FINDING_IDS: &[&str] = &[$($id,)*];
+    };
+}
+
+kinds! {
+    DatabaseMissing = "database-missing",
+    DatabaseCorrupt = "database-corrupt",
+    DatabaseMismatch = "database-mismatch",
+    DatabaseStale = "database-stale",
+    WalMissing = "wal-missing",
+    WalCorrupt = "wal-corrupt",
+    WalTruncated = "wal-truncated",
+    WalTorn = "wal-torn",
+    SnapCorrupt = "snap-corrupt",
+    SnapshotCorrupt = "snapshot-corrupt",
 }
 
 impl Kind {
     /// The name that scripts read.
     pub(crate) fn id(self) -> &'static str {
-        match self {
-            Kind::DatabaseMissing => "database-missing",
-            Kind::DatabaseCorrupt => "database-corrupt",
-            Kind::DatabaseMismatch => "database-mismatch",
-            Kind::DatabaseStale => "database-stale",
-            Kind::WalMissing => "wal-missing",
-            Kind::WalCorrupt => "wal-corrupt",
-            Kind::WalTruncated => "wal-truncated",
-            Kind::WalTorn => "wal-torn",
-            Kind::SnapCorrupt => "snap-corrupt",
-            Kind::SnapshotCorrupt => "snapshot-corrupt",
-        }
+        FINDING_IDS[self as usize]
     }
 }
 
@@ -149,6 +150,14 @@ impl Diagnosis {
         let (last, needed) = (log.last_index(), applied.max(log.hard_state.commit()));
         if last < needed {
             let message = format!("the WAL ends at entry {last}, but entry {needed} was already committed");
+            self.error(Kind::WalTruncated, message);
+        } else if let Start::Succeeds { members, .. } = start
+            // With peers, a crash while a snapshot from the leader is saved leaves a newer .snap file too.
+            && members.len() == 1
+            && directory.highest_known_index() > last
+        {
+            let known = directory.highest_known_index();
+            let message = format!("the WAL ends at entry {last}, but a snapshot was taken at entry {known}");
             self.error(Kind::WalTruncated, message);
         }
         let Some(first) = log.damage.first() else { return };

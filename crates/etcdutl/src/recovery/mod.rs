@@ -8,7 +8,7 @@
 //!
 //! Reading order: `directory.rs` (the files), `database.rs`, `compare.rs`, `align.rs` (whether a database is right),
 //! `start.rs`, `overlay.rs` (whether the member starts), `diagnosis.rs` (findings); `base.rs`, `salvage.rs`,
-//! `replay.rs`, `plan.rs`, `loss.rs` (what can be recovered); `advice.rs` (commands), `write.rs` (the result).
+//! `refill.rs`, `replay.rs`, `plan.rs`, `loss.rs` (what can be recovered); `advice.rs` (commands), `write.rs` (the result).
 
 mod advice;
 mod align;
@@ -20,6 +20,7 @@ mod directory;
 mod loss;
 mod overlay;
 mod plan;
+mod refill;
 mod replay;
 mod salvage;
 mod start;
@@ -27,6 +28,7 @@ mod write;
 
 pub(crate) use advice::{Remedy, Step, quorum_loss_steps, quoted};
 pub(crate) use database::{Condition, examine_snapshot};
+pub use diagnosis::FINDING_IDS;
 pub(crate) use diagnosis::{Diagnosis, Finding, Kind, Severity};
 pub(crate) use directory::{Directory, Position};
 pub(crate) use loss::Loss;

@@ -102,6 +102,10 @@ impl<'a> Schedule<'a> {
         if first <= last {
             schedule.gaps.push((first, last));
         }
+        // They come last, because they create revisions that the conditions of other entries must not see.
+        let refill = base.refill.iter().filter(|index| **index <= options.last && !options.stop_at_gap);
+        let refill = refill.flat_map(|index| log.entries(*index..=*index));
+        schedule.apply.extend(refill.filter(|entry| !(options.has_peers && entry.may_be_replaced)));
         schedule
     }
 

@@ -3,7 +3,7 @@
 //! A record never changes once it is written, so a copy in a page that the tree no longer reaches is as good as the
 //! original. Such copies fill the holes, except for those that a compaction has visibly made obsolete.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bolt::bulk::BulkWriter;
@@ -16,6 +16,7 @@ use mvcc::schema::{self, Bucket};
 use super::align::{self, Puts};
 use super::base::{Base, Origin, scratch};
 use super::database::{self, Continuity, Record};
+use super::refill::{self, Salvaged};
 use super::{Directory, Loss};
 use crate::cli::Exit;
 use crate::database::disk;
@@ -46,11 +47,19 @@ pub(super) fn readable_pages(directory: &Directory) -> Result<Option<Base>, Exit
     if keys.entries.is_empty() && applied == 0 {
         return Ok(None);
     }
-    let (mut losses, mut lost_changes) = missing_revisions(keys, compacted);
-    let last = keys.entries.keys().next_back().copied().unwrap_or_default();
+    let keys_applied = if has_root { applied } else { entry_of_newest_put(directory, keys, applied) };
+    let records: Vec<Record<'_>> = keys.entries.iter().filter_map(|(key, value)| parse(key, value)).collect();
+    let has_permissions =
+        [Bucket::Auth, Bucket::AuthUsers, Bucket::AuthRoles].iter().all(|b| !incomplete.contains(b));
     let first_uncompacted = Revision::new(compacted.unwrap_or(REVISION_MAX) + 1, 0).key();
     let in_compacted =
         compacted != Some(0) && keys.holes.first().is_some_and(|hole| *hole < &first_uncompacted[..]);
+    let intact_compacted = compacted.filter(|_| !in_compacted).unwrap_or(0);
+    let salvaged = Salvaged { records: &records, keys_applied, compacted: intact_compacted, has_permissions };
+    let gaps = missing_revisions(keys, compacted);
+    let mut lost_changes = refill::unrecoverable_revisions(&directory.log, &salvaged, &gaps);
+    let mut losses = Vec::from_iter((!gaps.is_empty()).then_some(Loss::Revisions(gaps)));
+    let last = keys.entries.keys().next_back().copied().unwrap_or_default();
     if in_compacted {
         losses.push(Loss::CompactedPages);
         lost_changes += if has_root { unreadable } else { 1 } * RECORDS_PER_HOLE;
@@ -60,18 +69,17 @@ pub(super) fn readable_pages(directory: &Directory) -> Result<Option<Base>, Exit
             .push(Loss::NewestPages { revision: Revision::from_key(last).map_or(1, |(last, _)| last.main) });
         lost_changes += RECORDS_PER_HOLE;
     }
-    let keys_applied = if has_root { applied } else { entry_of_newest_put(directory, keys, applied) };
+    let refill =
+        if losses.is_empty() { BTreeSet::new() } else { refill::lost_writes(&directory.log, &salvaged) };
     lost_changes += incomplete.len() as u64 * RECORDS_PER_HOLE;
-    let lacks_leases = !has_root || incomplete.contains(&Bucket::Lease);
     losses.extend(incomplete.into_iter().filter_map(Loss::of_bucket));
     losses.push(Loss::UnverifiedPages);
     let mut db = write(&buckets)?;
-    if lacks_leases {
-        crate::history::grant_missing_leases(&mut db)?;
-    }
+    // A key whose tombstone is lost may name a revoked lease, and would never expire without it.
+    crate::history::grant_missing_leases(&mut db)?;
     correct(directory, &mut db)?;
     let base = Base::new(Origin::ReadablePages, db.reader().view(), applied);
-    Ok(Some(Base { keys_applied, losses, lost_changes, ..base }))
+    Ok(Some(Base { keys_applied, losses, lost_changes, refill, ..base }))
 }
 
 fn number(bucket: &PartialBucket<'_>, key: &[u8]) -> u64 {
@@ -161,14 +169,11 @@ fn fill_holes<'a>(file: &'a Salvage, keys: &mut PartialBucket<'a>, compacted: Op
     });
 }
 
-fn missing_revisions(keys: &PartialBucket<'_>, compacted: Option<i64>) -> (Vec<Loss>, u64) {
-    let Some(compacted) = compacted else { return (Vec::new(), 0) };
+fn missing_revisions(keys: &PartialBucket<'_>, compacted: Option<i64>) -> Vec<(i64, i64)> {
+    let Some(compacted) = compacted else { return Vec::new() };
     let mut continuity = Continuity::after(compacted);
     let revisions = keys.entries.keys().filter_map(|key| Revision::from_key(key));
-    let gaps: Vec<(i64, i64)> =
-        revisions.filter_map(|(revision, _)| continuity.gap_before(revision)).collect();
-    let count = gaps.iter().map(|(first, last)| last.abs_diff(*first) + 1).sum();
-    (if gaps.is_empty() { Vec::new() } else { vec![Loss::Revisions(gaps)] }, count)
+    revisions.filter_map(|(revision, _)| continuity.gap_before(revision)).collect()
 }
 
 /// The entry that wrote the newest put, or `applied` if that is later or the WAL does not tell. Of several identical
