@@ -85,6 +85,12 @@ impl Member {
         self.child.is_some()
     }
 
+    /// Whether the process that was launched has exited by itself. [`Member::wait`] then returns its exit code.
+    pub fn has_exited(&mut self) -> bool {
+        let child = self.child.as_mut().expect("the member was launched");
+        child.try_wait().expect("the process can be waited for").is_some()
+    }
+
     /// Starts the process again on the same directory and ports, and waits until it serves.
     pub fn start_again(&mut self) {
         self.launch();
