@@ -51,6 +51,12 @@ pub struct AsOf<'a> {
 /// # Errors
 /// A compaction or a gap lies between, a change cannot be read, or the disk refuses.
 pub(crate) fn go_to(db: &mut Db, as_of: &mut AsOf<'_>) -> Result<(), Exit> {
+    set_revision(db, as_of)?;
+    grant_missing_leases(db)
+}
+
+/// Like [`go_to`], but leaves the leases alone, for a database that no member will start on.
+pub(crate) fn set_revision(db: &mut Db, as_of: &mut AsOf<'_>) -> Result<(), Exit> {
     let view = db.reader().view();
     let compacted = compacted(&view)?;
     // A store without keys is at revision 1.
@@ -68,7 +74,7 @@ pub(crate) fn go_to(db: &mut Db, as_of: &mut AsOf<'_>) -> Result<(), Exit> {
     if let Some(source) = as_of.auth_from {
         db.commit(&source.auth_batch()?).map_err(Exit::error)?;
     }
-    grant_missing_leases(db)
+    Ok(())
 }
 
 /// Makes the leases that keys name and the database does not have.

@@ -14,6 +14,8 @@ use crate::text::for_shell;
 /// The magic number of bbolt, and its offset in the first page.
 const BOLT_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
 const BOLT_MAGIC_OFFSET: u64 = 16;
+/// The start of a file that is encrypted with age.
+const AGE_MAGIC: &[u8] = b"age-encryption.org/v1";
 
 /// The kinds of files in a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +58,7 @@ impl FileKind {
 
     /// Fails if the file is known to be of another kind.
     fn require(self, file: &Path) -> Result<PathBuf, Exit> {
+        reject_encrypted(file)?;
         match FileKind::of(file).filter(|found| *found != self) {
             None => Ok(file.to_owned()),
             Some(found) => Err(Exit::error(format!(
@@ -68,6 +71,22 @@ impl FileKind {
             ))),
         }
     }
+}
+
+/// Fails for a file of an encrypted backup, which would otherwise be reported as corrupt.
+pub(crate) fn reject_encrypted(file: &Path) -> Result<(), Exit> {
+    let mut magic = [0; AGE_MAGIC.len()];
+    // Reading the file later reports why it is unreadable.
+    let is_read =
+        file.is_file() && File::open(file).and_then(|file| file.read_exact_at(&mut magic, 0)).is_ok();
+    if !is_read || magic != AGE_MAGIC {
+        return Ok(());
+    }
+    Err(Exit::error(format!(
+        "{} is encrypted with age. Decrypt it, and use the result: age --decrypt -i IDENTITY_FILE -o decrypted.db {}",
+        file.display(),
+        for_shell(&file.to_string_lossy())
+    )))
 }
 
 /// The `member` directory that `dir` contains, is, or is directly in.

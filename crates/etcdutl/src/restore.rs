@@ -86,6 +86,7 @@ pub fn restore_as_of(request: &Request, as_of: Option<&mut AsOf<'_>>) -> Result<
     let config = &request.config;
     let founding = check_founding(config).map_err(Exit::error)?;
     check_free(config)?;
+    crate::locate::reject_encrypted(&request.file)?;
     announce("restoring snapshot", request);
     let source = Source::open(&request.file, request.skip_check)?;
     let target = Target::begin(config)?;

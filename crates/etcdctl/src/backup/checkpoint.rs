@@ -6,7 +6,7 @@
 use etcdutl::cli::Exit;
 use serde::{Deserialize, Serialize};
 
-use super::{Life, Store};
+use super::{Full, Life, Store, record};
 
 const NAME: &str = "checkpoint.json";
 
@@ -46,6 +46,16 @@ pub(crate) struct Checkpoint {
     /// Identifies the recipients of the newest full snapshot.
     pub(crate) snapshot_recipients: Option<String>,
     pub(crate) origin: Option<Origin>,
+    /// The newest full snapshot. Only it has the current users and roles, so its loss must be noticed.
+    pub(crate) snapshot: Option<Full>,
+}
+
+/// The result of reading the file.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Loaded {
+    /// `None` if the file is missing or unusable; earlier releases wrote none.
+    pub(crate) checkpoint: Option<Checkpoint>,
+    pub(crate) is_corrupt: bool,
 }
 
 impl Checkpoint {
@@ -54,14 +64,22 @@ impl Checkpoint {
         format!("{}/{NAME}", life.name)
     }
 
-    /// Reads the checkpoint of a timeline. `None` if it is missing or corrupt; earlier releases wrote none.
-    pub(crate) async fn load(store: &Store, life: &Life) -> Result<Option<Checkpoint>, Exit> {
+    /// Reads the checkpoint of a timeline.
+    pub(crate) async fn load(store: &Store, life: &Life) -> Result<Loaded, Exit> {
         let bytes = store.read_optional(&Checkpoint::path(life)).await?;
-        Ok(bytes.and_then(|bytes| super::record::decode(&bytes).ok()))
+        Ok(match bytes.map(|bytes| record::decode(&bytes)).transpose() {
+            Ok(checkpoint) => Loaded { checkpoint, is_corrupt: false },
+            Err(error) => Loaded { checkpoint: None, is_corrupt: error == record::Error::Corrupt },
+        })
+    }
+
+    /// The newest full snapshot, if the timeline has neither it nor a later one.
+    pub(super) fn lost_snapshot(&self, life: &Life) -> Option<&Full> {
+        self.snapshot.as_ref().filter(|newest| life.full.iter().all(|full| full < *newest))
     }
 
     pub(super) async fn save(&self, store: &Store, life: &Life) -> Result<(), Exit> {
-        store.replace(&Checkpoint::path(life), super::record::encode(self)).await
+        store.replace(&Checkpoint::path(life), record::encode(self)).await
     }
 
     /// Whether authentication, users or roles changed after the newest full snapshot.

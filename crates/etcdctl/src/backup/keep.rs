@@ -235,6 +235,8 @@ impl<'a> Backup<'a> {
             self.cancel_snapshot().await;
             self.checkpoint = checkpoint;
         }
+        // Earlier releases did not record it.
+        self.checkpoint.snapshot = self.checkpoint.snapshot.take().or_else(|| life.full.last().cloned());
         self.life = recent_files(&life);
         let end = Follower::new(self, feed, method, revision).follow(changes, observation).await?;
         if end == End::Complete && job.wanted.once && job.wanted.request.policy.retention.is_some() {
@@ -258,7 +260,7 @@ impl<'a> Backup<'a> {
             |conflict| Failure::Fatal(Exit::arguments(format!("{}: {conflict}", store.location())));
         let policy = wanted.request.apply(&known, &lives).map_err(rejected)?;
         let newest = match lives.pop() {
-            Some(life) => Some((Checkpoint::load(store, &life).await?.unwrap_or_default(), life)),
+            Some(life) => Some((Checkpoint::load(store, &life).await?.checkpoint.unwrap_or_default(), life)),
             None => None,
         };
         if let Some((checkpoint, life)) = &newest {
@@ -410,6 +412,7 @@ impl<'a> Backup<'a> {
         (self.checkpoint.snapshot_auth, self.checkpoint.snapshot_recipients) = (saved.auth, saved.recipients);
         // Older files no longer decide when the next snapshot is due.
         self.life.changes.retain(|changes| changes.last > saved.full.revision);
+        self.checkpoint.snapshot = Some(saved.full.clone());
         self.life.full = vec![saved.full];
         self.publish();
         self.save_checkpoint().await;

@@ -46,6 +46,9 @@ pub(crate) use keep::{Job, Keep, keep};
 pub(crate) use s3::Settings;
 pub(crate) use store::Store;
 
+/// The error for a directory or prefix without any timeline.
+pub(crate) const NO_BACKUP: &str = "there is no backup here; check the path";
+
 /// One history of a cluster, and the directory that holds it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Life {
@@ -61,7 +64,7 @@ pub(crate) struct Life {
 }
 
 /// A full copy.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Full {
     /// The copy holds everything up to this revision, and perhaps more.
     pub(crate) revision: i64,

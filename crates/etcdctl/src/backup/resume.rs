@@ -63,7 +63,7 @@ impl Resume<'_> {
         let until = self.header.revision;
         // The newest timeline has the last name, even after a clock was set back.
         let begun_at = newest.as_ref().map_or(0, |(life, _)| life.begun() + 1).max(now());
-        let previous = newest.as_ref().map(|(life, _)| life.name.clone());
+        let previous = newest.as_ref().map(|(life, _)| (life.name.clone(), life.cluster));
         let mut with_gap = None;
         if let Some((mut life, checkpoint)) = newest {
             match self.standing(&mut life, &checkpoint).await? {
@@ -96,10 +96,18 @@ impl Resume<'_> {
             checkpoint.origin = Some(self.origin(until).await?.ok_or_else(just_compacted)?);
         }
         let life = Life { encrypted: self.encrypted, ..Life::new(begun_at, self.header.cluster_id) };
-        if let Some(previous) = previous {
+        if let Some((previous, cluster)) = previous {
+            let cause = if cluster == life.cluster {
+                "it was restored or replaced, or its history is compacted".to_owned()
+            } else {
+                format!(
+                    "the cluster id differs: {:x}, not {cluster:x}; unless this cluster replaces that one, give it \
+                     its own directory or prefix",
+                    life.cluster
+                )
+            };
             log(&format!(
-                "starting timeline {}: the cluster does not continue {previous} (it was restored or replaced, or \
-                 its history is compacted)",
+                "starting timeline {}: the cluster does not continue {previous} ({cause})",
                 life.name
             ));
         }

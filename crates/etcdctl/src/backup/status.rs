@@ -5,7 +5,7 @@ use std::fmt;
 
 use etcdutl::cli::Exit;
 
-use super::checkpoint::Checkpoint;
+use super::checkpoint::{Checkpoint, Loaded};
 use super::past::{RestorableRange, restorable_ranges, shown};
 use super::policy::{self, Policy, Recorded};
 use super::{Life, Store, are_of_several, lives};
@@ -46,6 +46,7 @@ pub(crate) struct Timeline {
     pub(crate) life: Life,
     pub(crate) ranges: Vec<RestorableRange>,
     checkpoint: Option<Checkpoint>,
+    is_checkpoint_corrupt: bool,
 }
 
 /// Something that the operator should know before relying on the backup.
@@ -53,6 +54,9 @@ pub(crate) struct Timeline {
 pub(crate) enum Warning {
     NoSnapshot,
     MissingChanges { restorable: i64, known: i64 },
+    MissingSnapshot { taken_ms: i64 },
+    CheckpointCorrupt,
+    RevisionWentBack { newest: i64, earlier: i64 },
     UnsavedAuth { since_ms: i64 },
     SeveralClusters,
     PartlyPlaintext,
@@ -65,6 +69,9 @@ impl Warning {
         match self {
             Warning::NoSnapshot => "no-snapshot",
             Warning::MissingChanges { .. } => "missing-changes",
+            Warning::MissingSnapshot { .. } => "missing-snapshot",
+            Warning::CheckpointCorrupt => "checkpoint-corrupt",
+            Warning::RevisionWentBack { .. } => "revision-went-back",
             Warning::UnsavedAuth { .. } => "auth-unsaved",
             Warning::SeveralClusters => "several-clusters",
             Warning::PartlyPlaintext => "partly-plaintext",
@@ -82,6 +89,20 @@ impl fmt::Display for Warning {
             Warning::MissingChanges { restorable, known } => write!(
                 formatter,
                 "the newest timeline reached revision {known}, but changes after revision {restorable} are missing"
+            ),
+            Warning::MissingSnapshot { taken_ms } => write!(
+                formatter,
+                "the newest full snapshot, from {}, is missing, so a restore yields older users and roles; run the \
+                 backup again to take a new one",
+                shown(*taken_ms)
+            ),
+            Warning::CheckpointCorrupt => formatter.write_str(
+                "checkpoint.json of the newest timeline is corrupt, so the loss of its newest files cannot be detected",
+            ),
+            Warning::RevisionWentBack { newest, earlier } => write!(
+                formatter,
+                "the newest timeline ends at revision {newest}, but an earlier one reached {earlier}. If the cluster \
+                 lost its data and started empty, a restore needs --timeline; `etcdctl backup verify` checks that"
             ),
             Warning::UnsavedAuth { since_ms } => write!(
                 formatter,
@@ -129,12 +150,19 @@ impl Status {
         ];
         let timeline = |life: Life| {
             let checkpoint = checkpoints.iter().find(|(_, name)| *name == life.name);
-            let checkpoint = checkpoint.and_then(|(checkpoint, _)| checkpoint.clone());
-            Timeline { ranges: ranges(&life, checkpoint.as_ref()), life, checkpoint }
+            let Loaded { checkpoint, is_corrupt } =
+                checkpoint.map(|(loaded, _)| loaded.clone()).unwrap_or_default();
+            Timeline {
+                ranges: ranges(&life, checkpoint.as_ref()),
+                life,
+                checkpoint,
+                is_checkpoint_corrupt: is_corrupt,
+            }
         };
         let timelines: Vec<Timeline> = lives.into_iter().map(timeline).collect();
         let mut warnings = timelines.last().map(Timeline::warnings).unwrap_or_default();
         warnings.extend(conditions.into_iter().filter_map(|(holds, warning)| holds.then_some(warning)));
+        warnings.extend(revision_went_back(&timelines));
         Ok(Status { timelines, policy, warnings })
     }
 
@@ -143,6 +171,13 @@ impl Status {
         let mut newest_first = self.timelines.iter().rev();
         newest_first.find_map(|timeline| Some((timeline, RecoveryPoint::at_end(timeline.ranges.last()?))))
     }
+}
+
+/// Names do not show whether the cluster was restored on purpose or started empty; only `verify` counts the keys.
+fn revision_went_back(timelines: &[Timeline]) -> Option<Warning> {
+    let (newest, earlier) = timelines.split_last()?;
+    let (newest, earlier) = (newest.life.last(), earlier.iter().map(|timeline| timeline.life.last()).max()?);
+    (newest < earlier).then_some(Warning::RevisionWentBack { newest, earlier })
 }
 
 impl Timeline {
@@ -154,6 +189,9 @@ impl Timeline {
         if known > last.last {
             warnings.push(Warning::MissingChanges { restorable: last.last, known });
         }
+        let lost = self.checkpoint.as_ref().and_then(|checkpoint| checkpoint.lost_snapshot(&self.life));
+        warnings.extend(lost.map(|full| Warning::MissingSnapshot { taken_ms: full.at }));
+        warnings.extend(self.is_checkpoint_corrupt.then_some(Warning::CheckpointCorrupt));
         if let Some(checkpoint) = self.checkpoint.as_ref().filter(|checkpoint| checkpoint.has_unsaved_auth())
         {
             warnings.push(Warning::UnsavedAuth { since_ms: checkpoint.auth_since_ms });

@@ -11,8 +11,9 @@ use std::path::{Path, PathBuf};
 
 use etcdutl::cli::{Command, Exit, Flag, Invocation, Kind, Outcome, out};
 use etcdutl::command::copy_member;
+use etcdutl::text::for_shell;
 
-use crate::backup::{Settings, Store, lives, past, s3};
+use crate::backup::{NO_BACKUP, Settings, Store, lives, past, s3};
 use crate::global::block_on;
 
 pub(super) static COMMAND: Command = Command {
@@ -27,6 +28,7 @@ given. Durations take the units s, m, h, d and w.
 
 Credentials for a bucket come from the first source that is configured: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, a
 web identity token (IRSA), the AWS profile, the ECS task role or EKS Pod Identity, and --instance-credentials.
+That flag skips the default profile, unless AWS_PROFILE selects it.
 
 With --data-dir, it copies the data directory of a stopped member instead, as in etcd 3.3.",
     examples: "  # Run as a service, and keep a week of history
@@ -93,14 +95,22 @@ fn store(invocation: &Invocation) -> Result<Store, Exit> {
 
 /// Opens a repository to read snapshots and changes, which are decrypted with `--identity`.
 fn existing(invocation: &Invocation) -> Result<Store, Exit> {
+    flags::reject_unused_s3_flags(invocation)?;
     Ok(existing_without_keys(invocation)?.with_identities(flags::identities(invocation)?))
 }
 
 /// Opens a repository without creating its directory, because the name may be mistyped.
 fn existing_without_keys(invocation: &Invocation) -> Result<Store, Exit> {
     let place = flags::location(invocation)?;
+    if Path::new(place).is_file() {
+        return Err(Exit::error(format!(
+            "{place} is a file, not the directory of a backup. To restore a snapshot file, run: etcdutl snapshot \
+             restore {} --data-dir NEW_DIRECTORY",
+            for_shell(place)
+        )));
+    }
     if !place.contains("://") && !Path::new(place).is_dir() {
-        return Err(Exit::error(format!("{place}: there is no such folder")));
+        return Err(Exit::error(format!("{place}: there is no such folder; check the path")));
     }
     store(invocation)
 }
@@ -126,11 +136,12 @@ fn copy(invocation: &Invocation) -> Outcome {
 }
 
 fn list(invocation: &Invocation) -> Outcome {
+    flags::reject_unused_s3_flags(invocation)?;
     let store = existing_without_keys(invocation)?;
     block_on(async {
         let lives = lives(&store.list().await?);
         if lives.is_empty() {
-            return Err(Exit::error("there is no backup here"));
+            return Err(Exit::error(NO_BACKUP));
         }
         for life in lives {
             out(format!("cluster {:x}\n  timeline   {}\n", life.cluster, life.name))?;

@@ -102,13 +102,12 @@ fn given(directory: &Directory, path: &Path) -> Result<Base, Exit> {
              file of a backup"
         )));
     }
+    crate::locate::reject_encrypted(path)?;
     let database = match database::examine_snapshot(path)? {
         Condition::Intact(database) => database,
         Condition::Missing => return Err(Exit::error(format!("{shown} is empty; use another snapshot"))),
         Condition::Corrupt(what) => {
-            return Err(Exit::error(format!(
-                "{what}. Use another snapshot, or decrypt this one if it is encrypted"
-            )));
+            return Err(Exit::error(format!("{what}. Use another snapshot")));
         }
     };
     let (log, applied) = (&directory.log, database.applied);

@@ -175,8 +175,7 @@ fn verify_agrees_with_restore_for_every_missing_or_corrupt_file() {
                 assert!(expected.is_some() || verified.code == 1, "{case}");
                 restores += 1;
             }
-            let holds_data = file.extension().is_some_and(|extension| extension != "json");
-            assert!(verified.code == 1 || damage == Damage::Missing || !holds_data, "{case}");
+            assert!(verified.code == 1 || damage == Damage::Missing, "{case}");
             (cases, detected) = (cases + 1, detected + usize::from(verified.code == 1));
             fs::write(&file, &content).unwrap();
         }
@@ -216,6 +215,9 @@ fn the_timeline_of_an_emptied_cluster_must_be_selected_explicitly() {
     site.save(&[]);
     assert_eq!(site.restore(&["--time=0s ago"]).code, 1);
     assert!(site.verify().stderr.contains("a restore needs --timeline"));
+    assert!(site.ctl(&["backup", "status", &site.backup]).ok().contains("a restore needs --timeline"));
+    let listed = site.ctl(&["backup", "restore", &site.backup, "--prefix=k", "--list-deletions"]).ok();
+    assert!(listed.contains("Another timeline was not searched; select it with --timeline "), "{listed}");
     let rejected = site.restore(&[]);
     let choices = rejected.stderr.lines().filter(|line| line.starts_with("  --timeline "));
     let restore =
@@ -223,6 +225,40 @@ fn the_timeline_of_an_emptied_cluster_must_be_selected_explicitly() {
     assert_eq!(choices.map(restore).collect::<Vec<_>>(), [Some((7, 6)), Some((3, 2))], "{rejected:?}");
     assert_eq!(restored_state(&site.restore(&["--revision=6"])), Some((6, 5)));
     assert_eq!(site.restore(&["--timeline=unknown"]).code, 128);
+}
+
+/// The restore brought a deleted user back, and nothing said so.
+#[test]
+fn the_loss_of_the_newest_snapshot_is_reported_and_repaired_by_the_next_run() {
+    let site = Site::start(&ours(), &[]);
+    site.ctl(&["user", "add", "app:pw"]).ok();
+    site.save(&[]);
+    site.ctl(&["user", "delete", "app"]).ok();
+    site.put_keys(0..1);
+    site.save(&[]);
+    let warns = || site.restore(&[]).stderr.contains("Deleted users");
+    assert!(!warns());
+    fs::remove_file(site.files("full-").last().unwrap()).unwrap();
+    let verified = site.verify();
+    assert!(verified.code == 1 && verified.stdout.contains("the newest full snapshot"), "{verified:?}");
+    assert!(site.ctl(&["backup", "status", &site.backup, "-w=json"]).ok().contains("missing-snapshot"));
+    assert!(warns());
+    site.save(&[]);
+    assert!(site.verify().code == 0 && !warns());
+}
+
+#[test]
+fn corrupt_json_files_are_reported_and_replaced_by_the_next_run() {
+    let site = Site::start(&ours(), &[]);
+    site.save(&["--keep=7d"]);
+    fs::write(&site.files("checkpoint")[0], "{").unwrap();
+    fs::write(Path::new(&site.backup).join("settings.json"), "{").unwrap();
+    let verified = site.verify();
+    assert!(verified.code == 1 && verified.stdout.matches(".json is corrupt").count() == 2, "{verified:?}");
+    let restored = site.restore(&[]);
+    assert!(restored.code == 0 && restored.stderr.contains("end of the backup is unknown"), "{restored:?}");
+    site.save(&["--keep=7d"]);
+    site.verify().ok();
 }
 
 #[test]
@@ -237,7 +273,9 @@ fn times_are_never_guessed() {
     assert_eq!(restored_state(&site.restore(&["--time", recorded])), Some((2, 1)));
     let now = site.restore(&["--time=0s ago"]);
     assert!(restored_state(&now) == Some((3, 2)) && now.stderr.contains("the backup ends at"), "{now:?}");
-    assert!(site.restore(&["--time=2999-01-01T00:00:00Z"]).stderr.contains("is in the future"));
+    let future = site.restore(&["--time=2999-01-01T00:00:00Z"]);
+    assert!(future.stderr.contains("is in the future"));
+    assert_eq!(restored_state(&site.restore(&advised_flags(&future))), Some((3, 2)));
     assert!(site.restore(&["--time=10m ago"]).stderr.contains("is before this backup"));
     let mut zoned = Command::new(ours().etcdctl);
     zoned.args(["backup", "restore", &site.backup, "--time=2026-01-31 12:00:00"]).env("TZ", "IST-5:30");

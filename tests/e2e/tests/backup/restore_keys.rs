@@ -70,6 +70,28 @@ fn an_accidental_deletion_is_undone_with_the_printed_command() {
 }
 
 #[test]
+fn a_deletion_before_the_first_backup_is_found_in_the_snapshot() {
+    let site = Site::start(&ours(), &[]);
+    let original = pairs(&[("/app/a", "1"), ("/app/b", "2")]);
+    put_all(&site, &original);
+    site.ctl(&["del", "--prefix", "/app/"]).ok();
+    let lease = site.ctl(&["lease", "grant", "3600"]).ok().split(' ').nth(1).unwrap().to_owned();
+    site.ctl(&["put", "/other", "x", "--lease", &lease]).ok();
+    site.ctl(&["lease", "revoke", &lease]).ok();
+    site.save(&[]);
+    let listed = restore(&site, &["--list-deletions"]).ok();
+    assert!(listed.contains("has 1 deletion ") && listed.ends_with("no keys under \"/app/\".\n"), "{listed}");
+    assert!(listed.contains("--revision=3\n"), "{listed}");
+    restore(&site, &["--revision=3", "--yes"]).ok();
+    assert_eq!(contents(&site), original);
+    let none = site.ctl(&["backup", "restore", &site.backup, "--prefix=/none/", "--list-deletions"]).ok();
+    assert!(none.contains("Searched revisions 2 to 6") && !none.contains("--revision"), "{none}");
+    let leased =
+        site.ctl(&["backup", "restore", &site.backup, "--prefix=/other", "--revision=5", "--dry-run"]);
+    assert!(leased.code == 0 && !leased.stderr.contains("leases"), "{leased:?}");
+}
+
+#[test]
 fn existing_keys_are_overwritten_only_on_request_and_only_if_unchanged() {
     let site = Site::start(&ours(), &[]);
     put_all(&site, &pairs(&[("/app/a", "old"), ("/app/b", "old"), ("/app/c", "old"), ("/app/d", "old")]));

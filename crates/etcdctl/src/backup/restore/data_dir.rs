@@ -54,6 +54,7 @@ pub(crate) fn restore(
         });
         restore_as_of(&Request { file: snapshot.path().to_owned(), ..request.clone() }, as_of.as_mut())?;
         auth.report(snapshot);
+        warn_of_outdated_users(target, later.unwrap_or(snapshot));
         let db = SnapshotDb::open(&request.config.db_path())?;
         Ok(Contents {
             keys: db.keys(b"")?.len(),
@@ -62,6 +63,30 @@ pub(crate) fn restore(
             lease_time: snapshot.full.at,
         })
     })
+}
+
+/// Warns if the cluster is known to have had newer users and roles at the target than `source` may have.
+fn warn_of_outdated_users(target: Target<'_>, source: &Snapshot) {
+    let (timeline, point) = (target.timeline, target.point);
+    let skipped = timeline.life.full.iter().chain(timeline.lost_snapshot()).rfind(|full| {
+        **full > source.full
+            && full.revision <= point.revision
+            && point.time.is_none_or(|time| full.at <= time)
+    });
+    let cause = match skipped {
+        Some(full) => format!("the full snapshot of {} is missing or corrupt", precise(full.at)),
+        None if target.is_latest
+            && timeline.checkpoint.as_ref().is_some_and(Checkpoint::has_unsaved_auth) =>
+        {
+            "no full snapshot holds their last change".to_owned()
+        }
+        None => return,
+    };
+    warn(&format!(
+        "users and roles are as of {}, because {cause}. Deleted users, old passwords and revoked permissions may be \
+         back; review them before clients can connect",
+        precise(source.full.at)
+    ));
 }
 
 /// Where users, roles and the authentication setting come from.

@@ -1,11 +1,13 @@
 //! Finds the revisions at which keys were deleted, so that the user can restore the revision before.
 
 use std::cmp::Reverse;
+use std::ops::RangeInclusive;
 
 use api::mvccpb::event::EventType;
 use bytes::Bytes;
+use etcdutl::snapshot_db::{DeletedKeys, SnapshotDb};
 
-use super::reader::{Reader, Timeline};
+use super::reader::{BadFile, Reader, Snapshot, Timeline};
 use super::target::end_time;
 use super::warn;
 use crate::backup::changes::Change;
@@ -21,6 +23,8 @@ pub(crate) struct Deletion {
     pub(crate) revision: i64,
     /// When the backup recorded it, in Unix milliseconds.
     pub(crate) time: i64,
+    /// Whether `time` is that of a later snapshot, and so only an upper bound.
+    pub(crate) is_from_snapshot: bool,
     pub(crate) keys: usize,
     pub(crate) first_key: Bytes,
 }
@@ -34,44 +38,103 @@ pub(crate) struct Deletions {
     largest: Vec<Deletion>,
     /// How many there are in all.
     pub(crate) total: usize,
-    /// The last revision that was searched.
+    /// The revisions that were searched, in ascending order.
+    pub(crate) searched: Vec<RangeInclusive<i64>>,
+    /// The last revision of the timeline.
     pub(crate) end_revision: i64,
     /// When the timeline was last up to date, in Unix milliseconds.
     pub(crate) end_time: i64,
 }
 
 impl Deletions {
-    /// Searches all change files of a timeline.
+    /// Searches the change files of a timeline, and the history in its snapshots for the revisions that those lack.
     pub(crate) fn find(reader: &Reader, timeline: &Timeline, prefix: &[u8]) -> Deletions {
         let life = &timeline.life;
         let mut found =
             Deletions { end_revision: life.last(), end_time: end_time(timeline), ..Deletions::default() };
+        let skip = |bad: BadFile| warn(&format!("{}; it was not searched", bad.message));
         for (_, read) in reader.change_files(life, &life.changes, "searching for deletions") {
             match read {
                 Ok(changes) => changes.iter().for_each(|change| found.add(change, prefix)),
-                Err(bad) => warn(&format!("{}; its deletions are not listed", bad.message)),
+                Err(bad) => skip(bad),
             }
         }
+        // Revision 1 is the empty keyspace. What one snapshot has lost to compaction, later ones lack too.
+        let mut first = 2;
+        for full in &life.full {
+            if first <= full.revision && !found.has_searched(&(first..=full.revision)) {
+                let snapshot = reader.snapshot(life, full);
+                if let Err(bad) = snapshot.and_then(|snapshot| found.add_history(&snapshot, prefix)) {
+                    skip(bad);
+                    continue;
+                }
+            }
+            first = full.revision.saturating_add(1);
+        }
         found
+    }
+
+    fn has_searched(&self, range: &RangeInclusive<i64>) -> bool {
+        self.searched
+            .iter()
+            .any(|searched| searched.contains(range.start()) && searched.contains(range.end()))
+    }
+
+    fn mark_searched(&mut self, range: RangeInclusive<i64>) {
+        self.searched.push(range);
+        self.searched.retain(|range| !range.is_empty());
+        self.searched.sort_by_key(|range| *range.start());
+        self.searched.dedup_by(|next, merged| {
+            let is_adjacent = *next.start() <= merged.end().saturating_add(1);
+            if is_adjacent {
+                *merged = *merged.start()..=*merged.end().max(next.end());
+            }
+            is_adjacent
+        });
+    }
+
+    fn add_history(&mut self, snapshot: &Snapshot, prefix: &[u8]) -> Result<(), BadFile> {
+        // A deletion at the oldest revision cannot be undone, because the revision before it is compacted.
+        let range = snapshot.oldest_revision + 1..=snapshot.full.revision;
+        for DeletedKeys { revision, keys, first_key } in
+            SnapshotDb::open(snapshot.path())?.deletions(prefix)?
+        {
+            if range.contains(&revision) && !self.has_searched(&(revision..=revision)) {
+                self.insert(Deletion {
+                    revision,
+                    time: snapshot.full.at,
+                    is_from_snapshot: true,
+                    keys,
+                    first_key,
+                });
+            }
+        }
+        self.mark_searched(range);
+        Ok(())
     }
 
     fn add(&mut self, change: &Change, prefix: &[u8]) {
         let (revision, time) = (change.revision(), change.at);
         // Files of two writers overlap.
-        if self.most_recent().is_some_and(|last| last.revision >= revision) {
+        if self.has_searched(&(revision..=revision)) {
             return;
         }
+        self.mark_searched(revision..=revision);
         let deletes = change.events.iter().filter(|event| event.r#type == EventType::Delete as i32);
         let mut keys = deletes.filter_map(|event| event.kv.as_ref()).filter(|kv| kv.key.starts_with(prefix));
         let Some(first) = keys.next() else { return };
         // Copied, because a slice would keep the entire file in memory.
         let first_key = Bytes::copy_from_slice(&first.key);
-        let deletion = Deletion { revision, time, keys: 1 + keys.count(), first_key };
+        self.insert(Deletion { revision, time, is_from_snapshot: false, keys: 1 + keys.count(), first_key });
+    }
+
+    fn insert(&mut self, deletion: Deletion) {
         self.total += 1;
         self.largest.push(deletion.clone());
         self.largest.sort_by_key(|deletion| Reverse((deletion.keys, deletion.revision)));
         self.largest.truncate(LARGEST);
         self.recent.push(deletion);
+        self.recent.sort_by_key(|deletion| deletion.revision);
         if self.recent.len() > RECENT {
             self.recent.remove(0);
         }

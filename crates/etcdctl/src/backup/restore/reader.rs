@@ -15,9 +15,10 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::backup::changes::{self, Change};
-use crate::backup::checkpoint::Checkpoint;
+use crate::backup::checkpoint::{Checkpoint, Loaded};
+use crate::backup::policy::{self, Recorded};
 use crate::backup::store::Local;
-use crate::backup::{Changes, Full, Life, Store, lives};
+use crate::backup::{Changes, Full, Life, NO_BACKUP, Store, lives};
 use crate::checksum::Check;
 
 /// Small change files that are fetched at the same time. Their cost is the latency of the bucket.
@@ -55,9 +56,23 @@ pub(crate) struct Timeline {
     pub(crate) life: Life,
     /// Earlier releases wrote none.
     pub(crate) checkpoint: Option<Checkpoint>,
+    pub(super) is_checkpoint_corrupt: bool,
 }
 
 impl Timeline {
+    /// The newest full snapshot that was saved, if its file is missing now.
+    pub(super) fn lost_snapshot(&self) -> Option<&Full> {
+        self.checkpoint.as_ref()?.lost_snapshot(&self.life)
+    }
+
+    /// Describes a corrupt checkpoint and its consequence.
+    pub(super) fn checkpoint_problem(&self) -> Option<String> {
+        let consequence =
+            "the end of the backup is unknown, and the loss of its newest files cannot be detected";
+        self.is_checkpoint_corrupt
+            .then(|| format!("{} is corrupt, so {consequence}", Checkpoint::path(&self.life)))
+    }
+
     /// The newest revision that was backed up, even if its file is missing now.
     pub(super) fn latest_revision(&self) -> i64 {
         self.life.last().max(self.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.revision))
@@ -142,14 +157,17 @@ impl Reader {
     pub(crate) fn timelines(&self) -> Result<Vec<Timeline>, Exit> {
         let mut timelines = Vec::new();
         for life in self.list()? {
-            let checkpoint = self.runtime.block_on(Checkpoint::load(&self.store, &life))?;
-            timelines.push(Timeline { life, checkpoint });
+            let Loaded { checkpoint, is_corrupt } =
+                self.runtime.block_on(Checkpoint::load(&self.store, &life))?;
+            timelines.push(Timeline { life, checkpoint, is_checkpoint_corrupt: is_corrupt });
         }
         if timelines.is_empty() {
-            return Err(Exit::error("there is no backup here"));
+            return Err(Exit::error(NO_BACKUP));
         }
         // A running backup may have written a file and a checkpoint since the listing. That file is not missing.
-        if timelines.iter().any(|timeline| timeline.latest_revision() > timeline.life.last()) {
+        if timelines.iter().any(|timeline| {
+            timeline.latest_revision() > timeline.life.last() || timeline.lost_snapshot().is_some()
+        }) {
             for life in self.list()? {
                 if let Some(timeline) = timelines.iter_mut().find(|timeline| timeline.life.name == life.name)
                 {
@@ -158,6 +176,14 @@ impl Reader {
             }
         }
         Ok(timelines)
+    }
+
+    /// Describes a corrupt settings file. A restore does not need that file, but the writer does.
+    pub(crate) fn settings_problem(&self) -> Result<Option<String>, Exit> {
+        let is_corrupt = self.runtime.block_on(Recorded::load(&self.store))? == Recorded::Corrupt;
+        let advice =
+            "run the backup with --keep, and with the recipients if it is encrypted, to write it again";
+        Ok(is_corrupt.then(|| format!("{} is corrupt; {advice}", policy::FILE)))
     }
 
     /// Downloads and decrypts a full snapshot if necessary. [`Reader::check_snapshot`] must follow.

@@ -80,6 +80,9 @@ pub(crate) fn select<'a>(
         }
         Wanted::Time(time) => at_time(reader, timelines, time)?,
     };
+    if let Some(problem) = target.timeline.checkpoint_problem() {
+        warn(&problem);
+    }
     if timelines.len() > 1 {
         let name = &target.timeline.life.name;
         if target.timeline.life.full.is_empty() {
@@ -164,7 +167,7 @@ fn at_time<'a>(reader: &Reader, timelines: &'a [Timeline], requested: i64) -> Re
     let (end, shown) = (end_time(timeline), precise(time));
     if time > end.max(now()).saturating_add(CLOCK_SKEW_MS) {
         return Err(Exit::error(format!(
-            "{shown} is in the future, and the backup ends at {}; omit --time to restore the latest state",
+            "{shown} is in the future. To restore the state at the end of the backup, use --time {}",
             precise(end)
         )));
     }
@@ -305,7 +308,7 @@ mod tests {
 
     /// The revision at a time, and whether the next change may in fact be older.
     fn position(backup: &Fixture, time: i64) -> Result<(i64, bool), Exit> {
-        let timeline = Timeline { life: backup.life.clone(), checkpoint: None };
+        let timeline = Timeline { life: backup.life.clone(), checkpoint: None, is_checkpoint_corrupt: false };
         let Position { revision, next } = position_at(&backup.reader, &timeline, time)?;
         Ok((revision, next.is_some_and(|next| next.is_older || next.revision() > revision + 1)))
     }
@@ -344,7 +347,7 @@ mod tests {
         let backup = backup();
         let at_215 = |revision| {
             let checkpoint = Some(Checkpoint { revision, time_ms: 215, ..Checkpoint::default() });
-            let timeline = Timeline { life: backup.life.clone(), checkpoint };
+            let timeline = Timeline { life: backup.life.clone(), checkpoint, is_checkpoint_corrupt: false };
             position_at(&backup.reader, &timeline, 215).unwrap().revision
         };
         assert_eq!([at_215(12), at_215(13)], [11, 13]);
@@ -356,7 +359,7 @@ mod tests {
         let mut life = backup.life.clone();
         life.full[0].at = 5_100;
         life.changes.clear();
-        let timelines = [Timeline { life, checkpoint: None }];
+        let timelines = [Timeline { life, checkpoint: None, is_checkpoint_corrupt: false }];
         let is_accepted = |time| at_time(&backup.reader, &timelines, time).is_ok();
         assert_eq!([4_999, 5_000, now(), now() + 3_600_000].map(is_accepted), [false, true, true, false]);
     }

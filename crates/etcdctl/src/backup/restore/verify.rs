@@ -18,6 +18,8 @@ pub(crate) enum Problem {
     /// With a message that names the file.
     BadFile(String),
     NoSnapshot,
+    /// With the path of the file.
+    MissingSnapshot(String),
     MissingChanges(RangeInclusive<i64>),
     Unrestorable(RangeInclusive<i64>),
     AuthNotSaved,
@@ -28,6 +30,12 @@ impl fmt::Display for Problem {
         match self {
             Problem::BadFile(message) => f.write_str(message),
             Problem::NoSnapshot => f.write_str("there is no intact full snapshot"),
+            Problem::MissingSnapshot(path) => {
+                write!(
+                    f,
+                    "the newest full snapshot, {path}, is missing, so a restore yields older users and roles"
+                )
+            }
             Problem::MissingChanges(range) => {
                 write!(f, "the change files for {} are missing", revisions(range))
             }
@@ -132,6 +140,8 @@ fn judge(timeline: &Timeline, contents: &Contents) -> Report {
     let files = life.files();
     let bad_files = files.iter().filter_map(|path| contents.bad_files.get(path));
     let mut problems: Vec<Problem> = bad_files.cloned().map(Problem::BadFile).collect();
+    problems.extend(timeline.checkpoint_problem().map(Problem::BadFile));
+    problems.extend(timeline.lost_snapshot().map(|full| Problem::MissingSnapshot(life.path(&full.name()))));
     let intact = only(life, |path| !contents.bad_files.contains_key(path));
     if intact.full.is_empty() {
         problems.push(Problem::NoSnapshot);
@@ -195,7 +205,7 @@ mod tests {
             writer_starts: writer_start.map(|nth| (life.changes[nth].clone(), 1)).into_iter().collect(),
             ..Contents::default()
         };
-        judge(&Timeline { life, checkpoint: None }, &contents)
+        judge(&Timeline { life, checkpoint: None, is_checkpoint_corrupt: false }, &contents)
     }
 
     #[test]

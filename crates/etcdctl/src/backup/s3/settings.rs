@@ -8,7 +8,7 @@ use crate::global::file;
 
 pub(crate) const INSTANCE_CREDENTIALS: Flag = Flag::switch(
     "instance-credentials",
-    "request S3 credentials from the EC2 instance metadata service if no other source has any",
+    "request S3 credentials from the EC2 instance metadata service if no environment variable selects others",
 );
 pub(crate) const ADDRESSING_STYLE: Flag = Flag::text(
     "s3-addressing-style",
@@ -31,6 +31,10 @@ pub(crate) const SSE: Flag = Flag::text(
 );
 pub(crate) const SSE_KMS_KEY_ID: Flag =
     Flag::text("s3-sse-kms-key-id", "", "ID or ARN of the KMS key for server-side encryption");
+
+/// All flags that apply only to a bucket.
+pub(crate) static FLAGS: [Flag; 7] =
+    [INSTANCE_CREDENTIALS, ADDRESSING_STYLE, CACERT, ENDPOINT, REGION, SSE, SSE_KMS_KEY_ID];
 
 /// A value and the flag, variable or profile setting that it came from, which error messages name.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,6 +9,7 @@ use etcdutl::text::for_shell;
 
 use crate::backup::encryption::{Identities, Recipients};
 use crate::backup::policy::{Policy, Request, Retention};
+use crate::backup::s3::settings::FLAGS as S3_FLAGS;
 use crate::backup::{Keep, duration};
 use crate::global::file;
 
@@ -33,6 +34,20 @@ pub(super) fn location(invocation: &Invocation) -> Result<&str, Exit> {
         return Err(expected());
     }
     Ok(location)
+}
+
+/// Rejects S3 flags with a directory: `s3://` was probably forgotten, and the backup would stay on this machine. Call it
+/// before `ETCDCTL_*` variables are read, because those may be set for other commands.
+pub(super) fn reject_unused_s3_flags(invocation: &Invocation) -> Result<(), Exit> {
+    let location = location(invocation)?;
+    let is_set = |name| invocation.is_given(name) && !matches!(invocation.text(name), "" | "false");
+    match S3_FLAGS.iter().map(|flag| flag.name).find(|name| is_set(*name)) {
+        Some(name) if !location.contains("://") => Err(Exit::arguments(format!(
+            "--{name} applies to a bucket, but {location:?} is a local directory; write the repository as \
+             s3://BUCKET/PREFIX, or omit the flag"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Rejects a first argument that looks like a command, unless a directory of that name exists. Otherwise a guess would

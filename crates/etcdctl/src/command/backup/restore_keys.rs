@@ -22,7 +22,7 @@ use crate::backup::restore::diff::{
 use crate::backup::restore::reader::{Reader, Timeline};
 use crate::backup::restore::target::{self, Wanted};
 use crate::backup::restore::time::precise;
-use crate::backup::restore::{counted, replay, warn};
+use crate::backup::restore::{counted, replay, revisions, warn};
 use crate::global::{Session, block_on};
 use crate::print::Format;
 
@@ -227,15 +227,17 @@ fn list_deletions(invocation: &Invocation, prefix: &[u8]) -> Outcome {
     let mut text = format!("Timeline {name} has {} {}.", counted(found.total, "deletion"), scope(prefix));
     text += if listed.len() < found.total { " These are the most recent and the largest:\n" } else { "\n" };
     let row = |deletion: &&Deletion| {
-        let Deletion { revision, time, keys, first_key } = deletion;
+        let Deletion { revision, time, is_from_snapshot, keys, first_key } = deletion;
+        let time = format!("{}{}", if *is_from_snapshot { "before " } else { "" }, precise(*time));
         let before = format!("--revision {}", revision - 1);
-        vec![revision.to_string(), precise(*time), keys.to_string(), quote(first_key), before]
+        vec![revision.to_string(), time, keys.to_string(), quote(first_key), before]
     };
     if !listed.is_empty() {
         let rows: Vec<_> = listed.iter().map(row).collect();
         text +=
             &table::draw(&["deleted at revision", "recorded at", "keys", "first key", "undo with"], &rows);
     }
+    text += &search_scope(&found, timeline, &timelines);
     // With several timelines, the revision alone could select another one.
     let pinned = (candidates.len() > 1).then_some(timeline);
     let mut suggest = |purpose: &str, revision: i64| {
@@ -247,13 +249,44 @@ fn list_deletions(invocation: &Invocation, prefix: &[u8]) -> Outcome {
     if let Some(largest) = found.largest().filter(|largest| Some(*largest) != found.most_recent()) {
         suggest("To undo the largest deletion", largest.revision - 1);
     }
-    let later = format!(
-        "The backup ends at {}. To list later deletions, first run etcdctl backup with --once.\nTo restore the \
-         newest state that it has now",
-        precise(found.end_time)
+    let end = precise(found.end_time);
+    let _ = writeln!(
+        text,
+        "The backup ends at {end}. To list later deletions, first run etcdctl backup with --once."
     );
-    suggest(&later, found.end_revision);
-    out(text)
+    out(text)?;
+    match has_keys(&reader, timeline, found.end_revision, prefix) {
+        Ok(true) => {
+            let command = restore_command(invocation, pinned, found.end_revision);
+            out(format!("To restore the newest state that it has now:\n  {command}\n"))
+        }
+        Ok(false) => out(format!("Its newest state has no keys {}.\n", scope(prefix))),
+        Err(exit) => {
+            warn(&exit.message.unwrap_or_default());
+            Ok(())
+        }
+    }
+}
+
+/// Says which revisions were searched, and which timelines were not.
+fn search_scope(found: &Deletions, searched: &Timeline, all: &[Timeline]) -> String {
+    let ranges: Vec<String> = found.searched.iter().map(revisions).collect();
+    let ranges = if ranges.is_empty() { "no revisions".to_owned() } else { ranges.join(", ") };
+    let mut text = format!("Searched {ranges} of this timeline.\n");
+    for other in all.iter().filter(|other| other.life.name != searched.life.name) {
+        let _ = writeln!(
+            text,
+            "Another timeline was not searched; select it with --timeline {}",
+            other.life.name
+        );
+    }
+    text
+}
+
+/// Whether a restore of this revision would find any keys.
+fn has_keys(reader: &Reader, timeline: &Timeline, revision: i64, prefix: &[u8]) -> Result<bool, Exit> {
+    let target = target::select(reader, std::slice::from_ref(timeline), Wanted::Revision(revision))?;
+    Ok(!replay::into_scratch(reader, target)?.output.keys(prefix)?.is_empty())
 }
 
 /// The current command line with a revision added.

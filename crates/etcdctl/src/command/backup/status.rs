@@ -7,10 +7,10 @@ use etcdutl::cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Outcome, out};
 use serde_json::{Value, json};
 
 use super::flags::positive_duration;
-use crate::backup::duration;
 use crate::backup::encryption::Recipients;
 use crate::backup::past::{RestorableRange, shown};
 use crate::backup::status::{RecoveryPoint, Status, Timeline, now};
+use crate::backup::{NO_BACKUP, duration};
 use crate::global::{block_on, take_environment};
 
 pub(super) static COMMAND: Command = Command {
@@ -33,6 +33,7 @@ const CLOCK_SKEW_MS: i64 = 60_000;
 
 /// Why the exit code is 1.
 enum Failure {
+    NoBackup,
     NothingRestorable,
     Stale { age: Duration, max_age: Duration },
     InTheFuture,
@@ -41,6 +42,7 @@ enum Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Failure::NoBackup => formatter.write_str(NO_BACKUP),
             Failure::NothingRestorable => {
                 formatter.write_str("the repository has no full snapshot to restore")
             }
@@ -70,6 +72,7 @@ fn judge(point: Option<RecoveryPoint>, max_age: Option<Duration>, now: i64) -> R
 }
 
 fn run(invocation: &Invocation) -> Outcome {
+    super::flags::reject_unused_s3_flags(invocation)?;
     let mut invocation = invocation.clone();
     take_environment(&mut invocation)?;
     let is_json = match invocation.text("write-out") {
@@ -82,7 +85,9 @@ fn run(invocation: &Invocation) -> Outcome {
     let store = super::existing_without_keys(&invocation)?;
     block_on(async {
         let (status, now) = (Status::read(&store).await?, now());
-        let verdict = judge(status.recovery_point().map(|(_, point)| point), max_age, now);
+        let point = status.recovery_point().map(|(_, point)| point);
+        let verdict =
+            if status.timelines.is_empty() { Err(Failure::NoBackup) } else { judge(point, max_age, now) };
         if is_json {
             out(format!("{}\n", as_json(&status, verdict.as_ref().err(), now)))?;
         } else if !status.timelines.is_empty() {
@@ -128,7 +133,8 @@ fn as_text(status: &Status, now: i64) -> String {
             text += "  no full snapshot\n";
         }
         for RestorableRange { first, last, since, until } in ranges {
-            text += &format!("  revisions {first} to {last}, {} to {}\n", shown(*since), shown(*until));
+            text +=
+                &format!("  at least revisions {first} to {last}, {} to {}\n", shown(*since), shown(*until));
         }
     }
     for warning in &status.warnings {

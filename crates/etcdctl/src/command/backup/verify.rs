@@ -2,10 +2,11 @@
 
 use std::fmt::Write;
 
-use etcdutl::cli::{Command, Exit, Flag, Invocation, Outcome, err, out};
+use etcdutl::cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Outcome, err, out};
 
 use super::existing;
 use super::restore::timeline_flag;
+use crate::backup::NO_BACKUP;
 use crate::backup::restore::reader::Reader;
 use crate::backup::restore::verify::{Report, verify};
 use crate::backup::restore::{counted, revisions, target};
@@ -24,6 +25,11 @@ Full snapshots that are in a bucket or encrypted are copied to $TMPDIR, one at a
 };
 
 fn run(invocation: &Invocation) -> Outcome {
+    if !matches!(invocation.text("write-out"), "simple" | "table") {
+        let text =
+            "backup verify supports only -w simple; use its exit code, or `etcdctl backup status -w json`";
+        return Err(Exit::new(BAD_FEATURE, text));
+    }
     let reader = Reader::new(existing(invocation)?, &std::env::temp_dir())?;
     let timelines = reader.timelines()?;
     let (mut files, mut problems) = (0, 0);
@@ -38,9 +44,13 @@ fn run(invocation: &Invocation) -> Outcome {
         files += report.files;
         problems += report.problems.len();
     }
+    if let Some(problem) = reader.settings_problem()? {
+        out(format!("repository\n  problem: {problem}\n"))?;
+        problems += 1;
+    }
     target::warn_of_emptied_cluster(&reader, timelines);
     match (files, problems) {
-        (0, _) => Err(Exit::error("there is no backup here")),
+        (0, _) => Err(Exit::error(NO_BACKUP)),
         (1, 0) => out("1 file is intact\n"),
         (_, 0) => out(format!("{files} files are intact\n")),
         _ => Err(Exit::error(format!(

@@ -18,7 +18,7 @@ const STOP_WAIT: Duration = Duration::from_secs(15);
 
 pub(super) fn run(invocation: &Invocation) -> Outcome {
     flags::reject_unknown_command(invocation)?;
-    flags::location(invocation)?;
+    flags::reject_unused_s3_flags(invocation)?;
     let wanted = flags::keep(invocation)?;
     let session = Session::open(invocation)?;
     block_on(async {

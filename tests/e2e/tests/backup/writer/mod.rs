@@ -2,6 +2,7 @@
 
 mod encryption;
 mod lifecycle;
+mod mistakes;
 mod retention;
 mod status;
 

@@ -46,7 +46,7 @@ fn an_idle_backup_stays_fresh_until_it_loses_the_cluster() {
 fn status_ends_where_the_chain_of_files_ends() {
     let site = Site::new();
     std::fs::create_dir(site.path("bk")).expect("scratch is writable");
-    site.rejects("backup status bk", "no full snapshot");
+    site.rejects("backup status bk", "no backup here; check the path");
     for value in 0..4 {
         site.log_of(&format!("put a {value}"));
         site.log_of("backup bk --once");
@@ -57,7 +57,7 @@ fn status_ends_where_the_chain_of_files_ends() {
         (status["ok"] == true, status["recovery_point"]["revision"].as_i64(), warning)
     };
     assert_eq!(summary(), (true, Some(5), None));
-    assert!(site.ctl("backup status bk").ok().contains("revisions 2 to 5"));
+    assert!(site.ctl("backup status bk").ok().contains("at least revisions 2 to 5"));
     let remove =
         |prefix: &str, index: usize| std::fs::remove_file(&site.files(prefix)[index]).expect("it exists");
     remove("changes-", 3);

@@ -3,6 +3,9 @@
 //! The order is the default provider chain of the AWS SDKs for Go, Java and PHP: environment variables, web
 //! identity, profile, container, instance metadata. The first source that is configured is the only one used. If it
 //! fails, falling back to the next would silently write the backup under another identity.
+//!
+//! One exception: `--instance-credentials` is an explicit request, so a `default` profile that nothing selected does not
+//! override it.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -93,6 +96,9 @@ impl Chain<'_> {
 
     fn active_profile(&self) -> Found {
         match (self.profiles.active(), &self.profiles.selected) {
+            (Some(profile), None) if self.allows_instance_metadata && !uses_instance_metadata(profile) => {
+                Ok(None)
+            }
             (Some(profile), _) => self.profile(profile, 0),
             (None, Some(selected)) => Err(unknown_profile(selected)),
             (None, None) => Ok(None),
@@ -243,6 +249,10 @@ fn keys([id, secret, token]: [&'static str; 3], get: impl Fn(&str) -> Option<Set
     }
 }
 
+fn uses_instance_metadata(profile: Profile<'_>) -> bool {
+    profile.get("credential_source").is_some_and(|kind| kind.value == "Ec2InstanceMetadata")
+}
+
 fn unknown_profile(name: &Setting) -> ConfigError {
     ConfigError::of(name, "neither the AWS config file nor the credentials file has such a profile")
 }
@@ -319,6 +329,15 @@ mod tests {
     }
 
     #[test]
+    fn the_instance_flag_wins_over_a_default_profile_that_nothing_selected() {
+        let config = "[default]\naws_access_key_id = id\naws_secret_access_key = secret";
+        let chosen = |variables: &[(&str, &str)]| describe(&resolve(variables, config).unwrap());
+        assert_eq!(chosen(&[]), "instance http://169.254.169.254/");
+        assert_eq!(chosen(&[("flag", "off")]), "keys id");
+        assert_eq!(chosen(&[("AWS_PROFILE", "default")]), "keys id");
+    }
+
+    #[test]
     fn the_container_token_is_not_sent_to_other_hosts_without_tls() {
         let is_accepted = |url| resolve(&[("AWS_CONTAINER_CREDENTIALS_FULL_URI", url)], "").is_ok();
         let accepted = ["http://localhost:1/", "http://[::1]/", "http://[fd00:ec2::23]/", "https://a.test/"];
@@ -331,9 +350,9 @@ mod tests {
     fn roles_are_chained_and_loops_are_rejected() {
         let config =
             "[default]\nrole_arn = a\nsource_profile = b\n[profile b]\nrole_arn = b\nsource_profile = b\n";
-        assert!(resolve(&[], config).unwrap_err().to_string().contains("form a loop"));
+        assert!(resolve(&[("flag", "off")], config).unwrap_err().to_string().contains("form a loop"));
         let config = format!("{config}aws_access_key_id = id\naws_secret_access_key = secret");
-        assert_eq!(describe(&resolve(&[], &config).unwrap()), "role a with keys id");
+        assert_eq!(describe(&resolve(&[("flag", "off")], &config).unwrap()), "role a with keys id");
         assert_eq!(describe(&resolve(&[("AWS_PROFILE", "b")], &config).unwrap()), "role b with keys id");
     }
 }
