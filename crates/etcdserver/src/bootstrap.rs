@@ -21,6 +21,7 @@ mod founding;
 mod joining;
 mod rebuild;
 pub(crate) mod reconcile;
+mod second_wal;
 mod versions;
 
 use std::path::{Path, PathBuf};
@@ -228,6 +229,7 @@ fn read_directory(
             store.set_side(change.bucket, change.key, change.value);
         }
     }
+    second_wal::check(&**disk, config, &cluster)?;
     if restored.consistent_index > 0 && !knows_first_member(&cluster, &replay.entries) {
         return Err(Error::ForeignDatabase(config.db_path()));
     }

@@ -294,10 +294,15 @@ impl Source<'_> {
     }
 }
 
-/// Whether a file ends with a checksum that does not match. A copy of a member's database has none.
+/// Whether a file ends with a checksum. A saved snapshot does, and a copy of a member's database does not.
+pub(crate) fn has_checksum(path: &Path) -> Result<bool, Exit> {
+    let file = std::fs::metadata(path).map_err(|error| failed("stat", path, &error))?;
+    Ok(file.len() % SECTOR == CHECKSUM)
+}
+
+/// Whether a file ends with a checksum that does not match.
 pub(crate) fn has_wrong_checksum(path: &Path) -> Result<bool, Exit> {
-    let len = std::fs::metadata(path).map_err(|error| failed("stat", path, &error))?.len();
-    Ok(len % SECTOR == CHECKSUM && Source::open(path, false)?.read("verifying", &mut |_| Ok(()))?.is_some())
+    Ok(has_checksum(path)? && Source::open(path, false)?.read("verifying", &mut |_| Ok(()))?.is_some())
 }
 
 /// Bytes as Go prints a list of them.

@@ -55,7 +55,8 @@ struct Report {
     remedy: Option<Remedy>,
     /// What a repair keeps, and up to which revision it is complete.
     kept: Option<(String, i64)>,
-    /// Empty unless the member has peers.
+    has_peers: bool,
+    /// Empty for a snapshot file.
     quorum_loss_steps: Vec<Step>,
 }
 
@@ -115,16 +116,17 @@ fn check_directory(invocation: &Invocation, path: &Path) -> Result<Report, Exit>
         cluster_id: ids.map(|ids| ids.cluster_id()),
         ..Report::default()
     };
-    let members = diagnosis.started_with.clone().unwrap_or_default();
-    let mut membership = Membership::new(members, ids.map(|ids| ids.node_id()), name);
-    if !diagnosis.is_ok()
-        && let Some(plan) =
-            Plan::make(&directory, &diagnosis, PlanOptions { name, ..PlanOptions::default() })?
+    let membership = if diagnosis.is_ok() {
+        Membership::after_start(&directory, &diagnosis)?
+    } else if let Some(plan) =
+        Plan::make(&directory, &diagnosis, PlanOptions { name, ..PlanOptions::default() })?
     {
         report.remedy = Some(Remedy::of(&directory, &plan));
         report.kept = Some((plan.kept(), plan.complete_revision));
-        membership = plan.membership;
-    }
+        plan.membership
+    } else {
+        Membership::default()
+    };
     if let Some(ids) = ids {
         let name = membership.local.as_ref().map_or("", |local| &local.name);
         let (id, cluster, count) = (ids.node_id(), ids.cluster_id(), membership.members.len());
@@ -138,9 +140,8 @@ fn check_directory(invocation: &Invocation, path: &Path) -> Result<Report, Exit>
     }
     let Position { term, index } = report.position;
     report.summary.push(format!("raft log: last term {term}, last index {index}"));
-    if membership.has_peers() {
-        report.quorum_loss_steps = quorum_loss_steps(&directory);
-    }
+    report.has_peers = membership.has_peers();
+    report.quorum_loss_steps = quorum_loss_steps(&directory);
     Ok(Report { findings: diagnosis.findings, ..report })
 }
 
@@ -150,6 +151,13 @@ fn check_file(path: &Path) -> Result<Report, Exit> {
     let message = match examine_snapshot(path)? {
         Condition::Intact(database) => {
             report.summary.push(format!("database: revision {}, {} keys", database.revision, database.keys));
+            if !crate::restore::has_checksum(path)? {
+                report.summary.push(
+                    "The file has no checksum, so its values were not verified. To compare the database of a member \
+                     with its WAL, check the data directory."
+                        .to_owned(),
+                );
+            }
             return Ok(Report { position: database.applied, revision: database.revision, ..report });
         }
         Condition::Missing => format!("{} is empty", path.display()),
@@ -242,6 +250,10 @@ pub(super) fn findings_text(findings: &[Finding]) -> String {
 fn survivor_advice(reports: &[Report]) -> String {
     let survivors: Vec<&Report> =
         reports.iter().filter(|report| !report.quorum_loss_steps.is_empty()).collect();
+    // Every directory is compared, also one that no longer knows its peers.
+    if !survivors.iter().any(|report| report.has_peers) {
+        return String::new();
+    }
     // Of equal ones the first is named, and an intact one before a corrupt one.
     let Some(best) = survivors.iter().rev().max_by_key(|report| (report.position, report.is_ok())) else {
         return String::new();

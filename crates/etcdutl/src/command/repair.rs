@@ -9,7 +9,8 @@ use etcdserver::Config;
 use super::check::{WAL_DIR, findings_text, optional, read_directory};
 use crate::cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Kind, Outcome, err, out, path_of};
 use crate::recovery::{
-    self, Destination, Diagnosis, Directory, Identity, Loss, Plan, PlanOptions, Remedy, Step, quoted,
+    self, Destination, Diagnosis, Directory, Identity, Loss, Membership, Plan, PlanOptions, Remedy, Step,
+    quorum_loss_steps, quoted,
 };
 
 pub(super) static COMMAND: Command = Command {
@@ -66,7 +67,8 @@ fn run(invocation: &Invocation) -> Outcome {
     };
     let findings = findings_text(&diagnosis.findings);
     if diagnosis.is_ok() && !options.new_cluster {
-        return out(format!("{shown} needs no repair: start the member as usual.\n{findings}"));
+        let hints = Step::render(&hints_without_repair(&directory, &diagnosis, options)?);
+        return out(format!("{shown} needs no repair: start the member as usual.\n{findings}{hints}"));
     }
     out(if findings.is_empty() {
         format!("{shown}: intact\n\n")
@@ -98,6 +100,26 @@ fn run(invocation: &Invocation) -> Outcome {
     let next = next_steps(&directory.config, &plan, &identity, &destination);
     recovery::write(&directory, plan, &identity, &destination)?;
     out(format!("\nThe repair is complete. {}", Step::render(&next)))
+}
+
+/// What the user may have meant by repairing a directory that is usable.
+fn hints_without_repair(
+    directory: &Directory,
+    diagnosis: &Diagnosis,
+    options: PlanOptions<'_>,
+) -> Result<Vec<Step>, Exit> {
+    let mut steps = Vec::new();
+    if options.snapshot.is_some() {
+        steps.push(Step::Text(
+            "The snapshot was not used. To redo an earlier repair with it, copy member.before-repair-TIME to \
+             NEW/member, and repair the directory NEW."
+                .to_owned(),
+        ));
+    }
+    if Membership::after_start(directory, diagnosis)?.has_peers() {
+        steps.extend(quorum_loss_steps(directory));
+    }
+    Ok(steps)
 }
 
 fn check_flags(invocation: &Invocation) -> Outcome {
@@ -194,6 +216,9 @@ fn result_text(directory: &Directory, plan: &Plan, identity: &Identity, destinat
             writeln!(text, "The original files are moved to {}.", original.display())
         }
     };
+    if directory.log.segments.is_empty() && directory.config.wal_dir.is_none() {
+        text += "If the member runs with --wal-dir, stop here and add that flag: its WAL may be intact.\n";
+    }
     if plan.may_gain_from_snapshot() {
         text += "If you have a backup, stop here and add `--snapshot FILE` with its newest snapshot, which may avoid the loss.\n";
     }

@@ -141,16 +141,17 @@ fn alternatives(directory: &Directory, plan: &Plan) -> Vec<Step> {
         for_shell(&local.peer_urls.join(",")),
         timestamp()
     );
-    let text =
-        "The database holds the same keys, so upstream's etcdutl can also restore it into a new directory:";
+    let text = "Alternatively, restore the database by itself, which keeps the same keys, and start the member with the new \
+         directory as its --data-dir and without --wal-dir:";
     vec![Step::Text(text.to_owned()), Step::Alternative(command)]
 }
 
 fn unidentified(directory: &Directory, membership: &Membership) -> Vec<Step> {
     let names: Vec<&str> = membership.members.iter().map(|member| member.name.as_str()).collect();
     let cause = if directory.ids().is_some() {
-        "This member is not among them: it was removed, or had not finished joining. Move its files away and add it \
-         again with `etcdctl member add`."
+        "The member that wrote the WAL is not among them. Make sure that the WAL and the database belong together. If \
+         they do, the member was removed or had not finished joining: move its files away and add it again with \
+         `etcdctl member add`."
     } else {
         "Without the WAL, the files do not say which of them this is. Run this command again with --name and the \
          member's name to get the steps."

@@ -7,10 +7,12 @@ use std::time::Duration;
 use api::etcdserverpb::Metadata;
 use disk::{File, LockKind, OpenMode};
 use etcdserver::Config;
+use etcdserver::apply::policy::field;
 use prost::Message;
 use wal::salvage::Salvage;
 
 use super::database::{self, Condition};
+use super::replay::requests;
 use crate::cli::Exit;
 use crate::database::{disk, exists, is_in_use, open};
 use crate::locate::member_dir;
@@ -59,6 +61,17 @@ impl Directory {
             Vec::from_iter(lock(&config, &config.db_path(), OpenMode::Read, LockKind::SharedFlock)?);
         let _shown = Busy::new("reading the WAL and the database");
         let log = Salvage::read(&*disk(), &config.wal_path()).map_err(Exit::error)?;
+        let default_wal = config.member_dir().join("wal");
+        if log.segments.is_empty()
+            && config.wal_dir.is_some()
+            && wal::exists(&*disk(), &default_wal).map_err(Exit::error)?
+        {
+            return Err(Exit::arguments(format!(
+                "{} contains no WAL, but {} does; correct or omit --wal-dir",
+                config.wal_path().display(),
+                default_wal.display()
+            )));
+        }
         // A member whose database was deleted may still be running.
         if let (true, Some(last)) = (locks.is_empty(), log.segments.last()) {
             let path = config.wal_path().join(last.to_string());
@@ -84,6 +97,14 @@ impl Directory {
         let logged = Position { term: self.log.term(index).unwrap_or(0), index };
         let applied = self.database.intact().map(|database| database.applied);
         applied.filter(|applied| applied.index > index).unwrap_or(logged)
+    }
+
+    /// Whether the WAL changes the membership or the members' names beyond what the database knows.
+    pub(super) fn has_unapplied_membership(&self) -> bool {
+        let Some(database) = self.database.intact() else { return true };
+        let later = database.applied.index.saturating_add(1)..;
+        self.log.entries(later.clone()).any(|entry| entry.is_conf_change)
+            || requests(&self.log, later).any(|(_, request)| request.field == field::MEMBER_ATTR_SET)
     }
 
     /// The highest index that any file shows to have existed.

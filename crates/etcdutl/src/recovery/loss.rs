@@ -67,7 +67,7 @@ impl fmt::Display for Loss {
         const EFFECT: &str =
             "the keys that they changed are missing or outdated, and deleted keys may reappear";
         match self {
-            Loss::Entries(gaps) => write!(f, "raft entries {}: {EFFECT}", ranges(gaps)),
+            Loss::Entries(gaps) => write!(f, "the raft entries at index {}: {EFFECT}", ranges(gaps)),
             Loss::Transactions(count) => {
                 write!(f, "{count} later transactions, because their conditions may depend on the lost entries")
             }

@@ -42,7 +42,18 @@ pub(crate) struct Membership {
 }
 
 impl Membership {
-    pub(crate) fn new(members: Vec<Member>, id: Option<u64>, name: Option<&str>) -> Membership {
+    /// The membership that a usable directory has once its whole WAL is applied.
+    pub(crate) fn after_start(directory: &Directory, diagnosis: &Diagnosis) -> Result<Membership, Exit> {
+        if directory.has_unapplied_membership()
+            && let Some(plan) = Plan::make(directory, diagnosis, PlanOptions::default())?
+        {
+            return Ok(plan.membership);
+        }
+        let members = diagnosis.started_with.clone().unwrap_or_default();
+        Ok(Membership::new(members, directory.ids().map(|ids| ids.node_id()), None))
+    }
+
+    fn new(members: Vec<Member>, id: Option<u64>, name: Option<&str>) -> Membership {
         let is_local = |member: &&Member| match (id, name) {
             (Some(id), _) => member.id == id,
             (None, Some(name)) if members.len() > 1 => member.name == name,

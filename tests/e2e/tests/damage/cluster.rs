@@ -18,6 +18,7 @@ pub(crate) fn cases() -> Vec<Case<'static>> {
     vec![
         Case::new("cluster: replace a member", replace_a_member),
         Case::new("cluster: one of two", repair_one_of_two),
+        Case::new("cluster: survivor without a database", survivor_without_a_database),
         Case::new("cluster: lost quorum", lost_quorum),
     ]
 }
@@ -130,5 +131,27 @@ fn lost_quorum(tally: &Tally) {
     assert!(served.identity.cluster_id != old_id && served.revision > 1_000_000_000 && served.is_compacted);
     assert_eq!(served.peer_urls, [cluster.member(ahead).peer_url()]);
     verdicts.iter().for_each(|verdict| tally.resolve(verdict));
+    tally.count("recovered after quorum was lost");
+}
+
+/// A survivor whose database was lost before its first raft snapshot knew no peers. It was left out of the comparison,
+/// and the command for the less complete survivor was printed.
+fn survivor_without_a_database(tally: &Tally) {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(&[&ours(); 3], scratch.path(), &FLAGS[..1]);
+    let mut history = History::default();
+    write_round(&cluster, &mut history, 0);
+    cluster.member_mut(0).kill();
+    write_round(&cluster, &mut history, 1);
+    (1..3).for_each(|i| cluster.member_mut(i).kill());
+    let dirs = [0, 1].map(|i| cluster.member(i).data_dir().to_str().unwrap().to_owned());
+    std::fs::remove_file(cluster.member(1).data_dir().join("member").join(DB)).unwrap();
+
+    let report = etcdutl(&["check", &dirs[0], &dirs[1]]).stdout;
+    assert!(report.contains(&format!("The most complete member is {} ", dirs[1])), "{report}");
+    assert_eq!(report.matches("members: 3").count(), 2, "{report}");
+    execute(report.lines().last().unwrap().trim());
+    cluster.member_mut(1).start_again();
+    assert!(Served::read(cluster.member(1)).unwrap().keys == history.states[&history.last_revision()]);
     tally.count("recovered after quorum was lost");
 }

@@ -25,6 +25,7 @@ pub(crate) fn cases<'a>(own: &'a [Fixture], upstream: &'a [Fixture]) -> Vec<Case
         case("unconfirmed", of(Origin::Stopped), unconfirmed),
         case("repaired twice", of(Origin::Stopped), repaired_directory_loses_its_database),
         case("separate WAL directory", of(Origin::Killed), separate_wal_directory),
+        case("forgotten WAL directory", of(Origin::Stopped), forgotten_wal_directory),
         case("corrupt backup", of(Origin::Purged), corrupt_backup),
     ]);
     let (purged, other) = (of(Origin::Purged), of(Origin::Stopped));
@@ -192,4 +193,23 @@ fn foreign_database(fixture: &Fixture, other: &Fixture, tally: &Tally) {
     let mut damaged = Damaged::new(fixture, &[Damage(Target::Database, Harm::Missing)]);
     damaged.image.0.insert(DB.to_owned(), other.older_databases[0].clone());
     crate::judge::judge(&damaged, tally);
+}
+
+/// A repair with a mistyped `--wal-dir` replaced a healthy member. One without the flag left a new database that the
+/// server then combined with the old WAL.
+fn forgotten_wal_directory(fixture: &Fixture, tally: &Tally) {
+    let site = Site::new(&fixture.image);
+    let (dir, wal_dir) = (site.data_dir.to_str().unwrap(), site.path("wal"));
+    let flag = format!("--wal-dir={}", wal_dir.display());
+    let mistyped = etcdutl(&["repair", dir, &flag, "--in-place", "--yes"]);
+    assert!(mistyped.code != 0 && mistyped.stderr.contains("correct or omit --wal-dir"), "{mistyped:?}");
+
+    std::fs::rename(site.data_dir.join("member/wal"), &wal_dir).unwrap();
+    let plan = execute(&repair_line(&site, "--in-place"));
+    assert!(plan.contains("If the member runs with --wal-dir, stop here"), "{plan}");
+    let mut member = Member::spawn(&ours(), &site.data_dir, options(&[&flag]));
+    assert_eq!(member.wait(harness::PATIENCE), Some(1));
+    assert!(member.log().contains("Either omit --wal-dir"), "{}", member.log());
+    assert_eq!(must_serve(&ours(), &site.data_dir).keys.len(), fixture.final_keys().len());
+    tally.count("mistakes that are reported");
 }
