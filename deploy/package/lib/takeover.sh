@@ -67,10 +67,11 @@ wait_until_unused() {
 # Links are followed, because they lead to files that the member will go on changing.
 copy_directories() {
   rm -rf "$3"
-  cp -aL "$1/." "$3" || return 1
+  # Shared blocks would make later writes to the live files need free space, which they have not reserved.
+  cp -aL --reflink=never "$1/." "$3" || return 1
   if [ -n "$2" ] && [ -d "$root$2" ]; then
     rm -rf "$3/member/wal"
-    cp -aL "$root$2/." "$3/member/wal" || return 1
+    cp -aL --reflink=never "$root$2/." "$3/member/wal" || return 1
   fi
   [ -d "$3/member/wal" ] || note "warning: the member has no WAL directory, so the copy has none either."
 }
