@@ -292,7 +292,7 @@ impl<'a> Backup<'a> {
             }
             match recorded {
                 Recorded::Valid(before) => {
-                    log(&format!("the repository now has {policy} (before: {before})"))
+                    log(&format!("the repository now has {policy} (before: {before})"));
                 }
                 _ => log(&format!("the repository now has {policy}")),
             }

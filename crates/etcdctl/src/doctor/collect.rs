@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 
 use super::command_line::CommandLine;
 use super::connection::{Connection, Connector};
-use super::facts::{Cluster, Contact, Denial, HashError, Member, MemberId, Problem};
+use super::facts::{Cluster, Contact, Denial, HashError, Member, MemberId, Observation, Problem};
 use super::pages::is_same_address;
 use crate::global::Session;
 
@@ -90,7 +90,7 @@ fn most_common_cluster(visits: &[Visit]) -> u64 {
         || connections(visits).map(|connection| &connection.seen).filter(|seen| seen.cluster_id() != 0);
     let count = |id: u64| known().filter(|seen| seen.cluster_id() == id).count();
     let best = known().rev().max_by_key(|seen| (count(seen.cluster_id()), seen.metrics().active_peers.len()));
-    best.map_or(0, |seen| seen.cluster_id())
+    best.map_or(0, Observation::cluster_id)
 }
 
 /// The members of the cluster.

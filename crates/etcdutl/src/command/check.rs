@@ -198,7 +198,7 @@ impl Report {
             (Some(remedy), _) => drop(write!(text, "\n{}", Step::render(&remedy.steps))),
             (None, _) if self.is_ok() => {}
             (None, _) if is_file => {
-                text += "\nUse another snapshot. If this file is the database of a member, check its data directory instead.\n"
+                text += "\nUse another snapshot. If this file is the database of a member, check its data directory instead.\n";
             }
             (None, _) => drop(writeln!(text, "\n{}", super::repair::NOTHING_LEFT)),
         }

@@ -80,7 +80,7 @@ impl Diagnosis {
         // Whatever stops the server is an error, even if no file looks wrong by itself.
         match start {
             Start::Fails(Failure::Wal(message)) if diagnosis.is_ok() => {
-                diagnosis.error(Kind::WalCorrupt, message)
+                diagnosis.error(Kind::WalCorrupt, message);
             }
             Start::Fails(Failure::Database(message)) if diagnosis.is_ok() => {
                 diagnosis.error(Kind::DatabaseCorrupt, message);

@@ -157,7 +157,7 @@ pub(super) fn replay(directory: &Directory, base: &Base, options: ReplayOptions)
     }
     let skipped = schedule.skipped;
     let losses = [
-        (!schedule.gaps.is_empty()).then(|| Loss::Entries(schedule.gaps)),
+        (!schedule.gaps.is_empty()).then_some(Loss::Entries(schedule.gaps)),
         (skipped > 0).then_some(if options.stop_at_gap {
             Loss::AfterGap(skipped)
         } else {

@@ -159,7 +159,7 @@ impl Stream {
                 self.cancel(cancel.watch_id);
             }
             Ok(WatchRequest { request_union: Some(RequestUnion::ProgressRequest(_)) }) => {
-                self.progress.request()
+                self.progress.request();
             }
             Ok(other) => {
                 let fields = [("request", format!("{other:?}").into())];
