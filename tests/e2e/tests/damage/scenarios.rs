@@ -32,7 +32,7 @@ pub(crate) fn cases<'a>(own: &'a [Fixture], upstream: &'a [Fixture]) -> Vec<Case
     cases.push(Case::new("scenario:another cluster", |tally| files_of_another_cluster(purged, other, tally)));
     let young = of(Origin::Young);
     cases.push(Case::new("scenario:another cluster, no snapshot", |tally| {
-        foreign_database(young, other, tally)
+        foreign_database(young, other, tally);
     }));
     cases
 }
