@@ -196,6 +196,7 @@ fn read_directory(
     report: &mut Report,
 ) -> Result<Recovered, Error> {
     report.cleaned = prepare_directories(&**disk, config)?;
+    second_wal::check(&**disk, config)?;
     let survey = wal::survey(&**disk, &config.wal_path())?;
     let records = &survey.snapshots;
     let (db, keys) = open_database(disk, config, options, &survey, report)?;
@@ -229,7 +230,6 @@ fn read_directory(
             store.set_side(change.bucket, change.key, change.value);
         }
     }
-    second_wal::check(&**disk, config, &cluster)?;
     if restored.consistent_index > 0 && !knows_first_member(&cluster, &replay.entries) {
         return Err(Error::ForeignDatabase(config.db_path()));
     }
