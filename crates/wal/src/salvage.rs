@@ -326,9 +326,12 @@ impl Run {
         let damaged = frame_at(bytes, self.end);
         // Either the damaged record's checksum or its content is usually intact, and continues the chain.
         let computed = damaged.and_then(|(_, raw)| raw).map(|raw| crc32c::crc32c_append(self.crc, raw.data));
-        let seeds = [stored_crc(bytes, self.end), computed];
+        // If only the padding of the last valid frame is wrong, no record is damaged, but this offset is misaligned.
+        let misalignment = self.end % LENGTH_FIELD;
+        let seeds = [stored_crc(bytes, self.end), computed, (misalignment > 0).then_some(self.crc)];
         let successor = damaged.map(|(len, _)| self.end + len);
-        let searched = (self.end + LENGTH_FIELD..used).step_by(LENGTH_FIELD);
+        let first = if misalignment > 0 { self.end - misalignment } else { self.end + LENGTH_FIELD };
+        let searched = (first..used).step_by(LENGTH_FIELD);
         let mut rejected_to = 0;
         for at in successor.into_iter().chain(searched) {
             let Some((len, Some(raw))) = frame_at(bytes, at).filter(|_| at >= rejected_to) else { continue };
