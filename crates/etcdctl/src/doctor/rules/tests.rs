@@ -111,7 +111,8 @@ fn a_survivor_that_does_not_report_its_log_makes_the_ranking_uncertain() {
     let mut cluster = two_survivors([[3, 20, 20], [3, 30, 19]]);
     seen(&mut cluster, 2).pages.mainstay = None;
     let findings = diagnose(&cluster);
-    assert!(!findings[0].what.contains("most complete"), "{}", findings[0].what);
+    let what = &findings[0].what;
+    assert!(!what.contains("has the most complete") && what.contains("only etcdutl check shows"), "{what}");
     assert_eq!(commands(&findings)[0], "etcdutl check '/data 1'");
 }
 
