@@ -133,7 +133,10 @@ fn a_mistyped_backup_does_not_appear() {
     for name in ["list", "verify"] {
         let ended = run(OURS, &["backup", name, "mistyped"], scratch.path(), "");
         let said = String::from_utf8_lossy(&ended.stderr);
-        assert_eq!((ended.status.code(), &*said), (Some(1), "Error: mistyped: there is no such folder\n"));
+        assert_eq!(
+            (ended.status.code(), &*said),
+            (Some(1), "Error: mistyped: there is no such folder; check the path\n")
+        );
     }
     assert!(!scratch.path().join("mistyped").exists());
 }
@@ -145,7 +148,10 @@ fn an_empty_moment_is_not_the_newest() {
     for (flag, said) in [
         ("--revision=0", "--revision 0: the first revision is 1"),
         ("--revision=-1", "--revision -1: the first revision is 1"),
-        ("--time=", "--time : not 2006-01-02T15:04:05Z"),
+        (
+            "--time=",
+            r#"--time "": expected a time such as 2026-01-31T12:00:00Z, 2026-01-31T13:00:00+01:00 or "10m ago""#,
+        ),
     ] {
         let ended = run(OURS, &["backup", "restore", ".", "--data-dir=x", flag], scratch.path(), "");
         let found = String::from_utf8_lossy(&ended.stderr);

@@ -56,6 +56,19 @@ fn without_places(text: &str, binaries: &Binaries) -> Vec<String> {
     lines.collect()
 }
 
+/// Upstream's descriptions of these flags promise what only a Go program does, so ours differ.
+const DESCRIBED_DIFFERENTLY: [&str; 4] =
+    ["--enable-pprof", "--listen-cipher-suites", "--permit-without-stream", "--tls-max-version"];
+
+/// A help text in which those flags have only their name and type.
+fn without_own_descriptions(text: &str) -> String {
+    let lines = text.split_inclusive('\n').map(|line| {
+        let flag = line.split_whitespace().next().filter(|flag| DESCRIBED_DIFFERENTLY.contains(flag));
+        flag.and_then(|_| line.trim_start().split("  ").next()).unwrap_or(line)
+    });
+    lines.collect()
+}
+
 /// Compares the output and the exit code of command lines that end by themselves.
 fn compare_ends(lines: &[&str]) {
     let Some(go) = go_release("3.7") else { return };
@@ -65,7 +78,11 @@ fn compare_ends(lines: &[&str]) {
         let words: Vec<&str> = line.split(' ').collect();
         let ends = [&go, &ours].map(|binaries| {
             let Output { code, stdout, stderr } = run(&binaries.etcd, &words);
-            (code, stdout, without_places(&stderr, binaries))
+            (
+                code,
+                without_own_descriptions(&stdout),
+                without_places(&without_own_descriptions(&stderr), binaries),
+            )
         });
         if ends[0] != ends[1] {
             differ.push(format!("{line}\n  Go   {:?}\n  ours {:?}", ends[0], ends[1]));
