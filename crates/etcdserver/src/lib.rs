@@ -27,6 +27,7 @@ pub mod now;
 pub mod raft;
 pub mod read;
 pub mod remedy;
+pub mod repair;
 pub mod side;
 pub mod snapshot;
 pub mod version;

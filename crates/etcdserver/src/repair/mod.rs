@@ -1,0 +1,3 @@
+//! Automatic repair of a member whose files are corrupt.
+
+pub mod archive;
