@@ -19,10 +19,10 @@ mod alone;
 mod error;
 mod founding;
 mod joining;
-mod rebuild;
+pub(crate) mod rebuild;
 pub(crate) mod reconcile;
 mod second_wal;
-mod versions;
+pub(crate) mod versions;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

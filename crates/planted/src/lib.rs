@@ -118,6 +118,16 @@ faults! {
     FoundingInPart = "founding-in-part",
     /// Permissions on one key keep the order in which they were granted, however many there are.
     GrantsInOrder = "grants-in-order",
+    /// A repair keeps the member's identity although its WAL has lost records.
+    RepairTrustsWal = "repair-trusts-wal",
+    /// A repair installs a database that is ahead of the WAL without a snapshot record.
+    RepairAheadOfWal = "repair-ahead-of-wal",
+    /// A repair raises the commit index, but not the term.
+    RepairKeepsOldTerm = "repair-keeps-old-term",
+    /// A repair takes term and vote from the peer.
+    RepairForgetsVote = "repair-forgets-vote",
+    /// A corrupt member stops although the others need it for a quorum.
+    QuarantineWithoutQuorum = "quarantine-without-quorum",
     /// A commit writes its meta page before its data pages are durable.
     SkipDataSync = "db-data-unsynced",
     /// Freed pages are reused before the state that freed them is durable.

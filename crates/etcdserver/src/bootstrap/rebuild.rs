@@ -38,7 +38,7 @@ const COMPACTION_STEP: usize = 10_000;
 const READ_BYTES: u64 = 1 << 20;
 
 /// All entries of a member from the first one to its newest snapshot.
-pub(super) struct History {
+pub(crate) struct History {
     metadata: Metadata,
     entries: Vec<raftpb::Entry>,
 }
@@ -48,15 +48,17 @@ pub(super) fn warning(config: &Config) -> String {
     format!("the database {} was missing or empty and is rebuilt from the WAL", config.db_path().display())
 }
 
+/// Whether the WAL shows no sign of having lost its end.
+pub(super) fn has_intact_end(disk: &dyn Disk, config: &Config, survey: &wal::Survey) -> Result<bool, Error> {
+    Ok(snapshot_file_after(disk, config, survey.highest_index)?.is_none() && has_unused_tail(disk, survey)?)
+}
+
 /// Whether the last segment ends as a member leaves it: with a complete record, followed by preallocated space that
 /// holds only zeros. A truncated segment has no such space, and neither has one whose successor is missing.
-pub(super) fn has_intact_end(disk: &dyn Disk, config: &Config, survey: &wal::Survey) -> Result<bool, Error> {
+pub(crate) fn has_unused_tail(disk: &dyn Disk, survey: &wal::Survey) -> Result<bool, Error> {
     let file = disk.open(&survey.last_segment, OpenMode::Read, 0)?;
     let len = file.len()?;
-    if survey.end == 0
-        || survey.end == len
-        || snapshot_file_after(disk, config, survey.highest_index)?.is_some()
-    {
+    if survey.end == 0 || survey.end == len {
         return Ok(false);
     }
     let mut buffer = Vec::new();
@@ -71,7 +73,7 @@ pub(super) fn has_intact_end(disk: &dyn Disk, config: &Config, survey: &wal::Sur
 }
 
 /// The entries up to the newest snapshot, or `None` if they may not be the whole history.
-pub(super) fn complete_history(
+pub(crate) fn complete_history(
     disk: &dyn Disk,
     config: &Config,
     survey: &wal::Survey,
@@ -99,7 +101,7 @@ pub(super) fn complete_history(
 }
 
 /// Applies the history to a new database, makes that durable, and returns its temporary path.
-pub(super) fn build(
+pub(crate) fn build(
     disk: &Arc<dyn Disk>,
     config: &Config,
     options: &bolt::Options,

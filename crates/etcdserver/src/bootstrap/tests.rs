@@ -16,6 +16,7 @@ use crate::raft::Role;
 
 mod lost_files;
 mod machine;
+mod repair;
 
 fn start(disk: &MemDisk, config: &Config) -> Machine {
     Machine::start(disk, config, 0).unwrap_or_else(|e| panic!("{e:?}"))

@@ -23,7 +23,7 @@ pub(super) fn is_before_3_6(store: &Store) -> bool {
 }
 
 /// Refuses a database of a newer release.
-pub(super) fn check_storage(store: &Store, server: Version, report: &mut Report) -> Result<(), Error> {
+pub(crate) fn check_storage(store: &Store, server: Version, report: &mut Report) -> Result<(), Error> {
     match detect(store) {
         Detected::Newer(text) => Err(Error::StorageVersion(text)),
         Detected::Known(version) => {
@@ -43,7 +43,7 @@ pub(super) fn check_storage(store: &Store, server: Version, report: &mut Report)
 }
 
 /// Refuses a cluster whose members speak a newer version than this one.
-pub(super) fn check_cluster(server: Version, cluster: &Cluster) -> Result<(), Error> {
+pub(crate) fn check_cluster(server: Version, cluster: &Cluster) -> Result<(), Error> {
     match cluster.version().map(Version::minor) {
         Some(agreed) if server.minor() < agreed => {
             Err(Error::LowerThanCluster { server: server.minor(), cluster: agreed })

@@ -1,3 +1,12 @@
-//! Automatic repair of a member whose files are corrupt.
+//! Automatic repair of a member whose database is corrupt or missing.
+//!
+//! Reading order: `quarantine.rs` (when a running member stops for a repair), `database.rs` (how the database is
+//! replaced before raft starts), `archive.rs` (where the old files go).
 
 pub mod archive;
+mod database;
+mod error;
+pub mod quarantine;
+
+pub use database::{Repair, Repaired, is_database_fault};
+pub use error::{Error, Refusal};
