@@ -193,7 +193,7 @@ pub fn failure(why: impl fmt::Display) -> String {
 /// # Errors
 /// The server or the proxy cannot be reached, or the proxy rejected the tunnel. The text is grpc-go's.
 pub async fn connect_grpc(proxy: Option<&Proxy>, address: &str, until: Instant) -> Result<TcpStream, String> {
-    let Some(proxy) = proxy else { return tcp::connect(address, until, None).await };
+    let Some(proxy) = proxy else { return Ok(tcp::connect(address, until, None).await?) };
     let mut stream = tcp::connect(&proxy.grpc_address()?, until, None).await?;
     match proxy.tunnel(&mut stream, address, until).await {
         Ok(()) => Ok(stream),

@@ -8,6 +8,7 @@
 //! - The first successful connection is used, and the other attempts are cancelled.
 //! - All attempts to reach a host share its lookup: see [`crate::lookup`].
 
+use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
@@ -27,22 +28,53 @@ const ADDRESSES_MAX: usize = 16;
 /// Maximum number of attempts if the socket is connected to itself; see [`connect_one`].
 const SELF_MAX: u32 = 3;
 
+/// Why there is no connection. Each variant holds Go's text.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ConnectError {
+    /// The address is malformed, or its host cannot be resolved to a usable address.
+    Address(String),
+    /// The host is reachable, but nothing listens on the port.
+    Refused(String),
+    /// The deadline passed.
+    TimedOut(String),
+    /// Any other error of the operating system.
+    Failed(String),
+}
+
+impl fmt::Display for ConnectError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Address(text) | Self::Refused(text) | Self::TimedOut(text) | Self::Failed(text) => {
+                f.write_str(text)
+            }
+        }
+    }
+}
+
+impl std::error::Error for ConnectError {}
+
+impl From<ConnectError> for String {
+    fn from(error: ConnectError) -> String {
+        error.to_string()
+    }
+}
+
 /// Connects to `HOST:PORT` before a deadline, with TCP_NODELAY and keepalive enabled. `from` is the local
 /// address to bind to. Only remote addresses of the same family are tried then.
 ///
 /// # Errors
 /// The failure of the first address, with Go's text.
-pub async fn connect(address: &str, until: Instant, from: Option<IpAddr>) -> Result<TcpStream, String> {
+pub async fn connect(address: &str, until: Instant, from: Option<IpAddr>) -> Result<TcpStream, ConnectError> {
     let Some((host, port)) = split_host_port(address) else {
-        return Err(format!("dial tcp: address {}", address_fault(address)));
+        return Err(ConnectError::Address(format!("dial tcp: address {}", address_fault(address))));
     };
     // An empty host means this machine.
     let host = if host.is_empty() { Ipv4Addr::UNSPECIFIED.to_string() } else { host.to_owned() };
     let Ok(mut found) = timeout_at(until, look_up(&host, ask_system)).await else {
-        return Err(format!("dial tcp: lookup {host}: i/o timeout"));
+        return Err(ConnectError::TimedOut(format!("dial tcp: lookup {host}: i/o timeout")));
     };
     if found.is_empty() {
-        return Err(format!("dial tcp: lookup {host}: no such host"));
+        return Err(ConnectError::Address(format!("dial tcp: lookup {host}: no such host")));
     }
     found.iter_mut().for_each(|address| address.set_port(port));
     connect_any(found, until, from).await
@@ -78,11 +110,14 @@ async fn connect_any(
     mut found: Vec<SocketAddr>,
     until: Instant,
     from: Option<IpAddr>,
-) -> Result<TcpStream, String> {
+) -> Result<TcpStream, ConnectError> {
     if let Some(from) = from {
         found.retain(|address| address.is_ipv4() == from.is_ipv4() || address.ip().is_unspecified());
         if found.is_empty() {
-            return Err(format!("dial tcp: address {}: no suitable address found", SocketAddr::new(from, 0)));
+            return Err(ConnectError::Address(format!(
+                "dial tcp: address {}: no suitable address found",
+                SocketAddr::new(from, 0)
+            )));
         }
     }
     let is_ipv4 = found.first().is_some_and(SocketAddr::is_ipv4);
@@ -121,7 +156,7 @@ async fn in_turn(
     addresses: &[SocketAddr],
     until: Instant,
     from: Option<IpAddr>,
-) -> Result<TcpStream, String> {
+) -> Result<TcpStream, ConnectError> {
     let mut waiting = addresses.iter().copied().take(ADDRESSES_MAX).enumerate();
     let mut under_way = JoinSet::new();
     let mut failures = Vec::new();
@@ -135,21 +170,37 @@ async fn in_turn(
                 Some(Ok((nth, Err(why)))) => failures.push((nth, why)),
                 Some(Err(_)) => {}
                 // The failure of the first address is the most useful one.
-                None => return Err(failures.into_iter().min().map_or_else(String::new, |(_, why)| why)),
+                None => {
+                    let first = failures.into_iter().min_by_key(|(nth, _)| *nth);
+                    return Err(first.map_or(ConnectError::Failed(String::new()), |(_, why)| why));
+                }
             },
             () = sleep(HEAD_START), if waiting.len() > 0 => {}
         }
     }
 }
 
-async fn attempt(address: SocketAddr, until: Instant, from: Option<IpAddr>) -> Result<TcpStream, String> {
-    let why = match timeout_at(until, connect_one(address, from)).await {
-        Ok(Ok(stream)) => return Ok(stream),
-        Ok(Err((step, error))) => format!("{step}: {}", io_text(&error)),
-        Err(_) => "i/o timeout".to_owned(),
+async fn attempt(
+    address: SocketAddr,
+    until: Instant,
+    from: Option<IpAddr>,
+) -> Result<TcpStream, ConnectError> {
+    let text = |why: &str| {
+        let source = from.map(|from| format!("{}->", SocketAddr::new(from, 0))).unwrap_or_default();
+        format!("dial tcp {source}{address}: {why}")
     };
-    let source = from.map(|from| format!("{}->", SocketAddr::new(from, 0))).unwrap_or_default();
-    Err(format!("dial tcp {source}{address}: {why}"))
+    match timeout_at(until, connect_one(address, from)).await {
+        Ok(Ok(stream)) => Ok(stream),
+        Ok(Err((step, error))) => {
+            let text = text(&format!("{step}: {}", io_text(&error)));
+            Err(match error.kind() {
+                io::ErrorKind::ConnectionRefused => ConnectError::Refused(text),
+                io::ErrorKind::TimedOut => ConnectError::TimedOut(text),
+                _ => ConnectError::Failed(text),
+            })
+        }
+        Err(_) => Err(ConnectError::TimedOut(text("i/o timeout"))),
+    }
 }
 
 /// The error contains the name of the step that failed.
@@ -238,7 +289,7 @@ mod tests {
         let begun = Instant::now();
         let from = from.map(|from| from.parse().unwrap());
         let stream = connect_any(found.to_vec(), begun + limit, from).await;
-        (stream.map(|stream| stream.peer_addr().unwrap()), begun.elapsed().as_millis())
+        (stream.map(|stream| stream.peer_addr().unwrap()).map_err(String::from), begun.elapsed().as_millis())
     }
 
     const LONG: Duration = Duration::from_secs(20);
@@ -346,7 +397,7 @@ mod tests {
             ("a:x", "dial tcp: address x: invalid port"),
             ("nowhere.invalid:1", "dial tcp: lookup nowhere.invalid: no such host"),
         ] {
-            assert_eq!(connect(address, until, None).await.unwrap_err(), why);
+            assert_eq!(connect(address, until, None).await.unwrap_err().to_string(), why);
         }
     }
 }

@@ -9,19 +9,18 @@ use std::time::{Duration, Instant};
 
 use api::error::ErrorCode;
 use api::etcdserverpb as pb;
+use config::AutoCompaction;
 use etcdserver::apply::policy::field;
 use etcdserver::effect::Proposal;
 use etcdserver::member::Standing;
 use etcdserver::snapshot;
 use prost::Message;
+use telemetry::logging::Field;
+use telemetry::system::memory;
 
-use by_age::ByAge;
-
-use crate::config::AutoCompaction;
-use crate::logging::Field;
 use crate::mail::{Mail, MemberInput};
 use crate::member::handle::Shared;
-use crate::system::memory;
+use by_age::ByAge;
 
 /// Time between two searches for old files, as in etcd.
 pub(crate) const PURGE_INTERVAL: Duration = Duration::from_secs(30);
@@ -81,7 +80,7 @@ pub(crate) async fn give_back_memory() {
 /// Warns when 80% of the file descriptors are in use.
 pub(crate) async fn watch_files(shared: Arc<Shared>) {
     loop {
-        let (used, limit) = (crate::metrics::open_files(), crate::metrics::file_limit());
+        let (used, limit) = (telemetry::metrics::open_files(), telemetry::metrics::file_limit());
         if limit > 0 && used >= limit / 5 * 4 {
             shared
                 .logger

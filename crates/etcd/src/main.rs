@@ -5,10 +5,9 @@
 //!
 //! What it must not know: how a request changes state, page and record layouts.
 //!
-//! Reading order: `config` (what the user asked for), `logging`, `start.rs` (from configuration to a running
-//! member and back), `member` (threads and queues around the lanes), `net` (connections of clients),
-//! `rafthttp` (other members), `v3rpc` (one file per service), `http` (health, version, metrics, the peer
-//! port), and apart from all that `proxy` (`etcd gateway` and `etcd grpc-proxy`).
+//! Reading order: `start.rs` (from configuration to a running member and back), `member` (threads and queues
+//! around the lanes), `v3rpc` (one file per service), `http` (health, version, metrics, the peer port). Flags,
+//! logging, sockets, peer connections and the proxies are crates of their own.
 
 // This crate faces the outside: it reads clocks and owns threads. The rules of the crates below do not bind
 // it.
@@ -16,21 +15,10 @@
 
 mod auth;
 mod chores;
-mod config;
 mod http;
-mod listen;
-mod logging;
 mod mail;
 mod member;
-mod metrics;
-mod net;
-mod proxy;
-mod rafthttp;
-mod runtime;
 mod start;
-mod system;
-mod tls;
-mod tracing;
 mod v3rpc;
 
 use std::net::IpAddr;
@@ -38,9 +26,10 @@ use std::process::ExitCode;
 
 use config::file::FileError;
 use config::raw::{EnvironmentNote, RawConfig, UsageError};
-use config::{Config, help, secrets, show};
-use logging::{Form, Level, Logger, Rotation, Settings};
-use system::output::{complain, print};
+use config::{Config, ConfigError, help, secrets, show};
+use telemetry::logging::{Form, Level, Logger, Rotation, Settings};
+use telemetry::system;
+use telemetry::system::output::{complain, print};
 
 /// It returns memory to the system after load, and costs less per request than the system's allocator.
 #[global_allocator]
@@ -156,10 +145,10 @@ fn say_host(host: Host, logger: &Logger) {
     }
 }
 
-fn say_refused(error: &str, logger: &Logger) {
-    logger.warn("failed to verify flags", &[("error", error.into())]);
-    if error == config::NOT_ADVERTISED {
-        logger.warn("advertise client URLs are not set", &[("error", error.into())]);
+fn say_refused(error: &ConfigError, logger: &Logger) {
+    logger.warn("failed to verify flags", &[("error", error.to_string().into())]);
+    if *error == ConfigError::NotAdvertised {
+        logger.warn("advertise client URLs are not set", &[("error", error.to_string().into())]);
     }
 }
 
@@ -246,7 +235,7 @@ fn open_logger(raw: &RawConfig) -> Result<Logger, String> {
     };
     let form = if raw.text("log-format") == "console" { Form::Console } else { Form::Json };
     let outputs = raw.list("log-outputs");
-    Logger::new(&Settings { level, form, outputs, rotation })
+    Ok(Logger::new(&Settings { level, form, outputs, rotation })?)
 }
 
 fn say_before_running(config: &Config, warnings: &[String], logger: &Logger) {
@@ -297,12 +286,12 @@ mod tests {
 
     #[test]
     fn a_missing_advertised_url_has_two_lines() {
-        let said = |error: &str| Logger::texts_of(|logger| say_refused(error, logger));
+        let said = |error: ConfigError| Logger::texts_of(|logger| say_refused(&error, logger));
         assert_eq!(
-            said(config::NOT_ADVERTISED),
+            said(ConfigError::NotAdvertised),
             ["failed to verify flags", "advertise client URLs are not set"]
         );
-        assert_eq!(said("x"), ["failed to verify flags"]);
+        assert_eq!(said(ConfigError::Setting("x".into())), ["failed to verify flags"]);
     }
 
     #[test]

@@ -13,7 +13,6 @@ mod initial;
 mod join;
 mod lines;
 mod local;
-mod notify;
 mod repair;
 mod signals;
 
@@ -24,45 +23,45 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use config::discovery::Discovery;
+use config::{Config, value};
 use etcdserver::apply::{Applier, Settings};
 use etcdserver::bootstrap::{self, StorageOptions};
 use etcdserver::limits::Buffers;
 use etcdserver::member::Standing;
 use etcdserver::membership::Member;
 use etcdserver::raft::Node;
+use gotext::quantity;
+use rafthttp::{Local, Transport};
+use telemetry::logging::Logger;
+use telemetry::metrics::Metrics;
+use telemetry::notify;
+use telemetry::runtime;
+use telemetry::system::memory;
+use telemetry::tracing::Exporter;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use transport::http::client::Dialer;
+use transport::listen::{ClientListener, MaybeTlsListener, bind_clients};
+use transport::net::accept::Acceptor;
+use transport::net::enter::Serves;
+use transport::net::io::{Socket, Stream};
+use transport::net::listen::{SocketOptions, bind};
+use transport::tls::{self, ServerTls};
 
 use crate::auth::Authority;
 use crate::chores;
-use crate::config::discovery::Discovery;
-use crate::config::{Config, value};
 use crate::http::{self, Port};
-use crate::listen::{ClientListener, MaybeTlsListener, bind_clients};
-use crate::logging::Logger;
 use crate::mail::ThreadMailbox;
 use crate::mail::{Mail, MemberInput};
 use crate::member::handle::{Parts, Shared, State, now_since};
 use crate::member::lane::Lane;
 use crate::member::lines::{raft_level, say_defragmented, say_defragmenting, say_recovered, size_fields};
 use crate::member::{commit, corruption, forward, log, room, versions};
-use crate::metrics::Metrics;
-use crate::net::accept::Acceptor;
-use crate::net::enter::Serves;
-use crate::net::io::{Socket, Stream};
-use crate::net::listen::{SocketOptions, bind};
-use crate::rafthttp::{Dialer, Local, Transport};
-use crate::runtime;
-use crate::system::memory;
-use crate::tls::{self, ServerTls};
-use crate::tracing::Exporter;
 use crate::v3rpc::Thread;
-use gotext::quantity;
+pub(crate) use descriptors::raise_limit;
 use initial::Initial;
 use join::Failure;
-
-pub(crate) use descriptors::raise_limit;
 pub(crate) use lines::say_advice;
-pub(crate) use notify::say_ready;
 pub(crate) use signals::Early;
 
 /// Stack size of the threads that run lanes, which do not recurse over user data.
@@ -548,7 +547,7 @@ fn core_config(config: &Config) -> Result<etcdserver::Config, String> {
         api::version::RELEASES.iter().find(|release| u64::from(release.minor) == config.emulated_minor);
     let version = *spoken.expect("the flag's choices are the releases");
     let mut seed = [0u8; 8];
-    crate::system::random(&mut seed)?;
+    telemetry::system::random(&mut seed)?;
     let request_bytes = config.max_request_bytes.min(u64::from(u32::MAX)) as u32;
     Ok(etcdserver::Config {
         name: config.name.clone(),

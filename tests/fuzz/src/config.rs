@@ -1,22 +1,11 @@
-//! The parser of the configuration file. It is part of the crate `etcd`, which is a program and cannot be a
-//! dependency, so its files are included here.
-
-#[path = "../../../crates/etcd/src/config/flags.rs"]
-#[allow(dead_code, unreachable_pub, reason = "the table of flags is for the server")]
-mod flags;
-#[path = "../../../crates/etcd/src/config/yaml.rs"]
-#[allow(dead_code, unreachable_pub, reason = "what is read is used by the server")]
-mod reader;
-#[path = "../../../crates/etcd/src/config/value.rs"]
-#[allow(dead_code, unreachable_pub, unused_imports, reason = "values of flags are read by the server")]
-mod value;
+//! The parser of the configuration file.
 
 /// What the YAML library panics with at a comma right behind a tag, inside brackets or braces.
 const COMMA_BEHIND_TAG: &str = concat!("TO", "DO: What is expected here?");
 
 /// The server turns that one panic into a refusal of the file (`read_file` in its `main.rs`). Any other is a finding.
 pub(crate) fn yaml(input: &[u8]) {
-    if let Err(panic) = std::panic::catch_unwind(|| drop(reader::read(input)))
+    if let Err(panic) = std::panic::catch_unwind(|| drop(::config::yaml::read(input)))
         && panic.downcast_ref::<&str>() != Some(&COMMA_BEHIND_TAG)
     {
         std::panic::resume_unwind(panic);

@@ -7,14 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use ::config::flags::{self, Flag, Kind};
 use harness::{BUILD_LIMIT, PATIENCE, ours, output, say};
 use serde_json::Value;
-
-#[path = "../../../crates/etcd/src/config/flags.rs"]
-#[allow(dead_code, missing_docs, reason = "the server's own table, of which the rows are used")]
-mod flags;
-
-use flags::{Flag, Kind};
 
 /// What differs on purpose: how the case begins, what it comes to, and why.
 const ON_PURPOSE: &[(&str, &str, &str)] = &[

@@ -29,7 +29,8 @@ const RUNTIMES: &[&str] = &[
 ];
 
 /// The crates that face the outside. Everything else may not use [`RUNTIMES`].
-const OUTER: &[&str] = &["client", "etcd", "etcdctl", "etcdutl"];
+const OUTER: &[&str] =
+    &["client", "telemetry", "transport", "rafthttp", "proxy", "etcd", "etcdctl", "etcdutl"];
 
 pub(super) fn check(sources: &[Source]) -> Result<Vec<Finding>> {
     let text = |path: &str| {

@@ -28,7 +28,7 @@ const UNSAFE_ROOMS: &[&str] = &[
     "crates/disk/src/map.rs",
     "crates/disk/src/os.rs",
     "crates/client/src/names.rs",
-    "crates/etcd/src/system/memory.rs",
+    "crates/telemetry/src/system/memory.rs",
 ];
 
 /// Crates that must behave the same every time: no clock, no threads, no random order.

@@ -12,9 +12,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use etcdserver::effect::Identity;
 use pki::signing::{Key, Method};
 use serde_json::{Map, Value, json};
+use telemetry::logging::Logger;
 
 use super::INVALID_OPTIONS;
-use crate::logging::Logger;
 
 /// Lifetime of a token if the option `ttl` is not given.
 const TTL_DEFAULT: Duration = Duration::from_secs(300);

@@ -19,12 +19,12 @@ use std::time::Duration;
 use api::error::ErrorCode;
 use api::metadata;
 use api::{Status, authpb};
+use config::Config;
 use etcdserver::auth::{AuthState, Caller, TokenChange};
 use etcdserver::effect::Identity;
 use sha2::{Digest, Sha256};
+use telemetry::logging::Logger;
 
-use crate::config::Config;
-use crate::logging::Logger;
 use jwt::Jwt;
 pub(crate) use passwords::{PASSWORD_BYTES_MAX, Passwords};
 use tokens::Tokens;

@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     fn block_on<T>(future: impl Future<Output = T>) -> T {
-        crate::runtime::of_one_thread().unwrap().block_on(future)
+        telemetry::runtime::of_one_thread().unwrap().block_on(future)
     }
 
     #[test]

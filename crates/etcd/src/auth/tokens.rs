@@ -55,7 +55,7 @@ pub(super) fn first_half() -> Result<String, String> {
     let mut letters = String::with_capacity(LETTERS);
     let mut random = [0; 64];
     while letters.len() < LETTERS {
-        crate::system::random(&mut random)?;
+        telemetry::system::random(&mut random)?;
         // Bytes from the largest multiple of the alphabet's size on are skipped, so that all letters are
         // equally likely.
         let fair = random.iter().filter(|byte| usize::from(**byte) < 256 / ALPHABET.len() * ALPHABET.len());

@@ -70,7 +70,7 @@ async fn route(shared: &Arc<Shared>, arrival: &Arrival, request: Request) -> Res
         _ if gateways.iter().any(|subtree| path.starts_with(subtree)) => {
             return gateway::answer(shared, arrival, request).await;
         }
-        _ if pprof.iter().any(|subtree| path.starts_with(subtree)) => return debug::no_profiles(),
+        _ if pprof.iter().any(|subtree| path.starts_with(subtree)) => return super::no_profiles(),
         _ => {}
     }
     measured(shared, request).await.unwrap_or_else(not_found)

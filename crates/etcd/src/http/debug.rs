@@ -2,19 +2,14 @@
 
 use axum::http::StatusCode;
 use axum::response::Response;
+use config::secrets;
+use telemetry::logging::Level;
 
-use crate::config::secrets;
-use crate::logging::Level;
 use crate::member::handle::Shared;
 
 /// Whether etcd would serve profiles: with `--enable-pprof`, and at log level debug.
 pub(super) fn has_profiles(shared: &Shared) -> bool {
     shared.config.special.pprof || shared.logger.admits(Level::Debug)
-}
-
-pub(crate) fn no_profiles() -> Response {
-    let body = "profiles of the Go runtime are not available: Mainstay does not run on it; use perf(1) on the process\n";
-    super::text(StatusCode::NOT_IMPLEMENTED, body)
 }
 
 /// Whether etcd would serve the pages of Go's own tracing: at log level debug only.
@@ -53,7 +48,7 @@ pub(super) fn vars(shared: &Shared) -> Response {
     );
     let arguments: Vec<String> =
         std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
-    let limit = crate::metrics::file_limit();
+    let limit = telemetry::metrics::file_limit();
     let body = format!(
         "{{\n\"cmdline\": {},\n\"file_descriptor_limit\": {limit},\n\"raft.status\": {raft}\n}}\n",
         serde_json::json!(secrets::shown_arguments(&arguments))

@@ -11,12 +11,12 @@ use bytes::Bytes;
 use etcdserver::apply::alarm::{CORRUPT, NONE, NOSPACE};
 use etcdserver::member::{FULL, Standing};
 use mvcc::{RangeEnd, RangeQuery};
+use telemetry::logging::{Level, Logger};
+use telemetry::metrics;
 
 use super::query::Query;
-use super::unless_get;
-use crate::logging::{Level, Logger};
+use super::{unless_get, verdict};
 use crate::member::handle::{Shared, State};
-use crate::metrics;
 
 /// One check, and whether it needs a read index first.
 #[derive(Clone, Copy)]
@@ -195,17 +195,6 @@ async fn health(shared: &Shared, query: &Query) -> Response {
     let counter = if reason.is_none() { &http.health_success } else { &http.health_failures };
     counter.add(1);
     verdict(&shared.logger, reason)
-}
-
-/// The answer of `/health`; `reason` says what is wrong, if anything is.
-pub(crate) fn verdict(logger: &Logger, reason: Option<String>) -> Response {
-    let Some(reason) = reason else {
-        logger.named("", Level::Debug, "/health OK", &[("status-code", 200u64.into())]);
-        return super::plain(StatusCode::OK, "{\"health\":\"true\",\"reason\":\"\"}");
-    };
-    let body = serde_json::json!({ "health": "false", "reason": reason }).to_string();
-    logger.warn("/health error", &[("output", (&body).into()), ("status-code", 503u64.into())]);
-    super::text(StatusCode::SERVICE_UNAVAILABLE, body + "\n")
 }
 
 /// The first alarm that is on, as a reason. Those in `excluded` do not count.

@@ -10,8 +10,6 @@ use flate2::write::GzEncoder;
 
 use crate::member::handle::Shared;
 
-const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
-
 /// All metrics, compressed if the scraper accepts that.
 pub(super) fn metrics(shared: &Shared, headers: &HeaderMap) -> Response {
     let page = super::scrape::page(shared);
@@ -34,11 +32,6 @@ pub(super) fn metrics(shared: &Shared, headers: &HeaderMap) -> Response {
         super::set(&mut response, "content-encoding", "gzip");
     }
     response
-}
-
-/// The answer for a page that is already written. The gRPC proxy uses it.
-pub(crate) fn page(text: String) -> Response {
-    super::typed(StatusCode::OK, CONTENT_TYPE, text)
 }
 
 /// The format of the page. OpenMetrics is missing because etcd does not have it.

@@ -15,11 +15,14 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
+use config::file::folded;
 use etcdserver::member::Standing;
 use etcdserver::membership::Member;
 use gotext::number::parse_uint;
 use http_body_util::BodyExt;
 use hyper::body::{Frame, Incoming, SizeHint};
+use rafthttp::VERSION_MIN;
+use telemetry::logging::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::admit::below;
@@ -28,11 +31,8 @@ use super::{
     unless_get, version,
 };
 use crate::auth::Credentials;
-use crate::config::file::folded;
-use crate::logging::Value;
 use crate::member::change;
 use crate::member::handle::Shared;
-use crate::rafthttp::VERSION_MIN;
 
 /// The version of peers that send none: etcd 2.0 did not have these headers.
 const VERSION_UNSAID: &str = "2.0.0";
@@ -63,9 +63,7 @@ pub(crate) async fn serve(
             Ok::<_, Infallible>(answer.map(|body| Placed { body, _place: place }))
         }
     });
-    // An error needs no handling: hyper has sent what can be said to a peer that breaks off or sends
-    // malformed requests.
-    let _over = super::server().serve_connection(super::transport(io), service).await;
+    transport::http::serve_io(io, service).await;
 }
 
 /// A request that is being answered.

@@ -10,13 +10,13 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, Sleep};
+use transport::http::client::{BoxedIo, Timed};
+use transport::listen::MaybeTlsListener;
+use transport::net::accept::Acceptor;
+use transport::net::io::Socket;
 
 use super::{Prefixed, peer};
-use crate::listen::MaybeTlsListener;
 use crate::member::handle::Shared;
-use crate::net::accept::Acceptor;
-use crate::net::io::Socket;
-use crate::rafthttp::{BoxedIo, Timed};
 
 /// Connections that are served at one time; further ones are closed at once.
 const CONNECTIONS_MAX: usize = 1024;

@@ -6,12 +6,12 @@ use api::raftpb;
 use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
+use rafthttp::{Kind, Rejection, parse, snapshot};
+use telemetry::logging::Value;
 
 use super::peer::{refusal, whole, with_cluster};
 use super::{field, plain, set, text};
-use crate::logging::Value;
 use crate::member::handle::Shared;
-use crate::rafthttp::{Kind, parse, snapshot};
 
 /// Longest message in bytes, from a member and from an unknown sender. Streams carry longer ones.
 const MESSAGE_MAX: usize = 64 << 20;
@@ -81,13 +81,13 @@ fn take(shared: &Shared, body: &[u8]) -> Response {
         }
     };
     let taken = match is_removed(shared, message.from()) {
-        true => Err("cannot process message from removed member"),
+        true => Err(Rejection::RemovedSender),
         false => shared.transport.accept(message, body.len()),
     };
     match taken {
         Ok(()) => StatusCode::NO_CONTENT.into_response(),
         Err(why) => {
-            say(shared, "failed to process Raft message", why);
+            say(shared, "failed to process Raft message", &why.to_string());
             let mut refused = text(StatusCode::INTERNAL_SERVER_ERROR, "error processing raft message\n");
             set(&mut refused, "connection", "close");
             refused

@@ -7,7 +7,7 @@ use api::Status;
 use bytes::Bytes;
 use etcdserver::apply::reply::Reply;
 use etcdserver::effect::{LeaseQuestion, LeaseTimes, Renewal, ReplyTo};
-use grpc::Replies;
+use transport::http::plain::PlainAnswer;
 
 use super::Order;
 
@@ -55,34 +55,6 @@ pub(crate) enum Done {
     Chunk(Bytes),
     /// The end of a stream.
     End(Result<(), Status>),
-}
-
-/// A part of the answer to a request that is not gRPC.
-pub(crate) enum PlainAnswer {
-    /// Status and header fields.
-    Head(u16, Vec<(String, String)>),
-    /// A part of the body.
-    Data(Bytes),
-    End,
-}
-
-impl PlainAnswer {
-    /// Writes this part to the stream; returns how many bytes wait there to be sent.
-    pub(crate) fn tell(self, replies: &mut Replies, stream: u32) -> usize {
-        match self {
-            PlainAnswer::Head(status, headers) => {
-                let headers: Vec<(&str, &str)> =
-                    headers.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-                replies.plain_head(stream, status, &headers);
-                0
-            }
-            PlainAnswer::Data(data) => replies.plain_data(stream, data),
-            PlainAnswer::End => {
-                replies.plain_end(stream);
-                0
-            }
-        }
-    }
 }
 
 /// What is logged about a slow call, except for its client.

@@ -4,7 +4,10 @@ use std::time::Instant;
 
 use api::{Status, raftpb};
 use etcdserver::effect::{LeaseQuestion, Proposal, Renewal, ReplyTo};
-use tokio::sync::oneshot;
+use rafthttp::{Inbox, PeerEvent};
+use tokio::sync::{Notify, oneshot};
+
+use super::ThreadMailbox;
 
 /// A message to the member thread.
 pub(crate) enum MemberInput {
@@ -22,21 +25,8 @@ pub(crate) enum MemberInput {
     Member(etcdserver::member::Input),
     /// Write all that is applied now to the database file, and answer with a view of it.
     CommitNow(oneshot::Sender<Result<bolt::View, Status>>),
-    /// A message of a peer of the same cluster.
-    Peer(raftpb::Message),
-    /// A snapshot of the leader, whose database is saved as `<index>.snap.db`.
-    ReceivedSnapshot(raftpb::Message),
-    /// The sending of a snapshot has ended.
-    SnapshotDone {
-        /// Receiver.
-        to: u64,
-        /// Whether it arrived.
-        ok: bool,
-    },
-    /// A peer could not be reached.
-    Unreachable(u64),
-    /// The process of a peer has ended.
-    Gone(u64),
+    /// An event on the connections to other members.
+    Peer(PeerEvent),
     /// A change of the members, checked against the published ones.
     ConfChange {
         /// Who waits for the answer.
@@ -61,4 +51,26 @@ pub(crate) enum MemberInput {
     /// Stop. Everything that is applied is written to the database file first, and waiting proposals are
     /// refused.
     Stop,
+}
+
+impl Inbox for ThreadMailbox<MemberInput> {
+    fn push(&self, event: PeerEvent) {
+        ThreadMailbox::push(self, MemberInput::Peer(event));
+    }
+
+    fn push_all(&self, events: Vec<PeerEvent>) {
+        self.extend(events.into_iter().map(MemberInput::Peer));
+    }
+
+    fn is_empty(&self) -> bool {
+        ThreadMailbox::is_empty(self)
+    }
+
+    fn wake(&self) {
+        ThreadMailbox::wake(self);
+    }
+
+    fn woken(&self) -> &Notify {
+        &self.waker().task
+    }
 }

@@ -76,12 +76,17 @@ impl<T, W: Wake> Mailbox<T, W> {
 
     /// Puts all values in. The vector is left empty, with its capacity.
     pub(crate) fn push_all(&self, values: &mut Vec<T>) {
-        if values.is_empty() {
+        self.extend(values.drain(..));
+    }
+
+    /// Appends values with one lock and at most one wake-up.
+    pub(crate) fn extend(&self, values: impl ExactSizeIterator<Item = T>) {
+        if values.len() == 0 {
             return;
         }
         let mut queue = self.queue.lock();
         let was_empty = queue.is_empty();
-        queue.append(values);
+        queue.extend(values);
         drop(queue);
         if was_empty {
             self.wake.wake();

@@ -10,18 +10,18 @@ use api::error::ErrorCode;
 use api::raftpb::{ConfChange, ConfChangeType};
 use api::version::Minor;
 use api::{Status, ids};
+use config::value;
 use etcdserver::apply::reply::Reply;
 use etcdserver::limits::LEARNER_READY;
 use etcdserver::member::Standing;
 use etcdserver::membership::{Cluster, ConfContext, Member};
+use rafthttp::call::{self, PromoteError};
+use telemetry::logging::{Field, Level, Value};
+use transport::http::client::Dialer;
 
 use crate::auth::Credentials;
-use crate::config::value;
-use crate::logging::{Field, Level, Value};
 use crate::member::handle::Shared;
 use crate::member::{caller, forward, room};
-use crate::rafthttp::Dialer;
-use crate::rafthttp::call::{self, PromoteError};
 
 /// A member counts as connected after it has been active for this time, as in etcd.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
@@ -381,7 +381,7 @@ mod tests {
     /// Beside a sole voter it became the second one, and did not learn of it. Then nobody could write.
     #[tokio::test]
     async fn a_learner_with_a_full_disk_is_not_ready() {
-        let dialer = Dialer::new(Duration::from_secs(5), crate::tls::ClientTls::for_tests());
+        let dialer = Dialer::new(Duration::from_secs(5), transport::tls::ClientTls::for_tests());
         // The last one is the answer of Go's members.
         for (answer, is_ready) in
             [("room\n", true), ("full\n", false), ("aside\n", false), ("404 page not found\n", true)]

@@ -10,12 +10,12 @@ use etcdserver::bootstrap::{self, StorageOptions};
 use etcdserver::install;
 use etcdserver::member::{Commit, FileState, Input};
 use etcdserver::membership::Cluster;
+use telemetry::metrics::Gauge;
 use tokio::sync::oneshot;
 
 use crate::mail::MemberInput;
 use crate::member::handle::Shared;
 use crate::member::lines::{fields_of_end, say_defragmented, say_defragmenting};
-use crate::metrics::Gauge;
 
 /// A job for the commit thread.
 pub(crate) enum Job {

@@ -13,12 +13,12 @@ use etcdserver::apply::alarm::CORRUPT;
 use etcdserver::apply::policy::field;
 use mvcc::{CompactionHash, HashKv, View};
 use prost::Message;
+use rafthttp::call::{self, HashError, PeerHash};
+use telemetry::logging::{Field, Logger, Value};
 use tokio::task::JoinSet;
+use transport::http::client::Dialer;
 
-use crate::logging::{Field, Logger, Value};
 use crate::member::handle::Shared;
-use crate::rafthttp::Dialer;
-use crate::rafthttp::call::{self, HashError, PeerHash};
 
 /// Longest wait for the hash of one member, which has to read all its keys.
 const ANSWER_WAIT: Duration = Duration::from_secs(60);

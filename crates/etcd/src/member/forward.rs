@@ -11,12 +11,12 @@ use std::time::Duration;
 use api::Status;
 use api::error::ErrorCode;
 use etcdserver::effect::{Asker, LeaseQuestion, LeaseTimes, Renewal, ReplyTo};
+use rafthttp::call::{self, LeaseError};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::mail::{Mail, MemberInput};
 use crate::member::handle::Shared;
-use crate::rafthttp::call::{self, LeaseError};
 
 /// Most requests under way at once. The time that a request waits for a place counts towards its timeout.
 const UNDER_WAY_MAX: usize = 256;

@@ -8,23 +8,23 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use api::Status;
 use api::ids::RequestIds;
 use arc_swap::ArcSwap;
+use config::Config;
 use etcdserver::effect::{Asker, Renewal, ReplyTo, RoleChange};
 use etcdserver::member::Standing;
 use etcdserver::now::Now;
 use etcdserver::read::Published;
+use rafthttp::Transport;
+use telemetry::logging::Logger;
+use telemetry::metrics::Metrics;
+use telemetry::tracing::Traces;
 use tokio::sync::{Notify, oneshot};
 
 use crate::auth::Authority;
-use crate::config::Config;
-use crate::logging::Logger;
 use crate::mail::{Mail, MemberInput, TaskMailbox, ThreadMailbox};
 use crate::member::ask::Tasks;
 use crate::member::forward::Forward;
 use crate::member::heartbeats::Heartbeats;
 use crate::member::peer_calls::PeerCalls;
-use crate::metrics::Metrics;
-use crate::rafthttp::Transport;
-use crate::tracing::Traces;
 
 /// State for readers on all threads, replaced after every batch of applied entries.
 pub(crate) struct State {
@@ -209,7 +209,7 @@ impl Shared {
 
     /// How long a unary call may take before it is logged; zero at level debug, where every call is.
     pub(crate) fn slow_call(&self) -> std::time::Duration {
-        if self.logger.admits(crate::logging::Level::Debug) {
+        if self.logger.admits(telemetry::logging::Level::Debug) {
             std::time::Duration::ZERO
         } else {
             self.config.slow_call

@@ -21,6 +21,7 @@ use etcdserver::apply::reply::Reply;
 use etcdserver::effect::{LeaseQuestion, LeaseTimes, RaftInput, Renewal, ReplyTo};
 use etcdserver::member::{Effect, Error, Input, Member, Pause, Settings};
 use etcdserver::raft::Node;
+use rafthttp::PeerEvent;
 use tokio::sync::oneshot;
 
 use crate::mail::CallStats;
@@ -164,16 +165,7 @@ impl Lane {
                 self.file_waiters.push((self.member.applier().applied().0, done));
                 self.say(Input::CommitNow);
             }
-            MemberInput::Peer(message) => {
-                self.shared.transport.taken(&message);
-                self.say(Input::Raft(RaftInput::Message(message)));
-            }
-            MemberInput::ReceivedSnapshot(message) => self.received_snapshot(message),
-            MemberInput::SnapshotDone { to, ok } => {
-                self.say(Input::Raft(RaftInput::SnapshotDone { to, ok }));
-            }
-            MemberInput::Unreachable(id) => self.say(Input::Raft(RaftInput::Unreachable(id))),
-            MemberInput::Gone(id) => self.say(Input::Raft(RaftInput::Gone(id))),
+            MemberInput::Peer(event) => self.peer_event(event),
             MemberInput::LearnerShare { id, answer } => {
                 // The receiver may have been dropped.
                 let _gone = answer.send(self.member.node().learner_share(id));
@@ -186,6 +178,22 @@ impl Lane {
             MemberInput::TransferLeader(to) => self.say(Input::Raft(RaftInput::TransferLeader { to })),
             MemberInput::Stop => self.stopping = true,
         }
+    }
+
+    fn peer_event(&mut self, event: PeerEvent) {
+        let input = match event {
+            PeerEvent::Message(message) => {
+                self.shared.transport.taken(&message);
+                RaftInput::Message(message)
+            }
+            PeerEvent::SnapshotReceived(message) => return self.received_snapshot(message),
+            PeerEvent::SnapshotTooLarge(bytes) => return self.say(Input::NoRoomForCopy(bytes)),
+            PeerEvent::SnapshotDone { to, ok } => RaftInput::SnapshotDone { to, ok },
+            PeerEvent::Connected { id, is_connected } => RaftInput::Connected { id, is_connected },
+            PeerEvent::Unreachable(id) => RaftInput::Unreachable(id),
+            PeerEvent::Exited(id) => RaftInput::Gone(id),
+        };
+        self.say(Input::Raft(input));
     }
 
     /// Gives raft a snapshot of the leader, and tells the transport whether its database will be installed.

@@ -11,10 +11,10 @@ use etcdserver::limits::READ_RETRY_NS;
 use etcdserver::member::Report;
 use etcdserver::membership::{Cluster, ConfEffect};
 use etcdserver::raft::{Line, LineLevel};
-
-use crate::logging::{Field, Level, Logger, Value};
-use crate::member::handle::Shared;
 use gotext::quantity;
+use telemetry::logging::{Field, Level, Logger, Value};
+
+use crate::member::handle::Shared;
 
 /// The level of a line from the raft library.
 pub(crate) fn raft_level(line: &Line) -> Level {

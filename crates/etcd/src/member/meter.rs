@@ -13,8 +13,8 @@ use etcdserver::apply::reply::{HeaderIds, Reply};
 use etcdserver::apply::{Applied, alarm};
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
+use telemetry::logging::{requests, users};
 
-use crate::logging::{requests, users};
 use crate::mail::CallStats;
 use crate::member::handle::Shared;
 

@@ -6,7 +6,7 @@
 //! | log | the log: always in a cluster; for a sole voter when batches overlap | `log.rs` |
 //! | commit | the database file, including its exchange for one from the leader | `commit.rs` |
 //! | network | connections of clients, watch hubs, reads | `crate::v3rpc` |
-//! | peers | streams, messages and snapshots between members | `crate::rafthttp` |
+//! | peers | streams, messages and snapshots between members | `rafthttp` |
 //! | main | chores, questions to other members | `chores.rs`, `forward.rs`, `versions.rs`, `corruption.rs` |
 //!
 //! Reading order: `handle.rs` (what the threads share), `lane.rs`, `heartbeats.rs`, `log.rs`, `commit.rs`, `meter.rs` (how

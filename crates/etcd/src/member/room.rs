@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcdserver::member::{Input, Standing};
+use rafthttp::call;
 use tokio::task::JoinSet;
+use transport::http::client::Dialer;
 
 use crate::mail::MemberInput;
 use crate::member::handle::Shared;
-use crate::rafthttp::{Dialer, call};
 
 /// Longest wait for the answer of one member. It is shorter than the time between two rounds of questions.
 const ANSWER_WAIT: Duration = Duration::from_millis(800);

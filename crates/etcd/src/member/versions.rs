@@ -9,12 +9,12 @@ use etcdserver::apply::policy::field;
 use etcdserver::limits::VERSION_CHECK_NS;
 use etcdserver::member::Input;
 use prost::Message;
+use rafthttp::call;
+use telemetry::logging::Logger;
 use tokio::task::JoinSet;
 
-use crate::logging::Logger;
 use crate::mail::MemberInput;
 use crate::member::handle::Shared;
-use crate::rafthttp::call;
 
 /// Longest wait for the answer of one member.
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
@@ -39,8 +39,8 @@ async fn of_all(shared: &Arc<Shared>) -> Vec<(u64, Option<Version>)> {
                 match call::get_version(shared.transport.dialer(), url, ANSWER_WAIT).await {
                     Ok(versions) => return (member.id, versions.server.parse().ok()),
                     Err(why) => {
-                        say_unreachable(&shared.logger, member.id, url, &why);
-                        last = why;
+                        last = why.to_string();
+                        say_unreachable(&shared.logger, member.id, url, &last);
                     }
                 }
             }

@@ -2,9 +2,9 @@
 //! low.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use telemetry::logging::Logger;
+use telemetry::metrics::file_limit;
 
-use crate::logging::Logger;
-use crate::metrics::file_limit;
 use crate::v3rpc::DESCRIPTORS_RESERVED;
 
 /// Raises the soft limit to the hard one, as Go's runtime does at start. The usual soft limit of 1,024 is

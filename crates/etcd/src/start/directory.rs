@@ -12,9 +12,8 @@ use std::time::{Duration, Instant};
 use disk::{Disk, LockKind, OpenMode};
 use etcdserver::Config;
 use etcdserver::bootstrap::{self, Recovered, StorageOptions};
-
-use crate::logging::Logger;
 use gotext::os_words;
+use telemetry::logging::Logger;
 
 /// Recommended permissions of a data directory: only its owner has access.
 const MODE: u32 = 0o700;

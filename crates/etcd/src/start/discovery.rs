@@ -16,9 +16,8 @@ use api::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
 use api::ids;
 use api::url::parse_members;
 use client::{Client, Context, Credentials, Error, TlsSettings, Watch, WatchOptions};
-
-use crate::config::discovery::Service;
-use crate::logging::{Field, Level, Logger};
+use config::discovery::Service;
+use telemetry::logging::{Field, Level, Logger};
 
 const PREFIX: &str = "/_etcd/registry";
 /// The pause between two tries doubles, up to two to the power of this in seconds.

@@ -5,11 +5,11 @@ use std::net::{SocketAddr, ToSocketAddrs};
 
 use api::url::parse_members;
 use client::srv;
+use config::discovery::{Discovery, Domain};
+use config::{Config, value};
+use telemetry::logging::{Field, Logger};
 
 use super::lines::texts;
-use crate::config::discovery::{Discovery, Domain};
-use crate::config::{Config, value};
-use crate::logging::{Field, Logger};
 
 /// Names and peer URLs. A name that is listed several times has several URLs.
 pub(super) type Members = Vec<(String, Vec<String>)>;

@@ -9,15 +9,16 @@ use std::time::{Duration, Instant};
 
 use api::url::parse_members;
 use api::version::{MIN_CLUSTER, Minor, Version};
+use config::discovery::{Discovery, Service};
+use config::{Config, value};
 use etcdserver::bootstrap::{Existing, check_founding, check_joining};
 use etcdserver::membership::Member;
+use rafthttp::call;
+use telemetry::logging::{Field, Logger};
+use telemetry::runtime;
+use transport::http::client::Dialer;
 
 use super::{discovery, initial};
-use crate::config::discovery::{Discovery, Service};
-use crate::config::{Config, value};
-use crate::logging::{Field, Logger};
-use crate::rafthttp::{Dialer, call};
-use crate::runtime;
 
 /// Why a member does not start.
 #[derive(Debug)]
@@ -33,6 +34,18 @@ impl Failure {
         match self {
             Failure::Start(text) | Failure::Discovery(text) => text,
         }
+    }
+}
+
+impl From<telemetry::SetupError> for Failure {
+    fn from(error: telemetry::SetupError) -> Failure {
+        Failure::Start(error.into())
+    }
+}
+
+impl From<config::ConfigError> for Failure {
+    fn from(error: config::ConfigError) -> Failure {
+        Failure::Start(error.into())
     }
 }
 
@@ -315,7 +328,7 @@ mod tests {
     /// replaced, and the downgrade did not end without it.
     #[tokio::test]
     async fn a_cluster_is_joined_during_a_downgrade() {
-        let dialer = Dialer::new(Duration::from_secs(5), crate::tls::ClientTls::for_tests());
+        let dialer = Dialer::new(Duration::from_secs(5), transport::tls::ClientTls::for_tests());
         let (own, quiet) = (Minor::new(3, 7), Logger::silent());
         assert!(is_compatible(&dialer, &quiet, &[member("3.7.0")], own).await);
         assert!(!is_compatible(&dialer, &quiet, &[member("3.8.0")], own).await, "it is not lowered yet");

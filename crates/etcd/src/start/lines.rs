@@ -5,20 +5,20 @@ use std::thread;
 use std::time::Duration;
 
 use api::ids;
+use config::discovery::Discovery;
+use config::{AutoCompaction, Config, value};
 use etcdserver::bootstrap::Report;
 use etcdserver::membership::Cluster;
+use gotext::{os_words, quantity};
+use telemetry::logging::{Field, Level, Logger};
+use telemetry::system::go_arch;
+use transport::listen::MaybeTlsListener;
 
 use super::{initial, local};
-use crate::config::discovery::Discovery;
-use crate::config::{AutoCompaction, Config, value};
-use crate::listen::MaybeTlsListener;
-use crate::logging::{Field, Level, Logger};
 use crate::member::handle::Shared;
-use crate::system::go_arch;
-use gotext::{os_words, quantity};
 
 /// The URLs as the user gave them.
-pub(super) fn texts(urls: &[crate::config::value::Address]) -> Vec<String> {
+pub(super) fn texts(urls: &[config::value::Address]) -> Vec<String> {
     urls.iter().map(ToString::to_string).collect()
 }
 

@@ -6,9 +6,10 @@
 
 use std::net::IpAddr;
 
+use config::Config;
+use telemetry::logging::Logger;
+
 use super::lines::texts;
-use crate::config::Config;
-use crate::logging::Logger;
 
 /// The address, if the gate is open and a URL has one. Host names are not resolved.
 pub(super) fn address(config: &Config) -> Option<IpAddr> {

@@ -5,8 +5,8 @@ use std::fmt::Display;
 use disk::Disk;
 use etcdserver::bootstrap::Error;
 use etcdserver::{Config, raft};
+use telemetry::logging::Logger;
 
-use crate::logging::Logger;
 use crate::member::lines::data_remedy;
 
 /// Logs in etcd's words that the log was repaired and why, and where the copy from before the repair is.

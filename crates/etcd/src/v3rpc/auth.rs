@@ -90,7 +90,7 @@ impl Handler<'_> {
             Method::AuthRoleRevokePermission => {
                 (field::ROLE_REVOKE_PERMISSION, checked::<pb::AuthRoleRevokePermissionRequest>(message)?)
             }
-            _ => return Err(super::later(method)),
+            _ => unreachable!("{method:?} is not a method of the auth service"),
         };
         self.propose(call, field, body)?;
         self.doubt_under_alarm(call)

@@ -8,11 +8,11 @@ use bytes::Buf;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use tokio::sync::Notify;
+use transport::net::io::Stream;
 
 use super::unread::Backlog;
 use super::{Handler, Services, Waiting};
 use crate::mail::{Door, Pipes};
-use crate::net::io::Stream;
 
 /// Calls that wait for something on other threads, by stream.
 pub(crate) type Calls = HashMap<u32, Waiting, FixedState>;

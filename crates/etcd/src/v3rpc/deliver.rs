@@ -5,11 +5,11 @@ use api::error::ErrorCode;
 use etcdserver::apply::reply::Reply;
 use etcdserver::effect::ReplyTo;
 use grpc::Replies;
+use transport::http::plain::PlainAnswer;
 
 use super::client::Client;
 use super::{Clients, Read, Services, Waiting, stats};
 use crate::mail::Mail;
-use crate::mail::PlainAnswer;
 
 impl Services {
     /// Handles one piece of mail.

@@ -5,11 +5,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use tokio::sync::Notify;
+use transport::http::unread::Share;
+use transport::net::io::Stream;
 
 use super::thread::Thread;
 use super::unread::PATIENCE_MS;
-use crate::http::{self, Share};
-use crate::net::io::Stream;
+use crate::http;
 
 /// One such connection.
 pub(crate) struct Visitor {
@@ -55,8 +56,9 @@ impl Thread {
 
 #[cfg(test)]
 mod tests {
+    use transport::http::unread::Account;
+
     use super::*;
-    use crate::http::Account;
 
     #[test]
     fn a_client_is_stuck_when_it_has_answers_and_reads_nothing() {

@@ -13,10 +13,11 @@ use etcdserver::effect::{LeaseQuestion, LeaseTimes, Renewal};
 use etcdserver::read;
 use grpc::Replies;
 use prost::Message;
+use telemetry::tracing;
 
 use super::client::Client;
 use super::{Clients, Handler, Services, Waiting, on_stream};
-use crate::{auth, tracing};
+use crate::auth;
 
 /// While more than this is queued for a stream of keepalives, its client is not reading the answers, and no
 /// more are made. It must be more than the codec reports as drained.

@@ -51,17 +51,18 @@ use etcdserver::member::{Input, Standing};
 use foldhash::fast::FixedState;
 use grpc::{Metadata, PlainRequest, Replies};
 use hashbrown::HashMap;
+use telemetry::logging::Level;
+use telemetry::metrics;
+use telemetry::tracing::CallTraces;
 use tokio::sync::{Notify, Semaphore};
+use transport::http::plain;
+use transport::http::unread::{Account, Share};
 
 use crate::auth::Credentials;
 use crate::http;
-use crate::logging::Level;
 use crate::mail::{Door, Mail, MemberInput};
 use crate::member::handle::{Shared, State};
-use crate::metrics;
-use crate::tracing::CallTraces;
 use client::{Calls, Client};
-
 pub(crate) use thread::{DESCRIPTORS_RESERVED, Thread};
 pub(crate) use waiting::{Read, Waiting};
 use watch::WatchService;
@@ -116,7 +117,7 @@ pub(crate) struct Services {
     /// An empty buffer for the next short answer to a read.
     short_answer: Vec<u8>,
     /// Answers that clients have not read yet.
-    pub(crate) unread: Arc<http::Account>,
+    pub(crate) unread: Arc<Account>,
     refusals: unread::Refusals,
     batch: Vec<MemberInput>,
     drained: Vec<u32>,
@@ -366,8 +367,23 @@ impl Handler<'_> {
             | Method::ElectionObserve
             | Method::ElectionResign => self.election(call, method, message),
             Method::Watch | Method::LeaseKeepAlive => unreachable!("streams do not come here"),
-            method if auth::is_auth(method) => self.auth(call, method, message),
-            _ => Err(later(method)),
+            Method::Authenticate
+            | Method::AuthUserAdd
+            | Method::AuthUserChangePassword
+            | Method::AuthEnable
+            | Method::AuthDisable
+            | Method::AuthStatus
+            | Method::AuthUserGet
+            | Method::AuthUserList
+            | Method::AuthUserDelete
+            | Method::AuthUserGrantRole
+            | Method::AuthUserRevokeRole
+            | Method::AuthRoleAdd
+            | Method::AuthRoleGet
+            | Method::AuthRoleList
+            | Method::AuthRoleDelete
+            | Method::AuthRoleGrantPermission
+            | Method::AuthRoleRevokePermission => self.auth(call, method, message),
         }
     }
 }
@@ -381,12 +397,6 @@ fn on_stream(status: Status) -> Status {
         }
         None => status,
     }
-}
-
-/// A method that this version does not have yet.
-fn later(method: Method) -> Status {
-    let (service, name) = method.service_and_name();
-    Status::new(Code::Unimplemented, format!("{service}/{name} is not available in this version of Mainstay"))
 }
 
 /// A method in the form that the codec needs.
@@ -444,7 +454,7 @@ impl grpc::Sink for Handler<'_> {
         }
         self.who = Credentials::of(meta, self.common_name);
         if !self.is_held(call, method, meta.has_leader(), None) {
-            self.open(replies, call, method, meta.has_leader());
+            self.open(call, method, meta.has_leader());
         }
     }
 
@@ -456,7 +466,7 @@ impl grpc::Sink for Handler<'_> {
     }
 
     fn on_half_close(&mut self, replies: &mut Replies, call: u32) {
-        self.decide(replies, call);
+        self.decide(call);
         // A watch goes on: the client may still want events.
         match self.calls.get_mut(&call) {
             Some(Waiting::KeepAlive { renewals, .. }) => {
@@ -477,7 +487,7 @@ impl grpc::Sink for Handler<'_> {
     }
 
     fn on_plain(&mut self, replies: &mut Replies, call: u32, request: &PlainRequest<'_>) {
-        let Some(request) = http::plain_request(request) else {
+        let Some(request) = plain::request(request) else {
             replies.plain_reply(
                 call,
                 400,
@@ -490,7 +500,7 @@ impl grpc::Sink for Handler<'_> {
         let permits = Arc::new(Semaphore::new(PLAIN_AHEAD));
         self.calls.insert(call, Waiting::Feed(maintenance::Feed::new(&permits, Some(listener), false)));
         let (shared, thread, to) = (self.services.shared.clone(), self.services.thread, self.reply_to(call));
-        let unread = http::Share::new(self.services.unread.clone());
+        let unread = Share::new(self.services.unread.clone());
         let is_named = self.common_name.is_some_and(|name| !name.is_empty());
         let port = if is_named { http::Port::NamedClient } else { http::Port::SecureClient };
         tokio::task::spawn_local(async move {
@@ -509,7 +519,7 @@ impl grpc::Sink for Handler<'_> {
 
 impl Handler<'_> {
     /// Begins a stream.
-    fn open(&mut self, replies: &mut Replies, call: u32, method: Method, with_leader: bool) {
+    fn open(&mut self, call: u32, method: Method, with_leader: bool) {
         let who = self.who.clone();
         match method {
             Method::Watch => {
@@ -519,16 +529,13 @@ impl Handler<'_> {
             Method::LeaseKeepAlive => {
                 self.calls.insert(call, Waiting::KeepAlive { renewals: Box::default(), with_leader, who });
             }
-            _ => {
-                let status = later(method);
-                replies.finish(call, status.code, &status.message);
-            }
+            _ => unreachable!("{method:?} is not a bidirectional stream"),
         }
     }
 
     /// A message on a stream.
     fn message(&mut self, replies: &mut Replies, call: u32, method: Method, message: &[u8]) {
-        self.decide(replies, call);
+        self.decide(call);
         let answer = match self.calls.get_mut(&call) {
             Some(Waiting::Held(held)) => held.push(message),
             _ => match method {

@@ -210,7 +210,7 @@ impl<'a> Handler<'a> {
 
     /// Handles the first message, or the end, of a stream that was opened while auth was off: its token may
     /// matter by now.
-    pub(super) fn decide(&mut self, replies: &mut Replies, call: u32) {
+    pub(super) fn decide(&mut self, call: u32) {
         let (method, with_leader) = match self.calls.get(&call) {
             Some(Waiting::Held(held)) if held.wait.is_none() => (held.method, held.with_leader),
             _ => return,
@@ -220,7 +220,7 @@ impl<'a> Handler<'a> {
         }
         let matters = self.services.shared.published.load().store.auth.enabled();
         if !matters || !self.is_held(call, method, with_leader, None) {
-            self.open(replies, call, method, with_leader);
+            self.open(call, method, with_leader);
         }
     }
 }
@@ -239,7 +239,7 @@ impl Services {
                 let (method, replies) = (held.method, connection.replies());
                 let messages = std::mem::take(&mut held.messages);
                 if method.row().kind == Kind::BidiStream {
-                    handler.open(replies, call, method, held.with_leader);
+                    handler.open(call, method, held.with_leader);
                     hand_over(replies, call, &messages, |replies, message| {
                         handler.message(replies, call, method, message);
                     });
@@ -283,7 +283,7 @@ mod tests {
     /// The task of a cancelled call used to go on until the request would have timed out.
     #[test]
     fn a_cancelled_call_takes_its_task_and_its_bytes_with_it() {
-        let runtime = crate::runtime::of_one_thread().unwrap();
+        let runtime = telemetry::runtime::of_one_thread().unwrap();
         tokio::task::LocalSet::new().block_on(&runtime, async {
             let (all, in_use) = (HeldBytes::default(), Rc::new(()));
             let by_task = in_use.clone();

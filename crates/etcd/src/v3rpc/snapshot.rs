@@ -13,6 +13,7 @@ use bytes::Bytes;
 use etcdserver::effect::ReplyTo;
 use gotext::quantity;
 use mvcc::schema::{Bucket, STORAGE_VERSION};
+use rafthttp::snapshot::{say_slow, usual_time};
 use sha2::{Digest, Sha256};
 use tokio::sync::Semaphore;
 
@@ -21,7 +22,6 @@ use super::{Handler, Waiting, rights};
 use crate::auth::Credentials;
 use crate::mail::{Done, Mail};
 use crate::member::handle::Shared;
-use crate::rafthttp::snapshot::{say_slow, usual_time};
 
 /// Bytes of the file in one message, as in etcd.
 const CHUNK_BYTES: usize = 32 << 10;

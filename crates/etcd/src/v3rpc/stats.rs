@@ -10,13 +10,13 @@ use api::methods::{Kind, Method};
 use etcdserver::apply::request::{Range, Txn};
 use etcdserver::effect::{Asker, ReplyTo};
 use etcdserver::read::Served;
+use telemetry::logging::{Level, requests};
+use telemetry::metrics;
 
 use super::client::Client;
 use super::{Services, method_of};
-use crate::logging::{Level, requests};
 use crate::mail::{CallStats, Door, Mail};
 use crate::member::handle::Shared;
-use crate::metrics;
 
 impl Services {
     /// Input has arrived: reads begin now.

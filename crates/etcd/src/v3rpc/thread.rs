@@ -14,20 +14,20 @@ use std::time::{Duration, Instant};
 
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
+use telemetry::logging::Level;
+use telemetry::metrics::file_limit;
 use tokio::sync::{Notify, watch};
+use transport::listen::{ClientListener, Protocols};
+use transport::net::accept::Acceptor;
+use transport::net::enter::{Greeting, Serves, first_bytes, is_tls};
+use transport::net::io::{Socket, Stream};
 
 use super::Services;
 use super::client::{Client, State};
 use super::http1::Visitor;
-use crate::listen::{ClientListener, Protocols};
-use crate::logging::Level;
 use crate::mail::CONNECTIONS_MAX;
 use crate::mail::Mail;
 use crate::member::handle::Shared;
-use crate::metrics::file_limit;
-use crate::net::accept::Acceptor;
-use crate::net::enter::{Greeting, Serves, first_bytes, is_tls};
-use crate::net::io::{Socket, Stream};
 
 /// Bytes read from a socket at a time.
 const READ_BUFFER_BYTES: usize = 256 << 10;

@@ -4,11 +4,11 @@
 use api::etcdserverpb as pb;
 use api::methods::Method;
 use grpc::{Metadata, Replies};
+use telemetry::tracing::{self, Work};
+use transport::net::io::Stream;
 
 use super::{Handler, Services};
 use crate::mail::Door;
-use crate::net::io::Stream;
-use crate::tracing::{self, Work};
 
 impl Handler<'_> {
     /// Begins the span of a call. A stream has no message yet.

@@ -10,12 +10,12 @@ use api::Status;
 use api::error::ErrorCode;
 use api::methods::Method;
 use etcdserver::apply::request::{Op, Range, Txn};
+use telemetry::system::memory;
 use tokio::sync::Notify;
+use transport::http::unread::Account;
 
 use super::{Clients, Services};
-use crate::http::Account;
 use crate::mail::CONNECTIONS_MAX;
-use crate::system::memory;
 
 /// Limit of the unread answers in all threads. Above it, further lists wait. It is an eighth of the memory
 /// that the process may use, but never less than the first value or more than the second. A single answer

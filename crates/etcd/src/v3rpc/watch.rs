@@ -19,11 +19,11 @@ use mvcc::watch::{Hub, HubOutput, Kind, WatchSpec, fragments};
 use pb::watch_create_request::FilterType;
 use pb::watch_request::RequestUnion;
 use prost::Message;
+use telemetry::metrics;
 
 use super::{Clients, Handler, Services, Waiting};
 use crate::auth;
 use crate::member::handle::{Shared, State};
-use crate::metrics;
 
 /// Bytes queued for a stream beyond which its watchers wait.
 const STREAM_QUEUE_BYTES: usize = 4 << 20;

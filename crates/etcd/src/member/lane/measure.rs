@@ -3,10 +3,10 @@
 use std::time::Instant;
 
 use mvcc::{CompactionProgress, Store};
+use telemetry::metrics;
 
 use super::Lane;
 use crate::member::lines::size_fields;
-use crate::metrics;
 
 /// What is measured about compactions.
 #[derive(Debug, Default)]

@@ -9,6 +9,7 @@ use etcdserver::Now;
 use etcdserver::apply::{Applied, Applier};
 use etcdserver::effect::RaftInput;
 use etcdserver::member::{Effect, Error, Pulse, Watch};
+use rafthttp::PeerEvent;
 
 use super::effects::sort_renewed;
 use super::{Outgoing, end, post};
@@ -93,11 +94,11 @@ impl<'a> Beside<'a> {
 /// What raft must be told during an apply. An input that can wait goes to the others.
 fn urgent(input: MemberInput, later: &mut Vec<MemberInput>) -> Option<RaftInput> {
     Some(match input {
-        MemberInput::Peer(message) => RaftInput::Message(message),
+        MemberInput::Peer(PeerEvent::Message(message)) => RaftInput::Message(message),
         MemberInput::Persisted(ready) => RaftInput::Persisted { ready },
-        MemberInput::SnapshotDone { to, ok } => RaftInput::SnapshotDone { to, ok },
-        MemberInput::Unreachable(id) => RaftInput::Unreachable(id),
-        MemberInput::Gone(id) => RaftInput::Gone(id),
+        MemberInput::Peer(PeerEvent::SnapshotDone { to, ok }) => RaftInput::SnapshotDone { to, ok },
+        MemberInput::Peer(PeerEvent::Unreachable(id)) => RaftInput::Unreachable(id),
+        MemberInput::Peer(PeerEvent::Exited(id)) => RaftInput::Gone(id),
         // Raft ticks meanwhile, and revokes leases whose time is over.
         MemberInput::Renew(renewals) => RaftInput::Renew(renewals),
         other => {

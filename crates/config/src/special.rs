@@ -1,0 +1,43 @@
+//! Settings that are used in one place each.
+
+use std::time::Duration;
+
+use super::raw::RawConfig;
+
+#[derive(Clone, Debug)]
+pub struct Special {
+    pub strict_reconfig_check: bool,
+    pub force_new_cluster: bool,
+    /// The name in a client's certificate stands for a user.
+    pub client_cert_auth: bool,
+    pub auth_token_ttl: Duration,
+    /// As given. bcrypt accepts only costs from 4 to 31.
+    pub bcrypt_cost: u64,
+    pub grpc_gateway: bool,
+    pub pprof: bool,
+    pub extensive_metrics: bool,
+    pub downgrade_check: Duration,
+    pub corrupt_check: Duration,
+    pub compact_hash_check: Duration,
+    /// The database is defragmented at start if that frees at least this many bytes; 0 for never.
+    pub bootstrap_defrag_bytes: u64,
+}
+
+impl Special {
+    pub(super) fn of(raw: &RawConfig) -> Special {
+        Special {
+            strict_reconfig_check: raw.is_on("strict-reconfig-check"),
+            force_new_cluster: raw.is_on("force-new-cluster"),
+            client_cert_auth: raw.is_on("client-cert-auth"),
+            auth_token_ttl: Duration::from_secs(raw.uint("auth-token-ttl")),
+            bcrypt_cost: raw.uint("bcrypt-cost"),
+            grpc_gateway: raw.is_on("enable-grpc-gateway"),
+            pprof: raw.is_on("enable-pprof"),
+            extensive_metrics: raw.text("metrics") == "extensive",
+            downgrade_check: raw.duration("downgrade-check-time"),
+            corrupt_check: raw.duration("corrupt-check-time"),
+            compact_hash_check: raw.duration("compact-hash-check-time"),
+            bootstrap_defrag_bytes: raw.uint("bootstrap-defrag-threshold-megabytes").saturating_mul(1 << 20),
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Tells systemd, or another program that has started the process, that the member serves.
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+use crate::logging::Logger;
+use gotext::os_words;
+
+const READY: &[u8] = b"READY=1";
+
+/// Sends the message to the socket that `NOTIFY_SOCKET` names, if it names one.
+pub fn say_ready(logger: &Logger) {
+    logger.info("notifying init daemon", &[]);
+    let socket = std::env::var_os("NOTIFY_SOCKET").unwrap_or_default();
+    match send(&socket) {
+        Ok(()) => logger.info("successfully notified init daemon", &[]),
+        Err(error) => logger.error("failed to notify systemd for readiness", &[("error", error.into())]),
+    }
+}
+
+/// Sends the message to a socket. With an empty name nothing is sent. The error is Go's text.
+fn send(name: &OsStr) -> Result<(), String> {
+    if name.is_empty() {
+        return Ok(());
+    }
+    let sent = address(name).and_then(|address| {
+        let socket = UnixDatagram::unbound()?;
+        socket.connect_addr(&address)?;
+        socket.send(READY)
+    });
+    sent.map(drop).map_err(|error| {
+        // The name may be too long, or contain a zero byte.
+        let is_bad = error.kind() == io::ErrorKind::InvalidInput;
+        let why = if is_bad { "invalid argument".to_owned() } else { os_words(&error) };
+        format!("dial unixgram {}: connect: {why}", name.display())
+    })
+}
+
+/// A name that begins with `@` is an abstract socket, which is not a file.
+fn address(name: &OsStr) -> io::Result<SocketAddr> {
+    match name.as_bytes() {
+        [b'@', name @ ..] => SocketAddr::from_abstract_name(name),
+        _ => SocketAddr::from_pathname(name),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What a socket at `address` receives when the message is sent to `name`.
+    fn told(address: &SocketAddr, name: &str) -> Vec<u8> {
+        let socket = UnixDatagram::bind_addr(address).unwrap();
+        send(OsStr::new(name)).unwrap();
+        let mut bytes = [0; 64];
+        let len = socket.recv(&mut bytes).unwrap();
+        bytes[..len].to_vec()
+    }
+
+    #[test]
+    fn the_message_reaches_files_and_abstract_sockets() {
+        let scratch = tempfile::tempdir().unwrap();
+        let path = scratch.path().join("notify");
+        let address = SocketAddr::from_pathname(&path).unwrap();
+        assert_eq!(told(&address, path.to_str().unwrap()), READY);
+        let name = format!("mainstay/{}", std::process::id());
+        let address = SocketAddr::from_abstract_name(&name).unwrap();
+        assert_eq!(told(&address, &format!("@{name}")), READY);
+    }
+
+    #[test]
+    fn an_empty_name_is_ignored_and_a_missing_socket_is_named() {
+        assert_eq!(send(OsStr::new("")), Ok(()));
+        let why = |name: &str| send(OsStr::new(name)).unwrap_err();
+        assert_eq!(why("/none/x"), "dial unixgram /none/x: connect: no such file or directory");
+        assert_eq!(why("@none/x"), "dial unixgram @none/x: connect: connection refused");
+        let long = "x".repeat(200);
+        assert_eq!(why(&long), format!("dial unixgram {long}: connect: invalid argument"));
+    }
+}

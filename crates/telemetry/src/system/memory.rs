@@ -1,0 +1,79 @@
+//! How much memory this process may use, and returning what it no longer needs.
+
+use std::path::{Path, PathBuf};
+
+/// Where control groups are mounted.
+const GROUPS: &str = "/sys/fs/cgroup";
+
+/// Bytes of memory that this process may use: what the machine has, or its container is allowed.
+pub fn limit() -> u64 {
+    let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let groups = limits_of(&own, Path::new(GROUPS));
+    let allowed = groups.filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok());
+    allowed.chain(machine()).min().unwrap_or(u64::MAX)
+}
+
+fn machine() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    Some(line.trim().trim_end_matches("kB").trim().parse::<u64>().ok()? << 10)
+}
+
+/// The files that may hold a limit: those of the process's own groups and of all above them, in either
+/// version of control groups. Within a container the path is often that of the host, and only the topmost
+/// file is there.
+fn limits_of(own: &str, groups: &Path) -> impl Iterator<Item = PathBuf> {
+    let mut files = Vec::new();
+    for line in own.lines() {
+        let mut parts = line.splitn(3, ':').skip(1);
+        let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else { continue };
+        let (root, name) = match controllers {
+            "" => (groups.to_path_buf(), "memory.max"),
+            list if list.split(',').any(|one| one == "memory") => {
+                (groups.join("memory"), "memory.limit_in_bytes")
+            }
+            _ => continue,
+        };
+        let path = Path::new(path.trim_start_matches('/'));
+        files.extend(path.ancestors().map(|group| root.join(group).join(name)));
+    }
+    files.into_iter()
+}
+
+/// Returns freed memory to the system: `all` of it, or only what has been free for a second. The allocator
+/// does this by itself only when it is asked for memory, which may not happen for a long time after a start
+/// or a burst.
+#[allow(unsafe_code, reason = "a function of the allocator")]
+pub fn give_back(all: bool) {
+    unsafe extern "C" {
+        fn mi_collect(force: bool);
+    }
+    // SAFETY: no pointers; any thread may call it at any time.
+    unsafe { mi_collect(all) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_group_above_the_process_may_limit_it() {
+        let files = |own: &str| -> Vec<String> {
+            limits_of(own, Path::new("/g")).map(|file| file.display().to_string()).collect()
+        };
+        assert_eq!(files("0::/a/b\n"), ["/g/a/b/memory.max", "/g/a/memory.max", "/g/memory.max"]);
+        assert_eq!(
+            files("4:cpu,memory:/docker/1\n3:cpuset:/\n"),
+            [
+                "/g/memory/docker/1/memory.limit_in_bytes",
+                "/g/memory/docker/memory.limit_in_bytes",
+                "/g/memory/memory.limit_in_bytes"
+            ]
+        );
+    }
+
+    #[test]
+    fn a_machine_has_memory() {
+        assert!((1 << 20..u64::MAX).contains(&limit()));
+    }
+}

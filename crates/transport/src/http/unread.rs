@@ -1,0 +1,203 @@
+//! The memory of answers that clients have not read yet: one account for each network thread, and a share in
+//! it for each of its connections that speak HTTP/1.1.
+//!
+//! - An answer counts from the moment it leaves the handlers until its last byte was written to the socket.
+//! - Whoever waits for room is woken when the account is no longer full.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll};
+
+use axum::body::{Body, HttpBody};
+use bytes::Bytes;
+use hyper::body::{Frame, SizeHint};
+use tokio::sync::Notify;
+
+/// Bytes that are given to the connection at a time.
+const PIECE_BYTES: usize = 64 << 10;
+
+/// The unread answers of one network thread, in bytes.
+#[derive(Debug)]
+pub struct Account {
+    bytes: AtomicUsize,
+    max: usize,
+    /// How many of the bytes do not count; see [`Account::excuse`].
+    excused: AtomicUsize,
+    room: Arc<Notify>,
+}
+
+impl Account {
+    /// An account that is full above `max` bytes. `room` is notified when it is no longer.
+    pub fn new(max: usize, room: Arc<Notify>) -> Arc<Account> {
+        Arc::new(Account { bytes: AtomicUsize::new(0), max, excused: AtomicUsize::new(0), room })
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.bytes() > self.limit()
+    }
+
+    fn limit(&self) -> usize {
+        self.max.saturating_add(self.excused())
+    }
+
+    pub fn excused(&self) -> usize {
+        self.excused.load(Ordering::Relaxed)
+    }
+
+    /// Sets how many of the bytes do not count. They are those of one client, which may read slowly.
+    pub fn excuse(&self, bytes: usize) {
+        self.excused.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Notes that something took up `before` bytes, and now takes up `after`.
+    pub fn change(&self, before: usize, after: usize) {
+        if after >= before {
+            self.bytes.fetch_add(after - before, Ordering::Relaxed);
+            return;
+        }
+        let less = before - after;
+        let had = self.bytes.fetch_sub(less, Ordering::Relaxed);
+        let limit = self.limit();
+        if had > limit && had - less <= limit {
+            self.room.notify_one();
+        }
+    }
+}
+
+/// The part of one connection.
+#[derive(Debug)]
+pub struct Share {
+    account: Arc<Account>,
+    bytes: AtomicUsize,
+    taken: AtomicUsize,
+}
+
+impl Share {
+    pub fn new(account: Arc<Account>) -> Arc<Share> {
+        Arc::new(Share { account, bytes: AtomicUsize::new(0), taken: AtomicUsize::new(0) })
+    }
+
+    /// How much the socket has taken, which grows as long as its client reads; `None` if there are no unread
+    /// answers.
+    pub fn progress(&self) -> Option<usize> {
+        (self.bytes.load(Ordering::Relaxed) > 0).then(|| self.taken.load(Ordering::Relaxed))
+    }
+
+    /// Notes that the socket took so many bytes.
+    pub(super) fn took(&self, bytes: usize) {
+        self.taken.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Counts these bytes until the result is dropped.
+    pub fn hold(self: &Arc<Share>, bytes: usize) -> Held {
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.account.change(0, bytes);
+        Held { share: self.clone(), bytes }
+    }
+
+    /// A body that counts until it was sent. Without `has_length` it is sent in chunks.
+    pub fn body(self: &Arc<Share>, text: Vec<u8>, has_length: bool) -> Body {
+        Body::new(Counted { left: self.part(text), has_length })
+    }
+
+    /// A part of a streamed answer, which counts until it was sent.
+    pub fn part(self: &Arc<Share>, text: Vec<u8>) -> Bytes {
+        let _held = self.hold(text.capacity());
+        Bytes::from_owner(Text { text, _held })
+    }
+}
+
+/// Bytes that count.
+pub struct Held {
+    share: Arc<Share>,
+    bytes: usize,
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.share.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.share.account.change(self.bytes, 0);
+    }
+}
+
+/// A text that counts.
+struct Text {
+    text: Vec<u8>,
+    _held: Held,
+}
+
+impl AsRef<[u8]> for Text {
+    fn as_ref(&self) -> &[u8] {
+        &self.text
+    }
+}
+
+struct Counted {
+    left: Bytes,
+    has_length: bool,
+}
+
+impl HttpBody for Counted {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        if self.left.is_empty() {
+            return Poll::Ready(None);
+        }
+        let count = self.left.len().min(PIECE_BYTES);
+        Poll::Ready(Some(Ok(Frame::data(self.left.split_to(count)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.left.is_empty()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        if self.has_length { SizeHint::with_exact(self.left.len() as u64) } else { SizeHint::default() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_answer_counts_until_its_last_piece_is_gone() {
+        let room = Arc::new(Notify::new());
+        let account = Account::new(100_000, room.clone());
+        let share = Share::new(account.clone());
+        assert_eq!(share.progress(), None);
+        let mut body = share.body(vec![b'x'; 150_000], true);
+        assert_eq!((account.is_full(), body.size_hint().exact()), (true, Some(150_000)));
+        let mut pieces = Vec::new();
+        while let Some(frame) = body.frame().await {
+            pieces.push(frame.unwrap().into_data().unwrap());
+        }
+        // Nothing of it has reached the socket yet.
+        assert_eq!(share.progress(), Some(0));
+        drop(body);
+        assert_eq!((pieces.len(), pieces.concat()), (3, vec![b'x'; 150_000]));
+        pieces.truncate(1);
+        assert_eq!((account.is_full(), account.bytes()), (true, 150_000));
+        pieces.clear();
+        assert_eq!((account.bytes(), share.progress()), (0, None));
+        room.notified().await;
+        let part = share.part(vec![b'x'; 10]);
+        share.took(7);
+        assert_eq!((account.bytes(), share.progress()), (10, Some(7)));
+        drop(part);
+        assert_eq!(share.progress(), None);
+    }
+}

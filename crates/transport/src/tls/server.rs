@@ -1,0 +1,425 @@
+//! TLS of listeners: handshakes, with files that are read again when they change, and checks of the client's
+//! certificate.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use config::security::Security;
+use gotext::os_words;
+use parking_lot::Mutex;
+use pki::crl::Revoked;
+use pki::files::{self, Stamp};
+use pki::leaf::Leaf;
+use pki::suites::Policy;
+use pki::verify::{self, ClientVerifier};
+use rustls::server::{Accepted, Acceptor, NoServerSessionStorage};
+use rustls::sign::SingleCertAndKey;
+use rustls::{ServerConfig, ServerConnection};
+use telemetry::logging::{Level, Logger};
+
+use super::gate::{Gate, Pass};
+use super::{address, allowed, check_client_pair, pair, trust};
+use crate::net::io::{Socket, Stream};
+use crate::net::session::{Session, Sink};
+
+/// Longest handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Bytes read from a socket at a time.
+const CHUNK_BYTES: usize = 4 << 10;
+
+/// What a listener is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// HTTP/2 and HTTP/1.1.
+    Clients,
+    /// HTTP/1.1. The client's address must match its certificate.
+    Metrics,
+    /// As `Metrics`.
+    Peers,
+}
+
+impl Purpose {
+    fn protocols(self) -> Vec<Vec<u8>> {
+        match self {
+            Purpose::Clients => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
+            Purpose::Metrics | Purpose::Peers => vec![b"http/1.1".to_vec()],
+        }
+    }
+
+    fn rejected(self) -> &'static str {
+        match self {
+            Purpose::Clients | Purpose::Metrics => "rejected connection on client endpoint",
+            Purpose::Peers => "rejected connection on peer endpoint",
+        }
+    }
+}
+
+/// TLS settings of a listener. Clones share everything, also the limit of handshakes.
+#[derive(Clone)]
+pub struct ServerTls {
+    inner: Arc<Inner>,
+    gate: Arc<Gate>,
+}
+
+struct Inner {
+    purpose: Purpose,
+    security: Security,
+    policy: Policy,
+    logger: Logger,
+    current: Mutex<(Stamp, Arc<ServerConfig>)>,
+    revoked: Mutex<Option<(Stamp, Arc<Revoked>)>>,
+}
+
+/// What the client's first message says, for log lines.
+#[derive(Default)]
+struct Seen {
+    server_name: String,
+    protocols: Vec<String>,
+}
+
+/// Why a connection is refused.
+struct Refusal {
+    error: String,
+    /// The client's certificate, if its chain is valid.
+    leaf: Option<Leaf>,
+}
+
+impl From<String> for Refusal {
+    fn from(error: String) -> Refusal {
+        Refusal { error, leaf: None }
+    }
+}
+
+impl ServerTls {
+    /// Reads the files; the error is Go's text.
+    pub(crate) fn new(
+        purpose: Purpose,
+        security: &Security,
+        policy: &Policy,
+        logger: &Logger,
+    ) -> Result<ServerTls, String> {
+        let stamp = stamp(security);
+        pair(security)?;
+        // Only here: later the listener takes its renewed certificate, whatever has become of that for dialling.
+        check_client_pair(security)?;
+        let config = Arc::new(build(purpose, security, policy)?);
+        let inner = Inner {
+            purpose,
+            security: security.clone(),
+            policy: policy.clone(),
+            logger: logger.clone(),
+            current: Mutex::new((stamp, config)),
+            revoked: Mutex::default(),
+        };
+        Ok(ServerTls { inner: Arc::new(inner), gate: Arc::default() })
+    }
+
+    /// The same settings for another listener, which has its own limit of handshakes.
+    pub fn for_another(&self) -> ServerTls {
+        ServerTls { inner: self.inner.clone(), gate: Arc::default() }
+    }
+
+    /// Waits until another handshake may begin. Connections wait in the kernel's queue meanwhile.
+    pub async fn enter(&self) -> Pass {
+        self.gate.enter().await
+    }
+
+    /// Performs the handshake on a socket from which `received` was read already. `None` if it has failed,
+    /// which is logged.
+    pub async fn accept(&self, pass: Pass, socket: Socket, received: Vec<u8>) -> Option<Stream> {
+        let mut seen = Seen::default();
+        let result = tokio::select! {
+            result = self.shake(&socket, received, &mut seen) => result,
+            () = tokio::time::sleep(HANDSHAKE_TIMEOUT) => Err(format!("read {}: i/o timeout", socket.name()).into()),
+            () = pass.must_give_way() => Err("tls: too many handshakes under way".to_string().into()),
+        };
+        match result {
+            Ok(session) => Some(Stream::secure(socket, session)),
+            Err(refusal) => {
+                self.say_rejected(&socket, seen.server_name, refusal);
+                tokio::select! { () = socket.linger() => {}, () = pass.must_give_way() => {} }
+                None
+            }
+        }
+    }
+
+    async fn shake(&self, socket: &Socket, received: Vec<u8>, seen: &mut Seen) -> Result<Session, Refusal> {
+        let mut input = Input { socket, bytes: received, at: 0, is_begun: false };
+        let accepted = hello(&mut input).await?;
+        {
+            let hello = accepted.client_hello();
+            seen.server_name = hello.server_name().unwrap_or_default().to_string();
+            let protocols = hello.alpn().into_iter().flatten();
+            seen.protocols = protocols.map(|name| String::from_utf8_lossy(name).into_owned()).collect();
+        }
+        let mut tls = match accepted.into_connection(self.config()) {
+            Ok(tls) => tls,
+            Err((error, mut alert)) => {
+                let _told = alert.write_all(&mut Sink(socket));
+                return Err(words(&error, seen).into());
+            }
+        };
+        while tls.is_handshaking() {
+            flush(&mut tls, socket).await?;
+            if !tls.is_handshaking() {
+                break;
+            }
+            input.more().await.map_err(|ended| ended.unwrap_or_else(|| "EOF".into()))?;
+            tls.read_tls(&mut input).map_err(|error| error.to_string())?;
+            if let Err(error) = tls.process_new_packets() {
+                let refused = verify::take_refused();
+                let _told = tls.write_tls(&mut Sink(socket));
+                let error = refused.error.unwrap_or_else(|| words(&error, seen));
+                return Err(Refusal { error, leaf: refused.leaf });
+            }
+        }
+        flush(&mut tls, socket).await?;
+        match self.check(socket, &tls).await {
+            Ok(common_name) => Ok(Session::new(tls, input.bytes.split_off(input.at), common_name)),
+            Err(refusal) => {
+                tls.send_close_notify();
+                let _told = tls.write_tls(&mut Sink(socket));
+                Err(refusal)
+            }
+        }
+    }
+
+    /// Checks the client's certificate beyond its chain. Returns its common name, which may be empty, or
+    /// `None` without a certificate.
+    async fn check(&self, socket: &Socket, tls: &ServerConnection) -> Result<Option<String>, Refusal> {
+        let Some(chain) = tls.peer_certificates() else { return Ok(None) };
+        let Some(leaf) = chain.first().and_then(|der| Leaf::parse(der)) else { return Ok(None) };
+        let checks_address =
+            self.inner.purpose != Purpose::Clients && !self.inner.security.skips_address_check;
+        let result = match socket.remote_address().filter(|_| checks_address) {
+            Some(remote) => address::check(&leaf, remote).await,
+            None => Ok(()),
+        };
+        let result = result.and_then(|()| self.check_revoked(chain));
+        match result {
+            Ok(()) => Ok(Some(leaf.common_name)),
+            Err(error) => Err(Refusal { error, leaf: Some(leaf) }),
+        }
+    }
+
+    /// Checks a chain against the revocation list. As in etcd, a list that cannot be read refuses everybody.
+    fn check_revoked(&self, chain: &[rustls::pki_types::CertificateDer<'_>]) -> Result<(), String> {
+        let path = &self.inner.security.crl;
+        if path.is_empty() {
+            return Ok(());
+        }
+        let stamp = Stamp::of([path.as_str()]);
+        let mut known = self.inner.revoked.lock();
+        let revoked = match &*known {
+            Some((at, revoked)) if *at == stamp => revoked.clone(),
+            _ => {
+                *known = None;
+                let revoked = Arc::new(Revoked::parse(&files::read(path)?)?);
+                *known = Some((stamp, revoked.clone()));
+                revoked
+            }
+        };
+        drop(known);
+        revoked.check(chain.iter().map(AsRef::as_ref))
+    }
+
+    /// The settings for the next handshake. While changed files cannot be used, the previous ones stay in
+    /// use.
+    fn config(&self) -> Arc<ServerConfig> {
+        let Inner { purpose, security, policy, logger, current, .. } = &*self.inner;
+        let stamp = stamp(security);
+        let mut current = current.lock();
+        if current.0 != stamp {
+            let built = build(*purpose, security, policy);
+            match built.and_then(|config| files::check_renewed(&security.trusted_ca).map(|()| config)) {
+                Ok(config) => *current = (stamp, Arc::new(config)),
+                Err(error) => {
+                    let text = match error.ends_with("no such file or directory") {
+                        true => "failed to find peer cert files",
+                        false => "failed to create peer certificate",
+                    };
+                    let files =
+                        [("cert-file", (&security.cert).into()), ("key-file", (&security.key).into())];
+                    logger.warn(text, &[files[0].clone(), files[1].clone(), ("error", error.into())]);
+                }
+            }
+        }
+        current.1.clone()
+    }
+
+    fn say_rejected(&self, socket: &Socket, server_name: String, refusal: Refusal) {
+        let mut fields = vec![("remote-addr", socket.remote().into()), ("server-name", server_name.into())];
+        if let Some(leaf) = refusal.leaf {
+            let addresses: Vec<String> = leaf.addresses.iter().map(ToString::to_string).collect();
+            fields.push(("ip-addresses", addresses.into()));
+            fields.push(("dns-names", leaf.dns_names.into()));
+        }
+        // A client that only looks whether the port is open is not worth a warning.
+        let level = if refusal.error == "EOF" { Level::Debug } else { Level::Warn };
+        fields.push(("error", refusal.error.into()));
+        self.inner.logger.named("", level, self.inner.purpose.rejected(), &fields);
+    }
+}
+
+/// The current stamp of the files.
+fn stamp(security: &Security) -> Stamp {
+    Stamp::of([security.cert.as_str(), &security.key, &security.trusted_ca])
+}
+
+fn build(purpose: Purpose, security: &Security, policy: &Policy) -> Result<ServerConfig, String> {
+    let pair = pair(security)?;
+    let allowed = allowed(security)?;
+    let provider = policy.provider()?;
+    let builder = ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(&policy.versions())
+        .map_err(|error| error.to_string())?;
+    let builder = if security.demands_certificate() {
+        let hints = !security.trusted_ca.is_empty();
+        builder.with_client_cert_verifier(Arc::new(ClientVerifier::new(trust(security)?, allowed, hints)))
+    } else {
+        builder.with_no_client_auth()
+    };
+    let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(pair)));
+    config.alpn_protocols = purpose.protocols();
+    // Every client must present its certificate: a resumed session could belong to one that has been revoked
+    // since.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok(config)
+}
+
+/// Reads until the client has said hello.
+async fn hello(input: &mut Input<'_>) -> Result<Accepted, String> {
+    let mut acceptor = Acceptor::default();
+    loop {
+        input.more().await.map_err(|ended| {
+            ended.unwrap_or_else(|| if input.is_begun { "unexpected EOF" } else { "EOF" }.into())
+        })?;
+        acceptor.read_tls(input).map_err(|error| error.to_string())?;
+        match acceptor.accept() {
+            Ok(Some(accepted)) => return Ok(accepted),
+            Ok(None) => {}
+            Err((error, mut alert)) => {
+                // A client that does not speak TLS would not understand an alert either.
+                if !matches!(error, rustls::Error::InvalidMessage(_)) {
+                    let _told = alert.write_all(&mut Sink(input.socket));
+                }
+                return Err(pki::text::of(&error));
+            }
+        }
+    }
+}
+
+/// Writes the pending output of a session, and waits while the socket has no room.
+async fn flush(tls: &mut ServerConnection, socket: &Socket) -> Result<(), String> {
+    while tls.wants_write() {
+        match tls.write_tls(&mut Sink(socket)) {
+            Ok(_) => {}
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                socket.ready(false, true).await.map_err(|error| os_words(&error))?;
+            }
+            Err(error) => return Err(format!("write {}: write: {}", socket.name(), os_words(&error))),
+        }
+    }
+    Ok(())
+}
+
+fn words(error: &rustls::Error, seen: &Seen) -> String {
+    if matches!(error, rustls::Error::NoApplicationProtocol) {
+        let names: Vec<String> = seen.protocols.iter().map(|name| format!("{name:?}")).collect();
+        return format!("tls: client requested unsupported application protocols ([{}])", names.join(" "));
+    }
+    pki::text::of(error)
+}
+
+/// Bytes that were read from the socket and that rustls has not taken yet.
+struct Input<'a> {
+    socket: &'a Socket,
+    bytes: Vec<u8>,
+    at: usize,
+    /// Something has been received.
+    is_begun: bool,
+}
+
+impl Input<'_> {
+    /// Waits until there are bytes. The error is `None` when the client has closed its side.
+    async fn more(&mut self) -> Result<(), Option<String>> {
+        if self.at < self.bytes.len() {
+            self.is_begun = true;
+            return Ok(());
+        }
+        self.bytes.resize(CHUNK_BYTES, 0);
+        self.at = 0;
+        let read = loop {
+            self.socket.ready(true, false).await.map_err(|error| Some(os_words(&error)))?;
+            match self.socket.read(&mut self.bytes) {
+                Ok(Some(read)) => break Ok(read),
+                Ok(None) => {}
+                Err(error) => {
+                    break Err(format!("read {}: read: {}", self.socket.name(), os_words(&error)));
+                }
+            }
+        };
+        self.bytes.truncate(*read.as_ref().unwrap_or(&0));
+        match read {
+            Ok(0) => Err(None),
+            Ok(_) => {
+                self.is_begun = true;
+                Ok(())
+            }
+            Err(error) => Err(Some(error)),
+        }
+    }
+}
+
+impl io::Read for Input<'_> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let n = (self.bytes.len() - self.at).min(into.len());
+        into[..n].copy_from_slice(&self.bytes[self.at..self.at + n]);
+        self.at += n;
+        Ok(n)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tls::make_for_proxy;
+
+    /// A member went on with an expired certificate although there was a new one, because the separate certificate for
+    /// its own connections could not be read.
+    #[test]
+    fn a_renewed_certificate_is_used_whatever_became_of_the_other() {
+        let (scratch, logger) = (tempfile::tempdir().unwrap(), Logger::silent());
+        let make =
+            |name: &str| make_for_proxy(&scratch.path().join(name), "127.0.0.1:1", "1", &logger).unwrap();
+        let (own, other, next) = (make("own"), make("other"), make("next"));
+        let security =
+            Security { client_cert: other.cert.clone(), client_key: other.key.clone(), ..own.clone() };
+        let tls = ServerTls::new(Purpose::Peers, &security, &Policy::default(), &logger).unwrap();
+        let before = tls.config();
+        std::fs::remove_file(&other.cert).unwrap();
+        std::fs::rename(&next.cert, &own.cert).unwrap();
+        std::fs::rename(&next.key, &own.key).unwrap();
+        assert!(!Arc::ptr_eq(&before, &tls.config()));
+    }
+
+    /// A full disk left nothing of the file of authorities but its name. The member took it, and refused everybody.
+    #[test]
+    fn a_file_that_has_lost_its_authorities_is_not_used() {
+        let (scratch, logger) = (tempfile::tempdir().unwrap(), Logger::silent());
+        let own = make_for_proxy(scratch.path(), "127.0.0.1:1", "1", &logger).unwrap();
+        let authority = std::fs::read_to_string(&own.cert).unwrap();
+        let trusted_ca = scratch.path().join("ca.pem").display().to_string();
+        std::fs::write(&trusted_ca, &authority).unwrap();
+        let security = Security { trusted_ca, ..own };
+        let tls = ServerTls::new(Purpose::Peers, &security, &Policy::default(), &logger).unwrap();
+        let before = tls.config();
+        std::fs::write(&security.trusted_ca, "").unwrap();
+        assert!(Arc::ptr_eq(&before, &tls.config()));
+        // Of another length, so that it counts as changed.
+        std::fs::write(&security.trusted_ca, authority.repeat(2)).unwrap();
+        assert!(!Arc::ptr_eq(&before, &tls.config()));
+    }
+}
