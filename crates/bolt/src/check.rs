@@ -3,7 +3,7 @@
 use crate::db::Db;
 use crate::error::{Corruption, Error};
 use crate::view::View;
-use crate::walk::Walk;
+use crate::walk::{Visitors, Walk};
 
 pub use crate::walk::Report;
 
@@ -33,7 +33,7 @@ pub fn check(view: &View) -> Result<Report, Vec<Violation>> {
 
 fn walk(view: &View) -> Result<Walk<'_, 'static>, Vec<Violation>> {
     let state = view.state();
-    match Walk::run(&state.pages, &state.meta, state.directory_bucket, true, None) {
+    match Walk::run(&state.pages, &state.meta, state.directory_bucket, true, Visitors::default()) {
         Ok(walk) => Ok(walk),
         Err(Error::Corrupt(corruption)) => Err(vec![*corruption]),
         Err(error) => Err(vec![Corruption {

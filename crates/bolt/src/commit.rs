@@ -18,6 +18,7 @@ use planted::Fault;
 
 use crate::alloc::Extent;
 use crate::batch::{Batch, Op};
+use crate::checksums::Durability;
 use crate::db::{Db, SyncMode};
 use crate::directory::Directory;
 use crate::error::{Error, Result};
@@ -106,6 +107,7 @@ impl Db {
         }
         self.sync()?;
         self.durable = self.state.meta.txid;
+        self.record_checksums(Durability::Unsynced);
         Ok(())
     }
 
@@ -139,6 +141,9 @@ impl Db {
             for extent in extents {
                 self.pending_pages -= extent.pages;
                 self.free.release(extent);
+                if let Some(checksums) = &self.checksums {
+                    checksums.table.release(extent);
+                }
             }
         }
     }
@@ -197,7 +202,7 @@ impl Db {
     }
 
     fn write(&mut self, state: &State, plan: Plan, finished: Finished) -> Result<Committed> {
-        let Finished { free, high_water, buffer, built, mut freed } = finished;
+        let Finished { free, high_water, buffer, mut built, mut freed } = finished;
         if Fault::LosePages.is_on() {
             freed.pop();
         }
@@ -205,12 +210,16 @@ impl Db {
             Meta { root: plan.root, freelist: NO_FREELIST, high_water, txid: self.next_txid(), ..state.meta };
         assert!((2..high_water).contains(&meta.root), "root {} of {high_water} pages", meta.root);
         self.free = free;
-        self.write_pages(&buffer, built).inspect_err(|_| self.broken = true)?;
+        self.write_pages(&buffer, &mut built).inspect_err(|_| self.broken = true)?;
         if !Fault::SkipDataSync.is_on() {
             self.sync()?;
         }
         // The sync covered the previous meta too, because that was written before it.
         self.durable = state.meta.txid;
+        self.record_checksums(Durability::Unsynced);
+        if let Some(checksums) = &mut self.checksums {
+            checksums.add_commit([&state.meta, &meta], &buffer, &built, &freed);
+        }
         self.write_meta(&meta)?;
         if self.options.sync == SyncMode::Full {
             self.sync()?;
@@ -236,11 +245,13 @@ impl Db {
     fn publish(&mut self, meta: Meta, directory: Directory) -> Result<Committed> {
         self.measure()?;
         let sizes = self.sizes_of(meta.high_water);
-        let pages = Pages { high_water: meta.high_water, ..self.state.pages.clone() };
+        let checksums = self.checksums.as_ref().map(|checksums| checksums.table.clone());
+        let pages = Pages { high_water: meta.high_water, checksums, ..self.state.pages.clone() };
         let directory_bucket = self.options.directory_bucket;
         let state = Arc::new(State { meta, pages, directory_bucket, directory, sizes });
         self.state = state.clone();
         self.shared.publish(state);
+        self.record_checksums(Durability::Unsynced);
         self.settle_rest();
         self.cut_excess()?;
         Ok(Committed { txid: meta.txid, sizes: self.sizes() })
@@ -255,12 +266,12 @@ impl Db {
 
     /// Writes pages in file order, neighbours together. It waits for each slice, because a long queue at the
     /// device would delay the syncs of the write-ahead log.
-    fn write_pages(&self, buffer: &[u8], mut built: Vec<Built>) -> Result<()> {
+    fn write_pages(&self, buffer: &[u8], built: &mut [Built]) -> Result<()> {
         let page_size = self.state.pages.page_size;
         let pace = self.options.pace_bytes as usize;
         let slice = if pace == 0 { usize::MAX } else { pace.next_multiple_of(page_size) };
         built.sort_unstable_by_key(|page| page.extent.start);
-        let mut rest = built.as_slice();
+        let mut rest = &*built;
         while let Some((first, mut tail)) = rest.split_first() {
             let (mut next, mut end) =
                 (first.extent.end(), first.at + first.extent.pages as usize * page_size);
@@ -304,7 +315,7 @@ fn free_bucket(pages: &Pages, root: Root<'_>, new: &mut NewPages) -> Result<()> 
         waiting.push(id);
     }
     while let Some(id) = waiting.pop() {
-        let page: Page<'_> = pages.page(id)?;
+        let page: Page<'_> = pages.page_to_replace(id)?;
         new.free(Extent { start: id, pages: page.span() });
         for i in 0..page.count() {
             if !page.is_leaf() {

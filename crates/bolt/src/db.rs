@@ -5,7 +5,7 @@
 //! exist only in the page cache, and pages that only the older one needs must not be reused before.
 
 use std::collections::VecDeque;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use disk::{Advice, Disk, File, LockKind, OpenMode};
@@ -14,6 +14,7 @@ use planted::Fault;
 
 use crate::alloc::{Extent, FreePages};
 use crate::batch::Reserve;
+use crate::checksums::{self, Checksums};
 use crate::directory::Directory;
 use crate::error::{Error, Result};
 use crate::meta::{self, Found, META_PAGE_USED, Meta, PAGE_SIZE_MAX, PAGE_SIZE_MIN};
@@ -21,7 +22,7 @@ use crate::moves::{Moves, Rest};
 use crate::page::{FLAG_FREELIST, FLAG_LEAF, HEADER, Header, Pages};
 use crate::read::Bucket;
 use crate::view::{Reader, Shared, Sizes, State};
-use crate::walk::{OnEntry, Walk};
+use crate::walk::{OnEntry, Visitors, Walk};
 
 /// Sizes of the address space that are tried for the mapping, largest first. A file that grows within it
 /// needs no new mapping.
@@ -60,6 +61,8 @@ pub struct Options {
     pub directory_bucket: Option<&'static [u8]>,
     /// Room held back for commits that free space ([`crate::Batch::reserve`]).
     pub reserve_bytes: u64,
+    /// The directory of the checksum files. Without one, pages are not verified.
+    pub checksums: Option<PathBuf>,
 }
 
 impl Default for Options {
@@ -73,6 +76,7 @@ impl Default for Options {
             read_only: false,
             directory_bucket: None,
             reserve_bytes: 8 << 20,
+            checksums: None,
         }
     }
 }
@@ -110,6 +114,7 @@ pub struct Db {
     pub(crate) lowering: bool,
     /// Whether the file is being cut to the length that it needs.
     pub(crate) cutting: bool,
+    pub(crate) checksums: Option<Checksums>,
 }
 
 impl Db {
@@ -158,14 +163,27 @@ impl Db {
         (found, len): (Found, u64),
         on_entry: Option<OnEntry<'_>>,
     ) -> Result<Db> {
-        let Found { meta, slot, other_high_water } = found;
+        let Found { meta, slot, other } = found;
         let (mapping, map_bytes) = map(&*file, len)?;
         let high_water = meta.high_water;
-        let pages = Pages { mapping, page_size: meta.page_size as usize, high_water, path: path.into() };
-        let walk = Walk::run(&pages, &meta, options.directory_bucket, false, on_entry)?;
+        let page_size = meta.page_size as usize;
+        let mut pages = Pages { mapping, page_size, high_water, path: path.into(), checksums: None };
+        let dir = options.checksums.as_deref();
+        let mut audit = dir.map(|dir| checksums::audit(&**disk, dir, &*file, &found)).transpose()?;
+        let mut on_extent = |extent| audit.iter_mut().for_each(|audit| audit.visit(&pages, extent));
+        let visitors = Visitors {
+            on_entry: on_entry.map(|on_entry| on_entry as OnEntry<'_>),
+            on_extent: Some(&mut on_extent),
+        };
+        let walk = Walk::run(&pages, &meta, options.directory_bucket, false, visitors)?;
         let free = walk.free_pages();
         let directory = Directory::new(&walk.places);
         drop(walk);
+        let checksums = dir
+            .zip(audit)
+            .map(|(dir, audit)| Checksums::open(disk, dir, audit, &pages, &found))
+            .transpose()?;
+        pages.checksums = checksums.as_ref().map(|checksums| checksums.table.clone());
         let used = (high_water - free.count()) * u64::from(meta.page_size);
         let sizes = Sizes {
             total: high_water * u64::from(meta.page_size),
@@ -182,7 +200,7 @@ impl Db {
             options,
             durable: meta.txid,
             slot,
-            previous_high_water: other_high_water,
+            previous_high_water: other.map_or(0, |other| other.high_water),
             free,
             pending: VecDeque::new(),
             pending_pages: 0,
@@ -196,6 +214,7 @@ impl Db {
             rest: None,
             lowering: false,
             cutting: false,
+            checksums,
         })
     }
 
@@ -226,7 +245,7 @@ impl Db {
 
     /// Makes the last commit durable and closes the file, unless a view still holds it.
     pub fn close(mut self) -> Result<()> {
-        self.force()
+        self.save_checksums()
     }
 
     pub(crate) fn sizes_of(&self, high_water: u64) -> Sizes {
@@ -364,8 +383,13 @@ pub fn read_value(disk: &dyn Disk, path: &Path, bucket: &[u8], key: &[u8]) -> Re
     let len = file.len()?;
     let meta = meta::find(&*file, path, len)?.meta;
     let (mapping, _) = map(&*file, len)?;
-    let pages =
-        Pages { mapping, page_size: meta.page_size as usize, high_water: meta.high_water, path: path.into() };
+    let pages = Pages {
+        mapping,
+        page_size: meta.page_size as usize,
+        high_water: meta.high_water,
+        path: path.into(),
+        checksums: None,
+    };
     let Some(bucket) = Bucket::top(&pages, meta.root, meta.sequence).bucket(bucket)? else { return Ok(None) };
     Ok(bucket.get(key)?.map(<[u8]>::to_vec))
 }

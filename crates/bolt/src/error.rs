@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 /// Bytes of a file that the format does not allow: where they are, and what was found.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Corruption {
     /// The database file.
     pub path: PathBuf,

@@ -10,12 +10,13 @@
 //! Reading order: `page.rs`, `meta.rs`, `read.rs`, `view.rs` (how a file is read); `batch.rs`, `rebuild.rs`,
 //! `new_pages.rs`, `alloc.rs`, `commit.rs`, `db.rs` (how it is changed); `directory.rs` (gets without branch pages);
 //! `moves.rs`, `join.rs` (defragmentation); `walk.rs`, `check.rs` (what a valid file is); `bulk.rs` (whole files at
-//! once); `salvage.rs` (corrupt files). The bytes are in `docs/formats/bolt.md`.
+//! once); `checksums/` (detecting corruption); `salvage.rs` (corrupt files). The bytes are in `docs/formats/bolt.md`.
 
 mod alloc;
 mod batch;
 pub mod bulk;
 pub mod check;
+mod checksums;
 mod commit;
 mod db;
 mod directory;
@@ -35,6 +36,7 @@ mod walk;
 mod tests;
 
 pub use batch::{Batch, BucketChange, Op, Reserve};
+pub use checksums::{Rescan, RescanReason};
 pub use commit::Committed;
 pub use db::{Db, Options, SyncMode, read_value};
 pub use error::{Corruption, Error, Result};

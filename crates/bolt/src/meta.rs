@@ -117,13 +117,23 @@ impl Meta {
         page
     }
 
+    /// The checksum in its page, which identifies a state in the checksum files.
+    pub(crate) fn fingerprint(&self) -> u64 {
+        fnv1a(&self.encode(0)[HEADER..][..AT_CHECKSUM])
+    }
+
+    /// Whether it is that of a new file, to which nothing has been committed.
+    pub(crate) fn is_initial(&self) -> bool {
+        self.txid <= 1 && self.freelist != NO_FREELIST
+    }
+
     /// The page it belongs in.
     pub(crate) fn slot(&self) -> u64 {
         self.txid % 2
     }
 
     /// Checks the numbers against a file of `len` bytes. The error says what is wrong.
-    fn fits(&self, len: u64) -> std::result::Result<(), String> {
+    pub(crate) fn fits(&self, len: u64) -> std::result::Result<(), String> {
         let size = self.page_size;
         if !size.is_power_of_two() || !(PAGE_SIZE_MIN..=PAGE_SIZE_MAX).contains(&size) {
             return Err(format!("a page size of {size} bytes"));
@@ -163,8 +173,8 @@ pub(crate) struct Found {
     pub(crate) meta: Meta,
     /// The page it was found in.
     pub(crate) slot: u64,
-    /// High-water mark of the other valid meta, if there is one.
-    pub(crate) other_high_water: u64,
+    /// The other valid meta, if there is one.
+    pub(crate) other: Option<Meta>,
 }
 
 fn read_meta(file: &dyn File, offset: u64) -> Result<Option<std::result::Result<Meta, NotMeta>>> {
@@ -206,7 +216,7 @@ pub(crate) fn find(file: &dyn File, path: &Path, len: u64) -> Result<Found> {
             format!("meta page {slot}: {what}"),
         ));
     }
-    Ok(Found { meta, slot, other_high_water: other.map_or(0, |m| m.high_water) })
+    Ok(Found { meta, slot, other })
 }
 
 /// The second meta of a file whose first is unreadable: it lies one page size in, whatever that is.

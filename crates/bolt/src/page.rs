@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use disk::{Advice, Mapping};
 
+use crate::checksums::Table;
 use crate::error::{Corruption, Error, Result};
 
 /// Bytes of a page header: id u64, flags u16, count u16, overflow u32.
@@ -83,6 +84,8 @@ pub(crate) struct Pages {
     /// First page id that this state does not use.
     pub(crate) high_water: u64,
     pub(crate) path: Arc<Path>,
+    /// With checksums, each page is verified when it is first read.
+    pub(crate) checksums: Option<Table>,
 }
 
 impl Pages {
@@ -92,7 +95,11 @@ impl Pages {
 
     #[cold]
     pub(crate) fn corrupt(&self, offset: u64, what: impl Into<std::borrow::Cow<'static, str>>) -> Error {
-        Error::corrupt(&self.path, offset, what)
+        let corruption = Corruption { path: self.path.to_path_buf(), offset, what: what.into() };
+        if let Some(table) = &self.checksums {
+            table.report(&corruption);
+        }
+        Error::Corrupt(Box::new(corruption))
     }
 
     /// A [`Corruption`] of page `id`.
@@ -113,7 +120,13 @@ impl Pages {
         if header.id != id || past > self.high_water {
             return Err(self.bad_header(id, header));
         }
-        Ok((header, self.mapping.bytes(offset, (header.overflow as usize + 1) * self.page_size)))
+        let bytes = self.mapping.bytes(offset, (header.overflow as usize + 1) * self.page_size);
+        if let Some(table) = &self.checksums
+            && !table.is_verified(id)
+        {
+            self.verify(table, id, bytes)?;
+        }
+        Ok((header, bytes))
     }
 
     /// Page `id` as a leaf or branch.
@@ -346,6 +359,17 @@ impl<'a> Page<'a> {
     #[inline]
     pub(crate) fn child_for(&self, key: &[u8]) -> Result<usize> {
         Ok(self.count_below(key, true)?.saturating_sub(1))
+    }
+
+    /// Whether all bytes after the last element are zero, as every writer leaves them.
+    pub(crate) fn is_padded_with_zeros(&self) -> Result<bool> {
+        let last = match self.count().checked_sub(1) {
+            Some(last) if self.leaf => self.element(last)?.value,
+            Some(last) => self.key(last)?,
+            None => &self.bytes[..HEADER],
+        };
+        let end = last.as_ptr_range().end as usize - self.bytes.as_ptr() as usize;
+        Ok(self.bytes[end..].iter().all(|byte| *byte == 0))
     }
 
     /// The bucket in the value of element `index`.

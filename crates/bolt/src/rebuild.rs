@@ -144,7 +144,7 @@ impl<'n, 'a> Rebuild<'n, 'a> {
 
     /// Reads an old page that will not be part of the new tree, and frees it.
     fn consume(&mut self, id: u64, height: usize) -> Result<Page<'a>> {
-        let page = self.old.page(id)?;
+        let page = self.old.page_to_replace(id)?;
         if page.is_leaf() != (height == 0) {
             return Err(self.old.corrupt(page.offset(), format!("page {id}: leaves at different depths")));
         }

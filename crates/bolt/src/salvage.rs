@@ -44,8 +44,13 @@ impl Salvage {
         };
         let page_size = meta.map_or(Options::default().page_size, |meta| meta.page_size);
         let high_water = meta.map_or(u64::MAX, |meta| meta.high_water).min(len / u64::from(page_size)).max(2);
-        let pages =
-            Pages { mapping: file.map(len)?, page_size: page_size as usize, high_water, path: path.into() };
+        let pages = Pages {
+            mapping: file.map(len)?,
+            page_size: page_size as usize,
+            high_water,
+            path: path.into(),
+            checksums: None,
+        };
         Ok(Salvage { pages, root: meta.map(|meta| meta.root) })
     }
 

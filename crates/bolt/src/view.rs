@@ -141,6 +141,10 @@ impl View {
         &self.pin.state
     }
 
+    pub(crate) fn file(&self) -> &dyn File {
+        &*self.pin.shared.file
+    }
+
     fn pages(&self) -> &Pages {
         &self.pin.state.pages
     }
@@ -241,7 +245,8 @@ impl View {
 
     /// Reads a part of this state as a file of its own, with the layout that Go's `WriteTo` gives it: both
     /// metas of this state, the second with the transaction before, then all pages. Free pages in it may be
-    /// torn, which is harmless. Returns how many bytes were filled: all of `buffer`, less at the end.
+    /// torn, which is harmless. With checksums, all other pages are verified. Returns how many bytes were filled: all
+    /// of `buffer`, less at the end.
     pub fn read_chunk(&self, offset: u64, buffer: &mut [u8]) -> Result<usize> {
         let left = self.stream_len().saturating_sub(offset);
         let len = usize::try_from(left).map_or(buffer.len(), |left| left.min(buffer.len()));
@@ -251,7 +256,7 @@ impl View {
         let (head, rest) = buffer.split_at_mut(head);
         self.fill_metas(offset, head);
         if !rest.is_empty() {
-            self.pin.shared.file.read_exact_at(rest, offset.max(metas))?;
+            self.read_verified(rest, offset.max(metas))?;
         }
         Ok(len)
     }

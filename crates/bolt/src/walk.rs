@@ -41,6 +41,16 @@ pub struct Report {
 /// larger than memory is thus read once, not twice.
 pub type OnEntry<'a> = &'a mut dyn FnMut(&[u8], &[u8]);
 
+/// Called once with each leaf, branch and stored free list, before its entries are read.
+pub(crate) type OnExtent<'a> = &'a mut dyn FnMut(Extent);
+
+/// Those who are told what a walk passes.
+#[derive(Default)]
+pub(crate) struct Visitors<'e> {
+    pub(crate) on_entry: Option<OnEntry<'e>>,
+    pub(crate) on_extent: Option<OnExtent<'e>>,
+}
+
 /// A bucket whose tree is still to be walked.
 struct Pending {
     root: u64,
@@ -58,7 +68,7 @@ struct Range<'p> {
 pub(crate) struct Walk<'p, 'e> {
     pages: &'p Pages,
     full: bool,
-    on_entry: Option<OnEntry<'e>>,
+    visitors: Visitors<'e>,
     directory_bucket: Option<&'p [u8]>,
     /// Whether the bucket of buckets is being walked.
     top: bool,
@@ -78,12 +88,12 @@ impl<'p, 'e> Walk<'p, 'e> {
         meta: &Meta,
         directory_bucket: Option<&'p [u8]>,
         full: bool,
-        on_entry: Option<OnEntry<'e>>,
+        visitors: Visitors<'e>,
     ) -> Result<Walk<'p, 'e>> {
         let mut walk = Walk {
             pages,
             full,
-            on_entry,
+            visitors,
             directory_bucket,
             top: true,
             ahead: [0; 2],
@@ -101,7 +111,7 @@ impl<'p, 'e> Walk<'p, 'e> {
                     pages.corrupt(pages.offset(meta.freelist), "the free list's page is of another kind")
                 );
             }
-            walk.mark(Extent { start: meta.freelist, pages: (bytes.len() / pages.page_size) as u64 })?;
+            walk.visit(Extent { start: meta.freelist, pages: (bytes.len() / pages.page_size) as u64 })?;
         }
         walk.tree(&Pending { root: meta.root, directory: false }, true)?;
         while let Some(bucket) = walk.pending.pop() {
@@ -125,6 +135,14 @@ impl<'p, 'e> Walk<'p, 'e> {
     fn wrong(&mut self, page: &Page<'_>, what: &str) -> Result<()> {
         let error = self.pages.corrupt(page.offset(), format!("page {}: {what}", page.id()));
         self.note(Err(error))
+    }
+
+    fn visit(&mut self, extent: Extent) -> Result<()> {
+        self.mark(extent)?;
+        if let Some(on_extent) = &mut self.visitors.on_extent {
+            on_extent(extent);
+        }
+        Ok(())
     }
 
     fn mark(&mut self, extent: Extent) -> Result<()> {
@@ -165,7 +183,7 @@ impl<'p, 'e> Walk<'p, 'e> {
         leaf_level: &mut Option<usize>,
     ) -> Result<()> {
         let page = self.pages.page(id)?;
-        self.mark(Extent { start: id, pages: page.span() })?;
+        self.visit(Extent { start: id, pages: page.span() })?;
         if page.is_leaf() {
             if *leaf_level.get_or_insert(level) != level {
                 let what = format!("page {id}: a leaf at another depth than the leaves before it");
@@ -261,7 +279,7 @@ impl<'p, 'e> Walk<'p, 'e> {
     fn entry(&mut self, directory: bool, key: &[u8], value: &[u8]) {
         self.report.keys += 1;
         self.report.bytes += (key.len() + value.len()) as u64;
-        if directory && let Some(on_entry) = &mut self.on_entry {
+        if directory && let Some(on_entry) = &mut self.visitors.on_entry {
             on_entry(key, value);
         }
     }

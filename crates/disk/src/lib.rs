@@ -197,6 +197,10 @@ pub trait File: Send + Sync + fmt::Debug {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> Result<usize>;
     /// Fills `buf`; an `UnexpectedEof` error when the file ends first.
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> Result<()>;
+    /// [`File::read_exact_at`] from the device instead of the page cache, where the file system allows that.
+    fn read_uncached(&self, buf: &mut [u8], offset: u64) -> Result<()> {
+        self.read_exact_at(buf, offset)
+    }
     /// Writes all of `buf`, growing the file if it is too short.
     fn write_all_at(&self, buf: &[u8], offset: u64) -> Result<()>;
     /// Makes bytes and length durable (`fdatasync`). Linux reports a failure to write a file back once to every

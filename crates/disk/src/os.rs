@@ -4,6 +4,7 @@
 
 use std::fs;
 use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -115,6 +116,24 @@ impl OsFile {
         self.named(operation, done)
     }
 
+    /// Reads with `O_DIRECT`, which needs a descriptor of its own, and an aligned buffer, offset and length.
+    fn read_direct(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        const ALIGN: usize = 4096;
+        // The path may name another file by now.
+        let same_file = format!("/proc/self/fd/{}", self.file.as_raw_fd());
+        let direct = fs::OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(same_file)?;
+        let skip = (offset % ALIGN as u64) as usize;
+        let len = (skip + buf.len()).next_multiple_of(ALIGN);
+        let mut memory = vec![0; len + ALIGN];
+        let start = memory.as_ptr().addr().wrapping_neg() % ALIGN;
+        let aligned = &mut memory[start..][..len];
+        if direct.read_at(aligned, offset - skip as u64)? < skip + buf.len() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        buf.copy_from_slice(&aligned[skip..][..buf.len()]);
+        Ok(())
+    }
+
     /// For file systems without `fallocate`: writes zeros beyond the old end of the file. Holes below the old
     /// end stay unreserved.
     fn allocate_by_writing(&self, old: u64, end: u64) -> io::Result<()> {
@@ -159,6 +178,14 @@ impl File for OsFile {
 
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> Result<()> {
         self.named("read", self.file.read_exact_at(buf, offset))
+    }
+
+    fn read_uncached(&self, buf: &mut [u8], offset: u64) -> Result<()> {
+        match self.read_direct(buf, offset) {
+            // Any other error means that direct reads are not possible here, or an ordinary read reports it too.
+            Err(error) if error.raw_os_error() != Some(libc::EIO) => self.read_exact_at(buf, offset),
+            done => self.named("read", done),
+        }
     }
 
     fn write_all_at(&self, buf: &[u8], offset: u64) -> Result<()> {

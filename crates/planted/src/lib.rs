@@ -140,6 +140,16 @@ faults! {
     CutEarly = "db-cut-early",
     /// Each commit forgets one of the pages that it has freed.
     LosePages = "db-pages-lost",
+    /// Checksums are enforced although the database has changed since they were recorded.
+    StaleChecksumsEnforced = "db-stale-checksums-enforced",
+    /// Checksums that were computed from whatever was on disk are trusted.
+    RescanTrusted = "db-rescan-trusted",
+    /// A commit copies a page that was verified earlier without verifying it again.
+    CopyUnverified = "db-copied-unverified",
+    /// The pages of a snapshot are sent without being verified.
+    SendUnverified = "db-sent-unverified",
+    /// Corruption of a page that is no longer in use is reported.
+    FreePagesVerified = "db-free-pages-verified",
 }
 
 #[cfg(debug_assertions)]

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use disk::mem::MemDisk;
 
 use crate::check::check_db;
-use crate::tests::support::{Changes, Model, check, dump, open, puts, small};
+use crate::tests::support::{Changes, Model, check, checked, dump, open, puts, small};
 use crate::{Error, Options, SyncMode};
 
 /// Opens, commits, defragments, closes, and notes what was committed. Returns the error that ended it, if
@@ -66,8 +66,8 @@ fn every_operation_fails(options: &Options, kind: ErrorKind) {
 #[test]
 fn any_operation_may_fail_once() {
     every_operation_fails(&Options { pace_bytes: 64 << 10, ..small() }, ErrorKind::Other);
-    every_operation_fails(&Options { sync: SyncMode::Lazy, pace_bytes: 0, ..small() }, ErrorKind::Other);
-    every_operation_fails(&Options { pace_bytes: 0, ..small() }, ErrorKind::StorageFull);
+    every_operation_fails(&Options { sync: SyncMode::Lazy, pace_bytes: 0, ..checked() }, ErrorKind::Other);
+    every_operation_fails(&Options { pace_bytes: 0, ..checked() }, ErrorKind::StorageFull);
 }
 
 /// The sync of a meta page had failed. The next process found that meta in the page cache, where it counted as written,

@@ -3,6 +3,7 @@
 
 mod basics;
 mod bulk;
+mod checksums;
 mod faults;
 mod hostile;
 mod model;

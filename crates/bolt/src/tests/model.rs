@@ -4,12 +4,13 @@ use crate::{Options, SyncMode, View};
 use disk::mem::MemDisk;
 use rand::Rng;
 
-use crate::tests::support::{Changes, Model, check, dump, open, small};
+use crate::tests::support::{Changes, Model, check, checked, dump, open};
 
 /// Every key is found by get, by the directory, and by seek. A cursor gives the same entries backwards as
 /// forwards.
 fn compare(view: &View, model: &Model, changes: &mut Changes, context: &str) {
     assert!(dump(view) == *model, "{context}: content");
+    view.verify().unwrap();
     for (name, entries) in model {
         let bucket = view.bucket(name).unwrap().unwrap();
         let mut back = Vec::new();
@@ -85,6 +86,7 @@ fn run(seed: u64, commits: u64, options: &Options, tune: impl Fn(&mut Changes)) 
             }
             db.close().unwrap();
             db = open(&disk, options).unwrap();
+            assert_eq!(db.rescan(), None, "{context}");
             check(&db, &format!("{context}, opened again"));
             assert!(dump(&db.reader().view()) == model, "{context}: opened again");
         }
@@ -99,7 +101,7 @@ fn sync_mode(seed: u64) -> SyncMode {
 fn equals_a_map_with_leaves_of_any_size() {
     for seed in 0..12 {
         let leaf_pages = [1, 2, 4, 16][seed as usize % 4];
-        let options = Options { leaf_pages, sync: sync_mode(seed / 4), ..small() };
+        let options = Options { leaf_pages, sync: sync_mode(seed / 4), ..checked() };
         run(seed, 110, &options, |_| {});
     }
 }
@@ -107,7 +109,7 @@ fn equals_a_map_with_leaves_of_any_size() {
 #[test]
 fn equals_a_map_with_any_page_size() {
     for (seed, page_size) in [(100, 1 << 10), (101, 16 << 10), (102, 64 << 10), (103, 1 << 10)] {
-        let options = Options { page_size, leaf_pages: 1, sync: sync_mode(seed), ..small() };
+        let options = Options { page_size, leaf_pages: 1, sync: sync_mode(seed), ..checked() };
         run(seed, 75, &options, |_| {});
     }
 }
@@ -116,7 +118,7 @@ fn equals_a_map_with_any_page_size() {
 #[test]
 fn equals_a_map_in_deep_trees() {
     for seed in 200..208 {
-        let options = Options { page_size: 1 << 10, leaf_pages: 1 + seed as u32 % 2, ..small() };
+        let options = Options { page_size: 1 << 10, leaf_pages: 1 + seed as u32 % 2, ..checked() };
         run(seed, 120, &options, |changes| {
             changes.value_max = 200;
             changes.key_pad = [100, 220, 400, 1500][seed as usize % 4];

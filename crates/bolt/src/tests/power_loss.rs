@@ -1,6 +1,6 @@
 //! The power fails at any moment. Any subset of the 512-byte sectors, lengths and names that were not synced
 //! may survive. The recovered content must be that of one whole transaction, and no older than what was
-//! promised. The same test finds every fault that is planted on purpose.
+//! promised, and its checksums raise no alarm. The same test finds every fault that is planted on purpose.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -13,7 +13,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use crate::check::check_db;
-use crate::tests::support::{Changes, Model, PATH, dump, open, puts, small};
+use crate::tests::support::{Changes, Model, PATH, checked, dump, open, puts, small};
 use crate::tests::traced::Traced;
 use crate::{Db, Options, SyncMode, View};
 use planted::Fault;
@@ -22,7 +22,8 @@ use planted::Fault;
 struct Oracle {
     rng: SmallRng,
     options: Options,
-    /// The fault planted in the process that dies. The one that opens the file afterwards has none.
+    /// The fault planted in the process that dies. The one that opens the file afterwards has none, unless the
+    /// fault is in how it judges the checksums.
     fault: Option<Fault>,
     /// Content by the transaction that made it. The transactions in between belong to defragmentation and
     /// change nothing.
@@ -42,7 +43,7 @@ impl Oracle {
         }
         self.cuts += 1;
         let after = disk.snapshot_after_crash(self.rng.random());
-        planted::choose(None);
+        planted::choose(self.fault.filter(|fault| *fault == Fault::StaleChecksumsEnforced));
         if let Err(what) = self.recover(&after) {
             self.failure = Some(what);
         }
@@ -185,7 +186,7 @@ fn options(seed: u64) -> Options {
         sync,
         pace_bytes: 16 << 10,
         reserve_bytes: 0,
-        ..small()
+        ..checked()
     }
 }
 
@@ -257,6 +258,7 @@ fn a_planted_fault_is_found() {
         Fault::SkipOpenSync,
         Fault::CutEarly,
         Fault::LosePages,
+        Fault::StaleChecksumsEnforced,
     ] {
         assert!(is_found(fault), "{fault:?} was not found");
     }

@@ -16,6 +16,8 @@ pub(crate) type Model = BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, Vec<u8>>>;
 
 /// The name every test gives its database.
 pub(crate) const PATH: &str = "/db";
+/// The directory of its checksum files.
+pub(crate) const CHECKSUMS: &str = "/derived";
 
 pub(crate) fn rng(seed: u64) -> SmallRng {
     SmallRng::seed_from_u64(seed)
@@ -34,6 +36,11 @@ pub(crate) fn small() -> Options {
         directory_bucket: Some(b"key"),
         ..Options::default()
     }
+}
+
+/// [`small`], with checksums.
+pub(crate) fn checked() -> Options {
+    Options { checksums: Some(CHECKSUMS.into()), ..small() }
 }
 
 /// All that a view shows, read with cursors.

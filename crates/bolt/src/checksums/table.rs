@@ -1,0 +1,130 @@
+//! The checksums in memory, which the writer and all views of an open file share.
+//!
+//! Invariants:
+//! 1. A page that any view reaches has its checksum here. A free page has [`NONE`].
+//! 2. The writer changes only the entries of pages that no view reaches, and publishes a state under a lock. So
+//!    relaxed atomic operations suffice.
+//! 3. Growing adds chunks and shares the existing ones, so an older view sees every entry below its high-water mark.
+
+use std::fmt;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use std::sync::{Arc, OnceLock};
+
+use crate::alloc::Extent;
+use crate::error::Corruption;
+
+/// The entry of a page without a checksum.
+pub(crate) const NONE: u32 = 0;
+const CHUNK_PAGES: usize = 4096;
+
+/// The checksum of one page. It is never [`NONE`].
+pub(crate) fn checksum(page: &[u8]) -> u32 {
+    crc32c::crc32c(page).max(1)
+}
+
+struct Chunk {
+    checksums: [AtomicU32; CHUNK_PAGES],
+    /// One bit per page: the leaf or branch that begins there has been verified since it was written.
+    verified: [AtomicU64; CHUNK_PAGES / 64],
+}
+
+#[derive(Default)]
+struct Status {
+    corruption: OnceLock<Corruption>,
+    is_trusted: AtomicBool,
+}
+
+/// The checksum of each page, by page id. Clones share the entries.
+#[derive(Clone, Default)]
+pub(crate) struct Table {
+    chunks: Arc<[Arc<Chunk>]>,
+    status: Arc<Status>,
+}
+
+impl fmt::Debug for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Table({} chunks)", self.chunks.len())
+    }
+}
+
+impl Table {
+    /// Makes sure that there are entries for the pages below `high_water`.
+    pub(crate) fn grow(&mut self, high_water: u64) {
+        let missing = (high_water as usize).div_ceil(CHUNK_PAGES).saturating_sub(self.chunks.len());
+        if missing == 0 {
+            return;
+        }
+        let new = std::iter::repeat_with(|| {
+            Arc::new(Chunk {
+                checksums: [const { AtomicU32::new(NONE) }; CHUNK_PAGES],
+                verified: [const { AtomicU64::new(0) }; CHUNK_PAGES / 64],
+            })
+        });
+        self.chunks = self.chunks.iter().cloned().chain(new.take(missing)).collect();
+    }
+
+    #[inline]
+    fn entry(&self, page: u64) -> &AtomicU32 {
+        &self.chunks[page as usize / CHUNK_PAGES].checksums[page as usize % CHUNK_PAGES]
+    }
+
+    #[inline]
+    fn verified_bit(&self, page: u64) -> (&AtomicU64, u64) {
+        let chunk = &self.chunks[page as usize / CHUNK_PAGES];
+        (&chunk.verified[page as usize % CHUNK_PAGES / 64], 1 << (page % 64))
+    }
+
+    pub(crate) fn get(&self, page: u64) -> u32 {
+        self.entry(page).load(Relaxed)
+    }
+
+    /// Stores the checksums of the pages in `bytes`, the first of which is `start`.
+    pub(crate) fn compute(&self, start: u64, bytes: &[u8], page_size: usize) {
+        for (id, page) in (start..).zip(bytes.chunks_exact(page_size)) {
+            self.entry(id).store(checksum(page), Relaxed);
+        }
+    }
+
+    /// Forgets a leaf or branch whose pages have become free.
+    pub(crate) fn release(&self, extent: Extent) {
+        let (word, bit) = self.verified_bit(extent.start);
+        word.fetch_and(!bit, Relaxed);
+        for page in extent.start..extent.end() {
+            self.entry(page).store(NONE, Relaxed);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_verified(&self, page: u64) -> bool {
+        let (word, bit) = self.verified_bit(page);
+        word.load(Relaxed) & bit != 0
+    }
+
+    pub(crate) fn set_verified(&self, page: u64) {
+        let (word, bit) = self.verified_bit(page);
+        word.fetch_or(bit, Relaxed);
+    }
+
+    /// Remembers the first corruption of the file. Corruption often affects several pages, so after each finding
+    /// every page is verified again before it is read.
+    #[cold]
+    pub(crate) fn report(&self, corruption: &Corruption) {
+        self.status.corruption.get_or_init(|| corruption.clone());
+        for word in self.chunks.iter().flat_map(|chunk| &chunk.verified) {
+            word.store(0, Relaxed);
+        }
+    }
+
+    pub(crate) fn corruption(&self) -> Option<&Corruption> {
+        self.status.corruption.get()
+    }
+
+    pub(crate) fn is_trusted(&self) -> bool {
+        self.status.is_trusted.load(Relaxed)
+    }
+
+    pub(crate) fn trust(&self) {
+        self.status.is_trusted.store(true, Relaxed);
+    }
+}
