@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
-/// The file in `target/dist` with this beginning and end. `cargo xtask test` makes them under CI; elsewhere a test goes
-/// without them, and says so.
+/// The file in `target/dist` with this beginning and end. If it is missing, the test is skipped.
+///
+/// `cargo xtask test` builds these files first for the suites in `NEEDS_RELEASE` (`xtask/src/test/sets.rs`).
 pub fn made(start: &str, end: &str) -> Option<PathBuf> {
     let test = std::env::current_exe().expect("a running test has a path");
     let built = test.ancestors().nth(3).expect("it lies in target/PROFILE/deps").join("dist");
@@ -14,9 +15,7 @@ pub fn made(start: &str, end: &str) -> Option<PathBuf> {
     });
     let found = files.next();
     if found.is_none() {
-        let must = std::env::var_os("CI").is_some_and(|ci| ci == "true");
-        assert!(!must, "there is no {start}*{end} in {}", built.display());
-        eprintln!("SKIPPED: there is no {start}*{end}; `cargo xtask dist` makes it");
+        harness::skip(&format!("there is no {start}*{end}; `cargo xtask dist` makes it"));
     }
     found
 }

@@ -61,11 +61,7 @@ impl Small {
         std::fs::create_dir_all(&path).expect("scratch is writable");
         let mut small = Small { path, file_system, mounts: 0 };
         if let Err(why) = small.format_and_mount() {
-            assert!(
-                std::env::var_os("CI").is_none_or(|ci| ci != "true"),
-                "cannot mount {file_system:?}: {why}"
-            );
-            harness::say(&format!("SKIPPED: cannot mount {file_system:?}, which requires root: {why}"));
+            harness::skip(&format!("cannot mount {file_system:?}, which requires root: {why}"));
             return None;
         }
         small.leave(megabytes);

@@ -1,8 +1,5 @@
 //! URLs other than `http://127.0.0.1:PORT`: IPv6 and Unix sockets, for clients and peers, on Go and on ours.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::path::Path;
 use std::process::Command;
 use std::time::Instant;

@@ -1,8 +1,5 @@
 //! Calls as busy, slow and patient clients make them. Where Go's server is available, it is tested first.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
@@ -212,11 +209,11 @@ fn on_a_small_machine(scratch: &Path, megabytes: u64) -> Binaries {
     Binaries { etcd: script, ..ours }
 }
 
-/// A member on a small machine, with so many keys of a megabyte. `None` if there are no mount namespaces here.
+/// A member on a small machine, with so many keys of a megabyte. `None` if mount namespaces are not permitted.
 fn small_member(scratch: &Path, keys: usize) -> Option<Member> {
     let small = on_a_small_machine(scratch, 256);
     if run(&small.etcd, &["--version"]).code != 0 {
-        eprintln!("not tested: there are no mount namespaces here");
+        harness::skip("mount namespaces are not permitted");
         return None;
     }
     let member = Member::start(&small, &scratch.join("member"), Options::default());

@@ -5,9 +5,6 @@
 //! Go: the client of etcd 3.7.5. Python: the packages `etcd3` and `etcd3gw`, which speaks with the JSON gateway. Node: the
 //! package `etcd3`. Java: jetcd. Rust: the crate `etcd-client`, and tonic on our messages.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -38,12 +35,6 @@ fn with_each_server(script: impl Fn(&Member)) {
         println!("== {}", binaries.label);
         script(&Member::start(&binaries, &scratch.path().join("member"), Options::default()));
     }
-}
-
-/// Reports that a tool is missing; under CI that is a failure.
-fn absent(what: &str) {
-    assert!(std::env::var_os("CI").is_none_or(|ci| ci != "true"), "{what}; CI does not pass without it");
-    eprintln!("SKIPPED: {what}");
 }
 
 fn clients() -> PathBuf {
@@ -149,7 +140,7 @@ fn compile(command: &mut Command) {
 #[test]
 fn the_go_client_works() {
     if Command::new("go").arg("version").output().is_err() {
-        return absent("Go is not installed: its client is not tried");
+        return harness::skip("Go is not installed: its client is not tried");
     }
     let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("go-client");
     // The flags with which the Go servers are built, so that their compiled packages are reused.
@@ -164,7 +155,7 @@ fn the_go_client_works() {
 /// A script of `tests/clients/python`.
 fn python(script: &str) {
     let Some(made) = made("python-etcd3-0.12.0-etcd3gw-2.8.0") else {
-        return absent("Python's clients are missing: run tests/clients/python/setup");
+        return harness::skip("Python's clients are missing: run tests/clients/python/setup");
     };
     let words = [made.join("bin/python"), clients().join("python").join(script)]
         .map(|path| path.display().to_string());
@@ -184,7 +175,7 @@ fn the_python_client_of_the_gateway_works() {
 #[test]
 fn the_node_client_works() {
     let Some(made) = made("node-etcd3-1.1.2") else {
-        return absent("Node's etcd3 is missing: run tests/clients/node/setup");
+        return harness::skip("Node's etcd3 is missing: run tests/clients/node/setup");
     };
     let path = format!("NODE_PATH={}", made.join("node_modules").display());
     let script = clients().join("node/client.js").display().to_string();
@@ -194,7 +185,7 @@ fn the_node_client_works() {
 #[test]
 fn the_java_client_works() {
     let Some(made) = made("java-jetcd-0.8.5") else {
-        return absent("jetcd is missing: run tests/clients/java/setup");
+        return harness::skip("jetcd is missing: run tests/clients/java/setup");
     };
     let classes = Path::new(env!("CARGO_TARGET_TMPDIR")).join("java-client");
     let jars = format!("{}/*", made.display());

@@ -1,8 +1,5 @@
 //! Members of 3.4 and of ours that speak as 3.5: one cluster, in which the old ones are replaced one by one.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use harness::{Binaries, Cluster, Options, go_release, ours};
 
 /// What a member says of itself and of the cluster.

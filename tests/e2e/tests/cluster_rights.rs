@@ -1,8 +1,5 @@
 //! Auth that was turned on through Go's members, in a cluster in which ours lead, and tokens that no member knows.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use api::etcdserverpb::AlarmRequest;
 use e2e::rpc::{Link, runtime};
 use harness::{Cluster, go_release, ours};

@@ -1,9 +1,6 @@
 //! A cluster with users whose members change from Go's to ours and back under load, while passwords, users
 //! and rights change too. At no time may a user be let in or kept out wrongly.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

@@ -2,9 +2,6 @@
 //! intermediate authority, host names that have a dead IPv6 address beside the live one. Its members change
 //! from Go's to ours and back on these files, under load.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::net::{Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -1,9 +1,6 @@
 //! Connections as the network leaves them: hosts with a dead address, clients that fall silent, ping, or
 //! break off. Where Go's server is available, it is tested first.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::collections::BTreeSet;
 use std::net::TcpListener;
 use std::path::Path;

@@ -72,7 +72,7 @@ fn every_command_of_the_pages_works() {
         }
         let scratch = tempfile::tempdir().expect("scratch is writable");
         let Some((is_ok, said)) = run(&script, scratch.path()) else {
-            eprintln!("SKIPPED: a network of its own cannot be made here; run as root to try the pages");
+            harness::skip("creating a network namespace requires root");
             return;
         };
         assert!(is_ok, "{}:\n{said}", page.display());

@@ -1,9 +1,6 @@
 //! Go's own etcdctl, 3.7.5 and 3.5.35, against Go's server and against ours: what it prints is the same but for
 //! numbers that differ from run to run. Then what our tools do where a command does not come to its end.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::fs::{File, read_to_string};
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -1,9 +1,6 @@
 //! Members of a cluster whose disks are full: one costs no write, two stop the writes and lose none, and room brings all
 //! of them back.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 

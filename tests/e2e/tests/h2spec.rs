@@ -19,11 +19,7 @@ fn h2spec() -> Option<PathBuf> {
     if program.exists() {
         return Some(program);
     }
-    assert!(
-        std::env::var_os("CI").is_none_or(|ci| ci != "true"),
-        "h2spec is missing: run `cargo xtask peers`"
-    );
-    eprintln!("SKIPPED: h2spec is not installed; run `cargo xtask peers`");
+    harness::skip("h2spec is not installed; run `cargo xtask peers`");
     None
 }
 

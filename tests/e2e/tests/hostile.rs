@@ -1,9 +1,6 @@
 //! Clients that send what they should not: torn, wrong, and far too much. The server must go on for everybody
 //! else, in a bounded amount of memory.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;

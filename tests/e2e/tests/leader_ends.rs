@@ -1,8 +1,5 @@
 //! What clients of the other members notice when the leader's process is killed, or told to stop.
 
-// Clients keep their own pace.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

@@ -1,8 +1,5 @@
 //! Locks, elections and watches of etcdctl that must survive failures, with our etcdctl and with Go's.
 
-// Processes need time.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::fmt::Debug;
 use std::path::Path;
 use std::thread::sleep;

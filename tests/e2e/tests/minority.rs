@@ -1,8 +1,5 @@
 //! What a member without a quorum answers, on Go and on ours: texts, and the time until they come.
 
-// It is watched how long answers take.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 

@@ -1,9 +1,6 @@
 //! The rules and the dashboard under `deploy/`: real Prometheus reads a real cluster, no expression names a metric that is
 //! not there, and alerts fire when members are lost.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -27,9 +24,8 @@ fn deploy(file: &str) -> PathBuf {
 fn is_installed() -> bool {
     let there =
         Command::new("promtool").arg("--version").output().is_ok_and(|output| output.status.success());
-    assert!(there || std::env::var_os("CI").is_none_or(|ci| ci != "true"), "promtool is missing");
     if !there {
-        eprintln!("SKIPPED: the package prometheus is not installed");
+        harness::skip("the package prometheus is not installed");
     }
     there
 }

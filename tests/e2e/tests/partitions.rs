@@ -1,9 +1,6 @@
 //! Members that are cut off from each other, one way or both, paused and killed, under load. The command
 //! `partition-loop` does it for longer, and at random.
 
-// Trials run beside each other.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::time::Duration;
 
 use e2e::partitions::{Fault, Plan, Report, execute, places};

@@ -1,9 +1,6 @@
 //! A disk that takes writes, and then stalls for seconds: a small file system of its own that is
 //! frozen, which only root may do.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -38,9 +35,7 @@ impl Disk {
         if is_there {
             return Some(Disk(path));
         }
-        eprintln!(
-            "SKIPPED: a file system in a file cannot be mounted here; run as root to see a disk that stalls"
-        );
+        harness::skip("mounting a loop device requires root and mkfs.ext4");
         None
     }
 

@@ -1,8 +1,5 @@
 //! How a server starts, waits and ends, as those who run it see it: service managers, containers, supervisors.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -161,7 +158,7 @@ fn the_log_may_have_a_file_system_of_its_own() {
         return;
     }
     if run(Path::new("unshare"), &["--mount", "mount", "-t", "tmpfs", "x", "/mnt"]).code != 0 {
-        eprintln!("not tested: nothing can be mounted here");
+        harness::skip("mount namespaces are not permitted");
         return;
     }
     let dir = scratch();

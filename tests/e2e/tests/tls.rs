@@ -1,9 +1,6 @@
 //! TLS as a user sets it up: who is let in, files that are replaced while the server runs, certificates that it makes
 //! itself, ports that also serve in the clear, and connections that never finish a handshake.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
@@ -261,8 +258,7 @@ fn large_values_pass_through_tls() {
 fn curl(words: &[&str]) -> Option<String> {
     let path = Path::new("/usr/bin/curl");
     if !path.exists() {
-        assert!(std::env::var_os("CI").is_none_or(|ci| ci != "true"), "curl is missing");
-        eprintln!("SKIPPED: there is no curl");
+        harness::skip("curl is not installed");
         return None;
     }
     Some(

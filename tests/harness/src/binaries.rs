@@ -61,11 +61,7 @@ pub fn go_release(version: &str) -> Option<Binaries> {
     let version = newest.copied().unwrap_or(version);
     let found = if version == "3.4.23" { debian() } else { cached(version) };
     if found.is_none() {
-        assert!(
-            std::env::var_os("CI").is_none_or(|ci| ci != "true"),
-            "Go etcd {version} is missing: run `cargo xtask peers`; CI does not pass without it"
-        );
-        eprintln!("SKIPPED: Go etcd {version} is not installed; run `cargo xtask peers` to compare with it");
+        crate::skip(&format!("upstream etcd {version} is not installed; run `cargo xtask peers`"));
     }
     found
 }

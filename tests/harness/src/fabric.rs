@@ -60,9 +60,8 @@ impl Room {
 impl Fabric {
     /// Runs `work` on a thread in a network with that many rooms.
     ///
-    /// If the system does not permit namespaces, prints that the test is skipped and returns `None`. In CI
-    /// (`CI=true`) it panics if this process is root. A test that should also run for other users begins with
-    /// [`crate::ran_in_a_namespace`].
+    /// If the system does not permit namespaces, calls [`crate::skip`] and returns `None`. A test that should also
+    /// run for other users begins with [`crate::ran_in_a_namespace`].
     pub fn with<T: Send + 'static>(
         rooms: usize,
         work: impl FnOnce(&Fabric) -> T + Send + 'static,
@@ -70,9 +69,7 @@ impl Fabric {
         let thread = std::thread::spawn(move || match Fabric::build(rooms) {
             Ok(fabric) => Some(work(&fabric)),
             Err(why) => {
-                let must = std::env::var_os("CI").is_some_and(|ci| ci == "true") && is_root();
-                assert!(!must, "no network of namespaces: {why}");
-                eprintln!("SKIPPED: members cannot be cut off from each other: {why}");
+                crate::skip(&format!("members cannot be cut off from each other: {why}"));
                 None
             }
         });
@@ -149,13 +146,6 @@ fn another_network() -> Result<File, String> {
         Ok(Some(file)) => file.map_err(|error| format!("a namespace: {error}")),
         _ => Err("a second network namespace is not permitted".to_owned()),
     }
-}
-
-fn is_root() -> bool {
-    // SAFETY: geteuid(2) takes nothing and cannot fail.
-    #[allow(unsafe_code, reason = "std does not know who runs a process")]
-    let user = unsafe { libc::geteuid() };
-    user == 0
 }
 
 /// Runs lines of `ip`, in a room or at the bridge.

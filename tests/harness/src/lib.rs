@@ -8,7 +8,7 @@
 //!
 //! Reading order: `binaries.rs`, `member.rs`, `cluster.rs` (several members), `ports.rs`, `network.rs`,
 //! `fabric.rs` (members that can be cut off from each other), `names.rs` (a DNS server), `deaf.rs` (ports
-//! behind a dead route), `waits.rs`, `tool.rs`, `process.rs`, `certificates.rs`, `counts.rs`.
+//! behind a dead route), `waits.rs`, `tool.rs`, `process.rs`, `certificates.rs`, `counts.rs`, `skip.rs`.
 
 // Tests of processes wait and watch the clock.
 #![allow(clippy::disallowed_methods, reason = "processes are waited for")]
@@ -25,6 +25,7 @@ mod network;
 mod ports;
 mod process;
 mod rootless;
+mod skip;
 mod tool;
 mod waits;
 
@@ -40,6 +41,7 @@ pub use network::with_default_ports;
 pub use ports::free_port;
 pub use process::{Process, lone_member};
 pub use rootless::{as_process_1, ran_in_a_namespace};
+pub use skip::skip;
 pub use tool::{Output, is_duration, run, run_with_input};
 pub use waits::{
     AtEnd, BUILD_LIMIT, Beside, Killed, PATIENCE, connect, first_line, joined, output, output_with_input,

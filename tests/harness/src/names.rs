@@ -139,13 +139,7 @@ pub fn with_names<T: Send + 'static>(work: impl FnOnce(&Names) -> T + Send + 'st
     let thread = std::thread::spawn(move || {
         let scratch = tempfile::tempdir().expect("scratch is writable");
         if !own_network() || !own_files(scratch.path()) {
-            assert!(
-                std::env::var_os("CI").is_none_or(|ci| ci != "true"),
-                "network and mount namespaces are not permitted; CI does not pass without them"
-            );
-            eprintln!(
-                "SKIPPED: network and mount namespaces are not permitted, so there is no DNS server to ask"
-            );
+            crate::skip("network and mount namespaces are not permitted, so there is no DNS server to ask");
             return None;
         }
         let names = serve(scratch.path().join("resolv.conf"));

@@ -50,8 +50,7 @@ fn ports_of_the_machine() -> Option<File> {
         }
         std::thread::sleep(LOOK);
     }
-    assert!(std::env::var_os("CI").is_none_or(|ci| ci != "true"), "ports {DEFAULT_PORTS:?} are taken");
-    eprintln!("SKIPPED: ports {DEFAULT_PORTS:?} are taken, and a network namespace is not permitted");
+    crate::skip(&format!("ports {DEFAULT_PORTS:?} are taken, and a network namespace is not permitted"));
     None
 }
 

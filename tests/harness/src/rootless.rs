@@ -3,12 +3,15 @@
 use std::ffi::CString;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Command, Output};
+use std::time::Duration;
 
-use crate::run;
+use crate::{output, run};
 
 /// This variable is set in the second run of a test.
 const MARK: &str = "MAINSTAY_TEST_IN_NAMESPACE";
+/// The time limit of that run.
+const SECOND_RUN_LIMIT: Duration = Duration::from_secs(900);
 /// With these, `unshare` runs a program as process 1, as in a container.
 const AS_PROCESS_1: [&str; 4] = ["--pid", "--fork", "--kill-child", "--mount-proc"];
 
@@ -33,9 +36,11 @@ pub fn ran_in_a_namespace() -> bool {
         return false;
     }
     let mut command = Command::new(std::env::current_exe().expect("a running test has a path"));
-    command.args([test, "--exact", "--nocapture"]).env(MARK, "1").stdin(Stdio::null());
+    command.args([test, "--exact", "--nocapture"]).env(MARK, "1");
     as_root(&mut command, user, group);
-    let status = command.status().expect("it has just worked");
+    let Output { status, stdout, stderr } = output(&mut command, SECOND_RUN_LIMIT);
+    // This makes the output, and any skip that it reports, part of the current test's output.
+    print!("{}{}", String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
     assert!(status.success(), "{test}, in a user namespace: {status}");
     true
 }
@@ -50,7 +55,7 @@ pub fn as_process_1() -> Option<[&'static str; 4]> {
     }
     let works = run(Path::new("unshare"), &[&AS_PROCESS_1[..], &["true"]].concat()).code == 0;
     if !works {
-        eprintln!("SKIPPED: there are no process namespaces here");
+        crate::skip("PID namespaces are not permitted");
     }
     works.then_some(AS_PROCESS_1)
 }

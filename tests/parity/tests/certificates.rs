@@ -4,11 +4,8 @@
 //! Each case does three handshakes: Go with Go, which gives the expected result; our server with Go's client;
 //! and our client with Go's server.
 
-#[path = "certificates/made.rs"]
 mod made;
-#[path = "certificates/matrix.rs"]
 mod matrix;
-#[path = "certificates/shake.rs"]
 mod shake;
 
 use std::path::Path;
@@ -20,12 +17,6 @@ use harness::say;
 use made::Maker;
 use matrix::{Case, Role};
 use shake::Judge;
-
-/// Says why nothing was compared; under CI that is a failure.
-fn skip(why: &str) {
-    assert!(std::env::var_os("CI").is_none_or(|ci| ci != "true"), "{why}; CI does not pass without it");
-    eprintln!("SKIPPED: {why}; certificates are not compared");
-}
 
 /// Where ours differs on purpose, and why: see COMPAT.md.
 fn on_purpose(go: &str, ours: &str) -> Option<&'static str> {
@@ -73,7 +64,7 @@ fn compare(judge: &Judge, case: &Case, role: Role, files: &made::Files) -> Resul
 fn certificates_are_judged_as_by_go() {
     for (program, argument) in [("go", "version"), ("openssl", "version")] {
         if !Command::new(program).arg(argument).output().is_ok_and(|output| output.status.success()) {
-            return skip(&format!("{program} is not installed"));
+            return harness::skip(&format!("{program} is not installed"));
         }
     }
     let scratch = tempfile::tempdir().unwrap();

@@ -1,8 +1,5 @@
 //! The cases `CO-*` of the services `Lock` and `Election`, on Go etcd and on ours.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::time::Duration;
 
 use api::error::Code;

@@ -456,11 +456,7 @@ fn difference(theirs: &Taken, ours: &Taken) -> Option<String> {
 /// returns `None`.
 fn reference() -> Option<PathBuf> {
     if Command::new("go").arg("version").output().is_err() {
-        assert!(
-            std::env::var_os("CI").is_none_or(|ci| ci != "true"),
-            "Go is not installed; CI does not pass without it"
-        );
-        eprintln!("SKIPPED: Go is not installed: the configuration is not compared");
+        harness::skip("Go is not installed: the configuration is not compared");
         return None;
     }
     let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("go-config");

@@ -2,9 +2,6 @@
 //! of both found a cluster through it. Members that come too late, or find invalid entries, must end with the
 //! same messages.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::io::Write;
 use std::net::TcpListener;
 use std::path::Path;

@@ -1,9 +1,6 @@
 //! Members and endpoints that DNS names: founding and joining by both kinds, certificates of a domain,
 //! `etcdctl`, and unusable answers of a DNS server.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};

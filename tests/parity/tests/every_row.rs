@@ -2,9 +2,6 @@
 //! metrics, calls, commands of the tools, and the words of messages and errors. A row whose answers differ has its reason
 //! in docs/differences.md.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;

@@ -1,9 +1,6 @@
 //! The JSON gateway, asked with the same bytes on Go and on ours: requests of etcd's guide, every form of a field, what
 //! cannot be read, streams, and websockets. Status, the headers that matter and the body must be the same.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;

@@ -1,9 +1,6 @@
 //! Every path of the ports for clients, metrics and peers, asked of Go and of ours with the same bytes:
 //! status, body and the headers that matter to clients must be the same.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::path::Path;
 
 use harness::{Binaries, Member, Options, free_port, go_release, ours};

@@ -1,7 +1,5 @@
 //! What Kubernetes asks of etcd, by number, on Go 3.7.5 and on ours.
 
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::time::{Duration, Instant};
 
 use api::ErrorCode;

@@ -2,9 +2,6 @@
 //! Texts, levels and names of fields are compared with those of Go in the same run, but not places
 //! in the source, times and ids.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -1,8 +1,5 @@
 //! Where log lines go and in which form, and what becomes of a database at start: the same flags on Go and on ours.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -1,9 +1,6 @@
 //! What `/metrics` shows: the same names, labels and types as etcd at start, and after the same operations the same
 //! counts where a count says what clients did.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::path::Path;

@@ -1,9 +1,6 @@
 //! What the peer port answers to members of the cluster, asked of Go and of ours with the same bytes. The
 //! cluster is one voter, and a learner that the test impersonates.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};

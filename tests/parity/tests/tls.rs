@@ -2,9 +2,6 @@
 //! them, answers over HTTP/1.1 and HTTP/2, each other's tools, each other's self-signed certificates, and a
 //! cluster of both.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -49,8 +46,7 @@ fn scratch() -> tempfile::TempDir {
 fn curl() -> Option<&'static Path> {
     let path = Path::new("/usr/bin/curl");
     if !path.exists() {
-        assert!(std::env::var_os("CI").is_none_or(|ci| ci != "true"), "curl is missing");
-        eprintln!("SKIPPED: there is no curl");
+        harness::skip("curl is not installed");
         return None;
     }
     Some(path)
@@ -178,8 +174,7 @@ fn of_tutorials(dir: &Path, ca: &str) -> Option<[Files; 2]> {
         command.args(words.split(' ')).current_dir(dir).stdout(quiet()).stderr(quiet()).status().ok()
     };
     if openssl("version").is_none() {
-        assert!(std::env::var_os("CI").is_none_or(|ci| ci != "true"), "openssl is missing");
-        eprintln!("SKIPPED: there is no openssl");
+        harness::skip("openssl is not installed");
         return None;
     }
     std::fs::write(dir.join("ca.ext"), "basicConstraints=CA:TRUE\n").expect("scratch is writable");

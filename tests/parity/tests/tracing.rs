@@ -1,9 +1,6 @@
 //! Distributed tracing: the same calls to Go and to ours, and a collector that both send their spans to. Names, kinds,
 //! attributes, events and parents must be the same.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::path::Path;

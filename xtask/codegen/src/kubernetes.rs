@@ -51,8 +51,8 @@ const OWN_FORMS: [(&str, &str); 8] = [
 
 /// Where the table is checked in.
 #[must_use]
-pub fn target() -> PathBuf {
-    crate::root().join("crates/etcdutl/src/inspect/kubernetes.txt")
+pub(crate) fn target() -> PathBuf {
+    crate::messages::root().join("crates/etcdutl/src/inspect/kubernetes.txt")
 }
 
 #[derive(Debug)]
@@ -82,7 +82,7 @@ struct Known {
 ///
 /// # Errors
 /// A file cannot be read, or a type is not defined.
-pub fn table(folder: &Path) -> Result<String> {
+pub(crate) fn table(folder: &Path) -> Result<String> {
     let mut known = Known::default();
     for package in PACKAGES {
         read_folder(&folder.join(package), &mut known)?;

@@ -11,12 +11,6 @@ use disk::os::OsDisk;
 use crate::tests::support::{Changes, check, dump, small};
 use crate::{Db, Options, SyncMode, View};
 
-/// Says why nothing was compared. Under CI this is a failure.
-fn skip(why: &str) {
-    assert!(std::env::var_os("CI").is_none_or(|ci| ci != "true"), "{why}; CI does not pass without it");
-    eprintln!("SKIPPED: {why}; files are not exchanged with Go's bbolt");
-}
-
 /// Builds the program that writes with the bbolt of this module file.
 fn writer(modfile: &str, out: &Path) -> Option<PathBuf> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/peers/bbolt");
@@ -103,10 +97,10 @@ fn a_file_goes_back_and_forth_between_us_and_go() {
     let programs = tempfile::tempdir().unwrap();
     for (release, modfile) in [("3.6.18", "bbolt-1.4.3.mod"), ("3.7.5", "go.mod")] {
         let Some(checker) = harness::go_release(release).and_then(|release| release.bbolt) else {
-            return skip(&format!("the bbolt tool of Go etcd {release} is missing"));
+            return harness::skip(&format!("the bbolt tool of Go etcd {release} is missing"));
         };
         let Some(writer) = writer(modfile, programs.path()) else {
-            return skip("there is no Go to build a writer with");
+            return harness::skip("Go is not installed");
         };
         for (seed, leaf_pages, sync) in
             [(1, 1, SyncMode::Full), (2, 4, SyncMode::Lazy), (3, 12, SyncMode::Full)]

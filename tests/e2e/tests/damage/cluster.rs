@@ -5,12 +5,12 @@ use std::time::Duration;
 use etcdserver::remedy::for_shell;
 use harness::{Cluster, ours};
 
-use crate::Case;
-use crate::fixture::History;
-use crate::image::{DB, Image};
-use crate::judge::DIR_NAME;
-use crate::server::{Served, Session, Start, start};
-use crate::tool::{Tally, Verdict, assert_no_findings, check, check_all, etcdutl, execute};
+use super::Case;
+use super::fixture::History;
+use super::image::{DB, Image};
+use super::judge::DIR_NAME;
+use super::server::{Served, Session, Start, start};
+use super::tool::{Tally, Verdict, assert_no_findings, check, check_all, etcdutl, execute};
 
 const FLAGS: [&str; 3] = ["--unsafe-no-fsync", "--snapshot-count=10", "--snapshot-catchup-entries=10"];
 

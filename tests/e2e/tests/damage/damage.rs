@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::fixture::{Fixture, MARKED_KEY, Origin, SHORT_SEGMENT_BYTES, applied_index};
-use crate::image::{Contents, DB, Image, Located, PAGE};
+use super::fixture::{Fixture, MARKED_KEY, Origin, SHORT_SEGMENT_BYTES, applied_index};
+use super::image::{Contents, DB, Image, Located, PAGE};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Target {

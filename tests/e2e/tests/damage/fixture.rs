@@ -7,8 +7,8 @@ use std::sync::Arc;
 use api::etcdserverpb as pb;
 use harness::{Binaries, Member, run};
 
-use crate::image::{Contents, DB, Image, Located, entries};
-use crate::server::{Identity, Keys, PASSWORD, Session, Version, options};
+use super::image::{Contents, DB, Image, Located, entries};
+use super::server::{Identity, Keys, PASSWORD, Session, Version, options};
 
 const LEASE_SECONDS: i64 = 100_000;
 /// Reading 64 MB of preallocated zeros would take most of the time, so the directories with many cases have fewer.

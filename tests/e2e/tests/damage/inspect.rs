@@ -5,9 +5,9 @@ use std::path::Path;
 use harness::{Member, ours};
 use serde_json::Value;
 
-use crate::fixture::{Fixture, MARKED_KEY, Origin};
-use crate::server::options;
-use crate::tool::{etcdutl, execute};
+use super::fixture::{Fixture, MARKED_KEY, Origin};
+use super::server::options;
+use super::tool::{etcdutl, execute};
 
 fn json(arguments: &[&str]) -> Vec<Value> {
     let output = etcdutl(&[arguments, &["-w", "json"]].concat()).ok();

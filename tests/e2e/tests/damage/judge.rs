@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 
 use harness::{Binaries, ours};
 
-use crate::damage::Damaged;
-use crate::fixture::{Fixture, MARKED_KEY};
-use crate::image::{Image, owner, tree};
-use crate::server::{Keys, Served, Start, start};
-use crate::tool::{Remedy, Tally, Verdict, assert_no_findings, check, execute};
+use super::damage::Damaged;
+use super::fixture::{Fixture, MARKED_KEY};
+use super::image::{Image, owner, tree};
+use super::server::{Keys, Served, Start, start};
+use super::tool::{Remedy, Tally, Verdict, assert_no_findings, check, execute};
 
 /// Printed commands must quote this name.
 pub(crate) const DIR_NAME: &str = "it's $data";

@@ -3,13 +3,13 @@
 use etcdserver::remedy::for_shell;
 use harness::{Member, ours};
 
-use crate::Case;
-use crate::damage::{Damage, Damaged, Harm, Target};
-use crate::fixture::{Fixture, Origin, applied_index};
-use crate::image::{DB, Image};
-use crate::judge::{Site, assert_new_cluster, must_serve};
-use crate::server::{Served, Start, options, start};
-use crate::tool::{Tally, assert_no_findings, check, check_all, etcdutl, execute, shell};
+use super::Case;
+use super::damage::{Damage, Damaged, Harm, Target};
+use super::fixture::{Fixture, Origin, applied_index};
+use super::image::{DB, Image};
+use super::judge::{Site, assert_new_cluster, must_serve};
+use super::server::{Served, Start, options, start};
+use super::tool::{Tally, assert_no_findings, check, check_all, etcdutl, execute, shell};
 
 pub(crate) fn cases<'a>(own: &'a [Fixture], upstream: &'a [Fixture]) -> Vec<Case<'a>> {
     let of = |origin| own.iter().find(|fixture| fixture.origin == origin).unwrap();
@@ -192,7 +192,7 @@ fn files_of_another_cluster(fixture: &Fixture, other: &Fixture, tally: &Tally) {
 fn foreign_database(fixture: &Fixture, other: &Fixture, tally: &Tally) {
     let mut damaged = Damaged::new(fixture, &[Damage(Target::Database, Harm::Missing)]);
     damaged.image.0.insert(DB.to_owned(), other.older_databases[0].clone());
-    crate::judge::judge(&damaged, tally);
+    super::judge::judge(&damaged, tally);
 }
 
 /// A repair with a mistyped `--wal-dir` replaced a healthy member. One without the flag left a new database that the

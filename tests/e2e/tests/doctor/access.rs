@@ -2,7 +2,7 @@
 
 use harness::{Authority, Binaries, CLIENT, Deaf, LOOPBACK, Owner, free_port, ours};
 
-use crate::fixture::{Fixture, NO_FLAGS, PASSWORD};
+use super::fixture::{Fixture, NO_FLAGS, PASSWORD};
 
 /// Runs `doctor` with these flags, and follows the command that it prints.
 pub(crate) fn correct(fixture: &mut Fixture, flags: &str, kind: &str, words: &str) {

@@ -4,7 +4,7 @@ use api::etcdserverpb as pb;
 use e2e::rpc::{Link, runtime};
 use harness::{Options, ours};
 
-use crate::fixture::{Fixture, NO_FLAGS, PASSWORD};
+use super::fixture::{Fixture, NO_FLAGS, PASSWORD};
 
 /// Changes a stored value of one member behind its back.
 pub(crate) fn corrupt(fixture: &mut Fixture, i: usize) {

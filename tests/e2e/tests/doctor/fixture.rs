@@ -10,8 +10,8 @@ use e2e::rpc::{Link, runtime};
 use harness::{Binaries, Fabric, Member, Options, Output, PATIENCE, ours};
 use serde_json::Value;
 
-use crate::report::{Finding, Report, list, text};
-use crate::tally;
+use super::report::{Finding, Report, list, text};
+use super::tally;
 
 pub(crate) const PASSWORD: &str = "s3cret-of-root";
 /// The longest wait for something that the members do by themselves.

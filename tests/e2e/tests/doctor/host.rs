@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use harness::{Options, ours};
 
-use crate::fixture::{Fixture, NO_FLAGS, wrapped};
+use super::fixture::{Fixture, NO_FLAGS, wrapped};
 
 /// A single member whose server is started through `wrapper`.
 fn start_wrapped(wrapper: &str) -> Fixture {

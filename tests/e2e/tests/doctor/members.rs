@@ -2,8 +2,8 @@
 
 use harness::{Fabric, ours};
 
-use crate::fixture::{Fixture, NO_FLAGS, eventually};
-use crate::skip;
+use super::fixture::{Fixture, NO_FLAGS, eventually};
+use super::skip;
 
 pub(crate) fn cut_off_member() {
     let done = Fabric::with(3, |fabric| {

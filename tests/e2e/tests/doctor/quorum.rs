@@ -2,9 +2,9 @@
 
 use harness::{Fabric, ours};
 
-use crate::fixture::{Fixture, NO_FLAGS, PASSWORD};
-use crate::report::list;
-use crate::skip;
+use super::fixture::{Fixture, NO_FLAGS, PASSWORD};
+use super::report::list;
+use super::skip;
 
 pub(crate) fn two_unequal_survivors() {
     rebuild_from_two_of_five(|_| String::new());

@@ -40,7 +40,7 @@ impl Report {
         let code =
             |finding: &Value| ["note", "warning", "error"].iter().position(|one| finding["severity"] == *one);
         assert_eq!(findings.iter().filter_map(code).max().unwrap_or(0) as i32, output.code, "{output:?}");
-        assert!(!line.contains(crate::fixture::PASSWORD), "the password is printed: {line}");
+        assert!(!line.contains(super::fixture::PASSWORD), "the password is printed: {line}");
         let finding = |finding: &Value| Finding {
             kind: text(finding, "kind"),
             member: text(finding, "member"),

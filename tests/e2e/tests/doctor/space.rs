@@ -3,8 +3,8 @@
 use e2e::small_disk::{FileSystem, Small};
 use harness::ours;
 
-use crate::fixture::{Fixture, eventually};
-use crate::skip;
+use super::fixture::{Fixture, eventually};
+use super::skip;
 
 pub(crate) const QUOTA: &str = "--quota-backend-bytes=8000000";
 const VALUE_BYTES: usize = 100_000;

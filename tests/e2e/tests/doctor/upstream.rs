@@ -2,10 +2,10 @@
 
 use harness::go_release;
 
-use crate::access::{certificates_of, correct};
-use crate::data::corrupt;
-use crate::fixture::{Fixture, PASSWORD};
-use crate::space::{QUOTA, exhaust_quota};
+use super::access::{certificates_of, correct};
+use super::data::corrupt;
+use super::fixture::{Fixture, PASSWORD};
+use super::space::{QUOTA, exhaust_quota};
 
 pub(crate) fn etcd_3_5() {
     scenario("3.5");

@@ -8,7 +8,7 @@ use e2e::rpc::Link;
 use harness::{Member, PATIENCE};
 use tonic::Code;
 
-use crate::{Setup, VALUE_BYTES, alarms, check, put, put_all, start_again, value, wait};
+use super::{Setup, VALUE_BYTES, alarms, check, put, put_all, start_again, value, wait};
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 

@@ -12,7 +12,7 @@ use e2e::rpc::Link;
 use e2e::small_disk::FileSystem;
 use harness::{Cluster, Member, Options, ours, run};
 
-use crate::{Acknowledged, Setup, alarms, check, put_all, start_again, wait};
+use super::{Acknowledged, Setup, alarms, check, put_all, start_again, wait};
 
 /// Values that make a database of about [`DATABASE_MEGABYTES`].
 const VALUES: usize = 200;

@@ -109,7 +109,7 @@ fn three_of_debians_members_are_replaced_one_by_one() {
     let version =
         Command::new(DEBIANS).arg("--version").output().map(|output| output.stdout).unwrap_or_default();
     if !String::from_utf8_lossy(&version).contains("Version: 3.4.") {
-        return crate::skip("Debian's etcd-server is not installed");
+        return super::skip("Debian's etcd-server is not installed");
     }
     let scratch = tempfile::tempdir().expect("scratch is writable");
     let mut machines = machines(scratch.path(), 3);

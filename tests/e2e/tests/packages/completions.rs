@@ -5,7 +5,7 @@ use std::process::Command;
 
 use harness::{PATIENCE, ours, output_with_input, say};
 
-use crate::{has, succeed};
+use super::{has, succeed};
 
 /// What is typed before Tab, and the last word afterwards. The working directory has the directories `state` and
 /// `my data`, and the files `stamp.db` and `ca.pem`.

@@ -7,7 +7,7 @@ use api::version::{MAINSTAY, TRACKED};
 use e2e::dist::made;
 use harness::say;
 
-use crate::{has, repository, skip, succeed};
+use super::{has, repository, skip, succeed};
 
 /// A tool that `setup` installs.
 fn cached_tool(path: &str) -> Option<PathBuf> {

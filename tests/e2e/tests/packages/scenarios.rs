@@ -7,7 +7,7 @@ use std::process::Command;
 
 use e2e::dist::made;
 
-use crate::{has, repository, skip};
+use super::{has, repository, skip};
 
 const NAMESPACES: [&str; 5] = ["--mount", "--net", "--pid", "--fork", "--kill-child"];
 /// The scenarios spend most of their time waiting for elections.

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use harness::{PATIENCE, output};
 
-use crate::matrix::{Case, Role};
-use crate::shake::{Side, Sides};
+use super::matrix::{Case, Role};
+use super::shake::{Side, Sides};
 
 const USUAL_KEY: &str = "EC ec_paramgen_curve:P-256";
 

@@ -116,7 +116,7 @@ fn check_listeners(server: &Server) {
     let comm = std::fs::read_to_string(format!("/proc/{}/comm", server.pid())).expect("the process is there");
     assert_eq!(comm, "etcd\n");
     let Ok(output) = Command::new("ss").arg("-tnlp").output() else {
-        eprintln!("SKIPPED: no ss to ask who listens");
+        harness::skip("ss (iproute2) is not installed");
         return;
     };
     let text = String::from_utf8_lossy(&output.stdout).into_owned();

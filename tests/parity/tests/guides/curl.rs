@@ -5,7 +5,7 @@ use std::path::Path;
 use harness::{Binaries, go_release, ours, run};
 use parity::http::plain;
 
-use crate::{Server, Trust};
+use super::{Server, Trust};
 
 /// Path, body, and more words for `curl`; `TOKEN` stands for the token of the last login.
 type Call = (&'static str, &'static str, &'static [&'static str]);

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use harness::{Output, Owner, go_release, ours, run_with_input};
 
-use crate::{Server, Trust};
+use super::{Server, Trust};
 
 /// Who runs a command, the command, and what is typed. `-` is no user, `cn:NAME` is a certificate with this
 /// common name, which counts with TLS only, and everything else is passed as `--user=`.

@@ -9,7 +9,7 @@ use parity::semantics::request::{
 };
 use parity::semantics::{Group, Outcome, Target, same};
 
-use crate::{eight_keys, eight_keys_and_three_again};
+use super::{eight_keys, eight_keys_and_three_again};
 
 pub(crate) fn groups() -> Vec<Group> {
     vec![intervals(), options(orders()), keys_only_and_leases()]

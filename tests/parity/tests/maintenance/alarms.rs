@@ -8,7 +8,7 @@ use parity::semantics::request::{Op, RangeOptions, compact, delete, grant, put, 
 use parity::semantics::streams::At;
 use parity::semantics::{Group, Outcome, Target, same};
 
-use crate::http::{get, line};
+use super::http::{get, line};
 
 /// A kind of alarm that no release knows.
 const UNKNOWN: i32 = 9;

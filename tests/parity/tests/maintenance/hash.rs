@@ -7,7 +7,7 @@ use parity::semantics::answer::{holds, rev};
 use parity::semantics::request::{compact, compact_physical, put};
 use parity::semantics::{Difference, Group, Outcome, Side, Target, same};
 
-use crate::fresh::HASH_OF_NOTHING;
+use super::fresh::HASH_OF_NOTHING;
 
 /// Of the ten writes at revision 8.
 const AT_8: u32 = 1_028_128_889;

@@ -7,7 +7,7 @@ use e2e::rpc::{Link, runtime};
 use harness::{Cluster, Killed, PATIENCE, ours, output};
 use tempfile::TempDir;
 
-use crate::{done, etcdctl};
+use crate::backup::{done, etcdctl};
 
 pub(super) const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "secret")];
 

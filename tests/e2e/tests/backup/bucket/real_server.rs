@@ -9,7 +9,7 @@ use parking_lot::RwLock;
 use super::front::{Front, Reply};
 use super::operator::{Operator, Place};
 use super::seaweed::{DOMAIN, Seaweed};
-use crate::done;
+use crate::backup::done;
 
 struct Setup {
     operator: Operator,

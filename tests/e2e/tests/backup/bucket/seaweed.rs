@@ -33,8 +33,7 @@ fn binary() -> Option<PathBuf> {
         .find(|weed| weed.is_file());
     if found.is_none() {
         let problem = "SeaweedFS is not installed; .ci/run shows how to install it";
-        assert!(std::env::var_os("CI").is_none_or(|ci| ci != "true"), "{problem}");
-        harness::say(&format!("SKIPPED: {problem}"));
+        harness::skip(problem);
     }
     found
 }

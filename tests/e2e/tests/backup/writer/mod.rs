@@ -126,9 +126,8 @@ fn eventually(what: &str, holds: impl Fn() -> bool) {
 
 fn is_installed(tool: &str) -> bool {
     let is_there = Command::new(tool).arg("--version").output().is_ok_and(|output| output.status.success());
-    assert!(is_there || std::env::var_os("CI").is_none_or(|ci| ci != "true"), "{tool} is missing");
     if !is_there {
-        eprintln!("SKIPPED: {tool} is not installed");
+        harness::skip(&format!("{tool} is not installed"));
     }
     is_there
 }

@@ -5,8 +5,6 @@
 //! Reading order: `transcript.rs` (the recordings), `mask.rs` (what two runs never share), `side.rs` (a server and
 //! tools), this file, `first_use.rs`, `help.rs`.
 
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 mod first_use;
 mod help;
 mod mask;

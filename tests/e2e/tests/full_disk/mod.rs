@@ -1,8 +1,5 @@
 //! A member on a disk that is full or nearly full, on real file systems. Mounting them requires root.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 mod full;
 mod low_space;
 
@@ -114,7 +111,7 @@ fn run_on(file_system: FileSystem, groups: &[&[Scenario]]) {
 }
 
 /// The small disk of one scenario, and a scratch directory with plenty of space.
-struct Setup {
+pub(crate) struct Setup {
     file_system: FileSystem,
     disk: Small,
     scratch: tempfile::TempDir,

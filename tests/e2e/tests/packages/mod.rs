@@ -1,9 +1,6 @@
 //! What `cargo xtask dist` makes, judged by the tools that use it: dpkg, rpm, systemd, man, shells, kubeadm and an
 //! SPDX validator.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 mod cluster;
 mod completions;
 mod contents;
@@ -12,11 +9,7 @@ mod scenarios;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Reports a missing prerequisite, which is a failure in CI.
-fn skip(reason: &str) {
-    assert!(std::env::var_os("CI").is_none_or(|ci| ci != "true"), "{reason}");
-    harness::say(&format!("SKIPPED: {reason}"));
-}
+use harness::skip;
 
 /// Whether a tool is on the `PATH`. If it is not, the test is skipped.
 fn has(tool: &str) -> bool {

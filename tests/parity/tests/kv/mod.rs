@@ -3,8 +3,6 @@
 //! Reading order: this file (what is covered, data that several groups share), `range.rs`, `write.rs`, `txn.rs`,
 //! `compare.rs`, `compaction.rs`, `limits.rs`, `stream.rs`; then `random.rs`, for what no table thinks of.
 
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 mod compaction;
 mod compare;
 mod limits;

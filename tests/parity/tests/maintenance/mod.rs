@@ -5,9 +5,6 @@
 //! quota), `alarms.rs`, `http.rs`, `members.rs` (changes of the members, downgrades), `several.rs` (several members),
 //! `followers.rs` (leases and watches of several members), `different.rs` (members that hold something else).
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 mod alarms;
 mod different;
 mod file;

@@ -4,9 +4,6 @@
 //!
 //! `DOCTOR_SCENARIO=TEXT` runs only the scenarios whose names contain the text.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 mod access;
 mod data;
 mod fixture;

@@ -1,9 +1,6 @@
 //! `etcdctl backup`: what it keeps through kills of members and of itself, in a folder and in a bucket. Any
 //! revision can be made into a member's directory again.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 mod bucket;
 mod history;
 mod restore;

@@ -7,9 +7,6 @@
 //! `neighbours.rs`, `cluster.rs`, `guides.rs`, `growth.rs`, `progress.rs`, `outages.rs`. Independent of these are
 //! `variables.rs` (`HTTPS_PROXY` and its relatives) and `http_forms.rs`.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 mod cases;
 mod cluster;
 mod growth;
@@ -130,7 +127,7 @@ fn a_port_that_is_taken_ends_the_gateway() {
 }
 
 /// A proxy of either kind that listens.
-struct Proxy {
+pub(crate) struct Proxy {
     process: Process,
     address: String,
 }

@@ -3,9 +3,6 @@
 //! Reading order: this file (the servers), `users.rs` (the guide to users and roles, with either `etcdctl`), `curl.rs` (the
 //! guide to the JSON gateway).
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 mod curl;
 mod users;
 

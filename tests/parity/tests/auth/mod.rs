@@ -4,8 +4,6 @@
 //! Reading order: this file (who asks, and the users that most cases share), `management.rs`, `logins.rs`, `rights.rs`,
 //! `ranges.rs`, `jwt.rs`, `certificates.rs`, `cluster.rs`; then `every_call.rs`, which takes every method to its rights.
 
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 mod certificates;
 mod cluster;
 mod every_call;

@@ -3,9 +3,6 @@
 //! Reading order: `create.rs` (requests and their answers), `events.rs` (what arrives, and how it is cut), `past.rs`
 //! (compaction and restarts), `progress.rs`, `random.rs` (whatever the table does not think of).
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 mod create;
 mod events;
 mod past;

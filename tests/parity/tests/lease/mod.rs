@@ -2,9 +2,6 @@
 //!
 //! Reading order: `calls.rs` (requests and their answers), `time.rs` (what happens as time passes), `alarms.rs`.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 mod alarms;
 mod calls;
 mod time;

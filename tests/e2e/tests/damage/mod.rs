@@ -7,10 +7,8 @@
 //!
 //! Reading order: `fixture.rs`, `damage.rs`, `judge.rs`; then `scenarios.rs` and `cluster.rs`.
 
-// Tests of processes wait and watch the clock.
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 mod cluster;
+#[allow(clippy::module_inception, reason = "the suite is named after what it does to files")]
 mod damage;
 mod fixture;
 mod image;
@@ -23,15 +21,15 @@ mod tool;
 use harness::{go_release, ours, say};
 use parking_lot::Mutex;
 
-use crate::damage::{Damage, Damaged, Harm, Target};
-use crate::fixture::{Fixture, Origin};
-use crate::tool::Tally;
+use self::damage::{Damage, Damaged, Harm, Target};
+use self::fixture::{Fixture, Origin};
+use self::tool::Tally;
 
 /// One in this many pairs is tried by default. It is prime, so that the sample does not follow the list of harms.
 const PAIR_STRIDE: usize = 13;
 const WORKERS: usize = 3;
 
-struct Case<'a> {
+pub(crate) struct Case<'a> {
     name: String,
     run: Box<dyn Fn(&Tally) + Send + 'a>,
 }

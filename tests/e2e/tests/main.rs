@@ -1,0 +1,40 @@
+//! The end-to-end suites, linked into one binary.
+//!
+//! A suite is one file or directory here, and one line below. `cargo xtask test` runs each suite in a process of its own.
+
+// Tests of processes wait and watch the clock.
+#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
+
+mod addresses;
+mod backup;
+mod calls;
+mod clients;
+mod cluster;
+mod cluster_guards;
+mod cluster_long_apply;
+mod cluster_mixed;
+mod cluster_old;
+mod cluster_rights;
+mod cluster_users;
+mod company;
+mod connections;
+mod damage;
+mod docs;
+mod doctor;
+mod etcdctl;
+mod faults;
+mod full_disk;
+mod full_disk_cluster;
+mod h2spec;
+mod hostile;
+mod kill_loop;
+mod leader_ends;
+mod locks;
+mod minority;
+mod monitoring;
+mod packages;
+mod partitions;
+mod stalled_disk;
+mod start_stop;
+mod tarball;
+mod tls;
