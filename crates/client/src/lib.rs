@@ -8,8 +8,8 @@
 //! Reading order: [`Config`] and [`Client`] (`client.rs`), one call with its retries (`call.rs`). Then the
 //! layers below a call: `pool.rs` (chooses a connection), `connection.rs` (opens one), `proxy.rs`, `tcp.rs` (hosts
 //! with several addresses), `lookup.rs`, `endpoint.rs`, `tls.rs`. Then the layers above: `watch.rs`, `lease.rs`,
-//! `concurrency.rs`, `monitor.rs`. Independent of these are `http.rs` (HTTP/1.1 requests), `srv.rs` (endpoints from
-//! DNS) and `names.rs` (name lookups in static programs).
+//! `concurrency.rs`, `monitor.rs`. Independent of these are `http.rs` (HTTP/1.1 requests), `page.rs` (a member's
+//! HTTP pages), `srv.rs` (endpoints from DNS) and `names.rs` (name lookups in static programs).
 
 // The client waits for sockets and deadlines, so it needs a clock.
 #![allow(clippy::disallowed_methods, reason = "deadlines and backoff need a clock")]
@@ -25,6 +25,7 @@ mod lease;
 pub mod lookup;
 mod monitor;
 pub mod names;
+pub mod page;
 mod pool;
 pub mod probe;
 pub mod proxy;

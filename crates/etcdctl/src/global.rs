@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cli::text::variable;
+use cli::{BAD_CONNECTION, BAD_FEATURE, ERROR, Exit, Flag, Invocation, Kind, Outcome};
 use client::{Client, Config, Context, Credentials, Endpoint, Error, Scheme, TlsSettings, srv};
-use etcdutl::cli::{BAD_CONNECTION, BAD_FEATURE, ERROR, Exit, Flag, Invocation, Kind, Outcome};
 
 use crate::log;
 use crate::password;
@@ -82,7 +83,7 @@ impl Session {
         let mut invocation = invocation.clone();
         take_environment(&mut invocation)?;
         if invocation.switch("debug") {
-            etcdutl::cli::err(&settings(&invocation));
+            cli::err(&settings(&invocation));
         }
         let Some(format) = Format::of_name(invocation.text("write-out")) else {
             return Err(Exit::new(BAD_FEATURE, "unsupported output format"));
@@ -138,10 +139,6 @@ pub(crate) fn block_on(future: impl Future<Output = Outcome>) -> Outcome {
     // Does not wait for the runtime's threads: one may be blocked in a DNS lookup.
     runtime.shutdown_background();
     outcome
-}
-
-pub(crate) fn variable(flag: &str) -> String {
-    format!("ETCDCTL_{}", flag.to_uppercase().replace('-', "_"))
 }
 
 fn is_watch(invocation: &Invocation) -> bool {
@@ -245,7 +242,7 @@ fn endpoints(invocation: &Invocation) -> Result<Vec<String>, Exit> {
         found.retain(|endpoint| {
             let is_secure = !endpoint.starts_with("http://");
             if !is_secure {
-                etcdutl::cli::err(&format!("ignoring discovered insecure endpoint {endpoint:?}\n"));
+                cli::err(&format!("ignoring discovered insecure endpoint {endpoint:?}\n"));
             }
             is_secure
         });

@@ -2,10 +2,9 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use cli::json::{self, Writer};
+use cli::text;
 use client::{Field, LogLine};
-use etcdutl::cli;
-use etcdutl::json::{self, Writer};
-use etcdutl::text;
 
 /// Names of levels, the least first.
 const LEVELS: [&str; 7] = ["debug", "info", "warn", "error", "dpanic", "panic", "fatal"];

@@ -3,19 +3,15 @@
 //! Must not know: the files of a member. Commands that need them use `etcdutl`.
 //!
 //! Reading order: `command/mod.rs` (the tree of commands), `global.rs` (the flags that all commands share,
-//! and the client made from them), `print/` (formats), then `command/`, one file per command. `doctor/` and
-//! `backup/` do the work of the commands with these names.
+//! and the client made from them), `print/` (formats), then `command/`, one file per command. The crates
+//! `doctor` and `backup` do the work of the commands with these names.
 
 // A command line tool may wait and measure time.
 #![allow(clippy::disallowed_methods, reason = "deadlines, and took = ... is printed")]
 
-mod backup;
-mod checksum;
 mod command;
-mod doctor;
 mod global;
 mod log;
-mod page;
 mod password;
 mod print;
 mod signals;
@@ -23,5 +19,5 @@ mod signals;
 fn main() {
     client::names::from_hosts_file_and_dns();
     signals::catch_as_first();
-    std::process::exit(etcdutl::cli::main(&command::TOOL));
+    std::process::exit(cli::main(&command::TOOL));
 }

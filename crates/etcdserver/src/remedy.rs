@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+pub use gotext::for_shell;
+
 /// Names the commands that examine and recover a data directory. It never suggests a backup, because the files that
 /// are left usually hold newer data.
 pub fn check_and_repair(data_dir: &Path, wal_dir: Option<&Path>) -> String {
@@ -12,17 +14,6 @@ pub fn check_and_repair(data_dir: &Path, wal_dir: Option<&Path>) -> String {
         "Do not delete any files. Run `etcdutl check {arguments}` to see what is intact, and \
          `etcdutl repair {arguments}` to recover the data"
     )
-}
-
-/// A word for a command line, in quotes if a shell would otherwise split or interpret it.
-#[must_use]
-pub fn for_shell(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,=@%+".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', "'\\''"))
-    }
 }
 
 #[cfg(test)]

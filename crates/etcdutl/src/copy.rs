@@ -4,9 +4,10 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::cli::{Exit, Outcome, out};
+use cli::progress::Progress;
+use cli::{Exit, Outcome, out};
+
 use crate::database::{disk, is_in_use, open};
-use crate::progress::Progress;
 use crate::target::failed;
 
 /// A member warns of directories that others may read.

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bolt::{Db, Options};
+use cli::{Exit, err};
 use disk::Disk;
 use disk::os::OsDisk;
 use gotext::quantity;
 
-use crate::cli::{Exit, err};
 use crate::target::failed;
 
 /// Time between two attempts to take the lock.

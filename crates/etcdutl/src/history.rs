@@ -17,11 +17,11 @@ use api::mvccpb::event::EventType;
 use api::mvccpb::{Event, KeyValue};
 use bolt::{Batch, Db, Op};
 use bytes::Bytes;
+use cli::Exit;
 use mvcc::Revision;
 use mvcc::schema::{self, Bucket};
 use prost::Message;
 
-use crate::cli::Exit;
 use crate::inspect;
 use crate::log::{Value, info};
 use crate::restore::latest_revision;

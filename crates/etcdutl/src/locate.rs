@@ -7,9 +7,10 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use crate::cli::Exit;
+use cli::Exit;
+use gotext::for_shell;
+
 use crate::database::exists;
-use crate::text::for_shell;
 
 /// The magic number of bbolt, and its offset in the first page.
 const BOLT_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();

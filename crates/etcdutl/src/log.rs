@@ -3,9 +3,8 @@
 use std::fmt::Write;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::cli;
-use crate::json;
-use crate::text;
+use cli::json;
+use cli::text;
 
 /// A value in a line.
 pub(crate) enum Value<'a> {

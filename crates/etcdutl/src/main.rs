@@ -12,7 +12,7 @@ fn main() {
     if std::process::id() == 1 {
         end_at_signals();
     }
-    std::process::exit(etcdutl::cli::main(&etcdutl::command::TOOL));
+    std::process::exit(cli::main(&etcdutl::command::TOOL));
 }
 
 /// Process 1 of a container gets only signals for which it has a handler. Without one, nothing but a kill would end it

@@ -14,6 +14,7 @@ use std::time::Duration;
 use api::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, HardState};
 use bolt::{Batch, Db, Op};
 use bytes::Bytes;
+use cli::Exit;
 use disk::Disk;
 use etcdserver::Config;
 use etcdserver::bootstrap::{Founding, check_founding};
@@ -26,13 +27,12 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 use wal::{EncodedEntry, Wal};
 
-use crate::cli::Exit;
 use crate::database::{disk, open};
 use crate::history;
 pub use crate::history::AsOf;
 use crate::log::{Value, info, line};
-use crate::progress::Progress;
 use crate::target::{Target, check_free, failed};
+use cli::progress::Progress;
 
 /// Length of the checksum at the end of a saved snapshot.
 const CHECKSUM: u64 = 32;
@@ -336,7 +336,7 @@ fn found(founding: &Founding) -> Result<(Cluster, Vec<Entry>), Exit> {
 
 fn announce_members(founding: &Founding) {
     for member in &founding.members {
-        let urls: Vec<String> = member.peer_urls.iter().map(|url| crate::json::quoted(url)).collect();
+        let urls: Vec<String> = member.peer_urls.iter().map(|url| cli::json::quoted(url)).collect();
         let fields = [
             ("cluster-id", Value::Text(&format!("{:x}", founding.cluster_id))),
             ("local-member-id", Value::Text("0")),

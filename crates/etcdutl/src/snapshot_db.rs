@@ -9,10 +9,10 @@ use std::path::Path;
 use api::mvccpb::KeyValue;
 use bolt::Db;
 use bytes::Bytes;
+use cli::Exit;
 use mvcc::Revision;
 use mvcc::schema::{self, Bucket};
 
-use crate::cli::Exit;
 use crate::database::open;
 use crate::history::{self, AsOf};
 use crate::inspect;

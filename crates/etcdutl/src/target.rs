@@ -13,9 +13,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use cli::Exit;
 use etcdserver::Config;
 
-use crate::cli::Exit;
 use crate::database::disk;
 use crate::log::{Value, info, line};
 use crate::ownership::{Owner, set_owner_recursively};

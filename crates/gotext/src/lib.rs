@@ -4,16 +4,18 @@
 //! What it must not know: etcd, or any other crate of this project.
 //!
 //! Reading order: `quote.rs` and `printable.rs` (`%q`), `json.rs` (strings) and `syntax.rs` (what is wrong with
-//! JSON), `number.rs` (`strconv`), `quantity.rs` (sizes and `time.Duration`).
+//! JSON), `number.rs` (`strconv`), `quantity.rs` (sizes and `time.Duration`), `shell.rs` (quoting for a shell).
 
 pub mod json;
 pub mod number;
 mod printable;
 pub mod quantity;
 mod quote;
+mod shell;
 pub mod syntax;
 
 pub use quote::{quote, unquote};
+pub use shell::for_shell;
 
 /// The message of an operating system error as Go prints it: in lower case, without the error number.
 #[must_use]

@@ -29,8 +29,19 @@ const RUNTIMES: &[&str] = &[
 ];
 
 /// The crates that face the outside. Everything else may not use [`RUNTIMES`].
-const OUTER: &[&str] =
-    &["client", "telemetry", "transport", "rafthttp", "proxy", "etcd", "etcdctl", "etcdutl"];
+const OUTER: &[&str] = &[
+    "client",
+    "telemetry",
+    "transport",
+    "rafthttp",
+    "proxy",
+    "etcd",
+    "cli",
+    "etcdutl",
+    "backup",
+    "doctor",
+    "etcdctl",
+];
 
 pub(super) fn check(sources: &[Source]) -> Result<Vec<Finding>> {
     let text = |path: &str| {

@@ -2,8 +2,8 @@
 
 use api::etcdserverpb::alarm_request::AlarmAction;
 use api::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType};
+use cli::{Command, Exit, Invocation, Outcome};
 use client::{Client, Context, Error};
-use etcdutl::cli::{Command, Exit, Invocation, Outcome};
 
 use crate::global::{Session, block_on};
 

@@ -4,8 +4,8 @@ use api::ErrorCode;
 use api::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest, AuthUserGrantRoleRequest,
 };
+use cli::{Command, Exit, Invocation, Outcome, out};
 use client::{Client, Error};
-use etcdutl::cli::{Command, Exit, Invocation, Outcome, out};
 
 use crate::global::{Session, block_on};
 

@@ -3,17 +3,18 @@
 mod flags;
 mod restore;
 mod restore_keys;
+mod s3;
 mod status;
 mod verify;
 mod write;
 
 use std::path::{Path, PathBuf};
 
-use etcdutl::cli::{Command, Exit, Flag, Invocation, Kind, Outcome, out};
+use backup::{Error, Store, lives, past};
+use cli::{Command, Exit, Flag, INTERRUPTED, Invocation, Kind, Outcome, out};
 use etcdutl::command::copy_member;
-use etcdutl::text::for_shell;
+use gotext::for_shell;
 
-use crate::backup::{NO_BACKUP, Settings, Store, lives, past, s3};
 use crate::global::block_on;
 
 pub(super) static COMMAND: Command = Command {
@@ -46,13 +47,13 @@ With --data-dir, it copies the data directory of a stopped member instead, as in
     is_new: true,
     persistent: &[
         Flag::new(Kind::Texts, "identity", "", "age identity file that decrypts the backup, for restore and verify"),
-        s3::settings::INSTANCE_CREDENTIALS,
-        s3::settings::ADDRESSING_STYLE,
-        s3::settings::CACERT,
-        s3::settings::ENDPOINT,
-        s3::settings::REGION,
-        s3::settings::SSE,
-        s3::settings::SSE_KMS_KEY_ID,
+        s3::INSTANCE_CREDENTIALS,
+        s3::ADDRESSING_STYLE,
+        s3::CACERT,
+        s3::ENDPOINT,
+        s3::REGION,
+        s3::SSE,
+        s3::SSE_KMS_KEY_ID,
     ],
     flags: &[
         Flag::text("backup-dir", "", "with --data-dir: the directory to create"),
@@ -82,6 +83,21 @@ static LIST: Command = Command {
     ..Command::EMPTY
 };
 
+/// The message and the exit code for an error of a backup.
+fn exit(error: Error) -> Exit {
+    match error {
+        Error::UnsupportedScheme(_)
+        | Error::BucketSettings(_)
+        | Error::Conflict { .. }
+        | Error::Identity { .. }
+        | Error::KeyAsFileName
+        | Error::IdentityMismatch { .. }
+        | Error::UnknownTimeline { .. } => Exit::arguments(error),
+        Error::Interrupted => Exit::new(INTERRUPTED, error),
+        _ => Exit::error(error),
+    }
+}
+
 /// Only the owner may read what is written: it holds everything, password hashes included.
 fn keep_private() {
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
@@ -90,7 +106,7 @@ fn keep_private() {
 fn store(invocation: &Invocation) -> Result<Store, Exit> {
     let place = flags::location(invocation)?;
     keep_private();
-    Store::open(place, &Settings::from_flags(invocation)?)
+    Store::open(place, &s3::settings(invocation)?).map_err(exit)
 }
 
 /// Opens a repository to read snapshots and changes, which are decrypted with `--identity`.
@@ -139,9 +155,9 @@ fn list(invocation: &Invocation) -> Outcome {
     flags::reject_unused_s3_flags(invocation)?;
     let store = existing_without_keys(invocation)?;
     block_on(async {
-        let lives = lives(&store.list().await?);
+        let lives = lives(&store.list().await.map_err(exit)?);
         if lives.is_empty() {
-            return Err(Exit::error(NO_BACKUP));
+            return Err(exit(Error::NoBackup));
         }
         for life in lives {
             out(format!("cluster {:x}\n  timeline   {}\n", life.cluster, life.name))?;

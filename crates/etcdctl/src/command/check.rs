@@ -5,16 +5,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use api::etcdserverpb::{CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, RangeRequest};
+use cli::{BAD_FEATURE, Command, ERROR, Exit, Flag, INTERRUPTED, INVALID_INPUT, Invocation, Outcome, out};
+use client::page;
 use client::{Client, Context, Error};
-use etcdutl::cli::{
-    BAD_FEATURE, Command, ERROR, Exit, Flag, INTERRUPTED, INVALID_INPUT, Invocation, Outcome, out,
-};
 use gotext::quote;
 use tokio::time::Instant;
 
 use super::lock::Signals;
 use crate::global::{Session, block_on};
-use crate::page;
 
 pub(super) static COMMAND: Command = Command {
     name: "check",

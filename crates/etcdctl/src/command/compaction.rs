@@ -1,7 +1,7 @@
 //! `compaction`.
 
 use api::etcdserverpb::{CompactionRequest, StatusRequest};
-use etcdutl::cli::{Command, Exit, Flag, Invocation, Outcome, out, parse_int};
+use cli::{Command, Exit, Flag, Invocation, Outcome, out, parse_int};
 
 use crate::global::{Session, block_on};
 

@@ -1,6 +1,6 @@
 //! `completion`.
 
-use etcdutl::cli::{Command, print_completion};
+use cli::{Command, print_completion};
 
 pub(super) static COMMAND: Command = Command {
     name: "completion",

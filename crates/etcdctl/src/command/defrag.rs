@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use api::etcdserverpb::DefragmentRequest;
-use etcdutl::cli::{Command, ERROR, Exit, Flag, Invocation, Outcome, err, out};
-use etcdutl::progress::Busy;
+use cli::progress::Busy;
+use cli::{Command, ERROR, Exit, Flag, Invocation, Outcome, err, out};
 use gotext::quantity;
 
 use super::endpoint::endpoints;

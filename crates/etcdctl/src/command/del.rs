@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use api::etcdserverpb::DeleteRangeRequest;
-use etcdutl::cli::{Command, Exit, Flag, Invocation, Outcome, err};
+use cli::{Command, Exit, Flag, Invocation, Outcome, err};
 use gotext::quote;
 
 use crate::global::{Session, block_on};

@@ -1,10 +1,11 @@
 //! `doctor`: the command, its output formats and its exit code.
 
-use etcdutl::cli::{Command, Exit, Flag, Invocation, Outcome, out};
-use etcdutl::progress::Busy;
+use cli::progress::Busy;
+use cli::text::variable;
+use cli::{BAD_CONNECTION, Command, Exit, Flag, Invocation, Outcome, out};
+use doctor::{Error, GlobalFlags, Kind, Options, Severity, examine};
 
-use crate::doctor::{Kind, Severity, collect, diagnose, report};
-use crate::global::{Session, block_on};
+use crate::global::{FLAGS, Session, block_on};
 use crate::print::Format;
 
 pub(super) static COMMAND: Command = Command {
@@ -38,18 +39,34 @@ fn run(invocation: &Invocation) -> Outcome {
     }
     block_on(async {
         let busy = Busy::new("checking the members");
-        let cluster = collect(invocation, &session).await?;
+        let (flags, hash_timeout) =
+            (&global_flags(invocation), session.invocation.duration("command-timeout"));
+        let report =
+            examine(Options { config: &session.config, hash_timeout, flags }).await.map_err(|error| {
+                match error {
+                    Error::NoEndpoints => Exit::new(BAD_CONNECTION, error),
+                }
+            })?;
         drop(busy);
-        let findings = diagnose(&cluster);
         out(match session.printer.format {
-            Format::Json => report::json(&cluster, &findings),
-            Format::Table => report::table(&findings),
-            _ => report::text(&cluster, &findings),
+            Format::Json => report.json(),
+            Format::Table => report.table(),
+            _ => report.text(),
         })?;
-        match findings.first().map(|finding| finding.severity) {
+        match report.severity() {
             None | Some(Severity::Note) => Ok(()),
             Some(Severity::Warning) => Err(Exit::silent(1)),
             Some(Severity::Error) => Err(Exit::silent(2)),
         }
     })
+}
+
+/// `invocation` is the command line before the environment was merged into it.
+fn global_flags(invocation: &Invocation) -> GlobalFlags {
+    let names = || FLAGS.iter().map(|flag| flag.name);
+    let given = names().filter(|name| invocation.is_given(name));
+    GlobalFlags {
+        given: given.map(|name| (name, invocation.text(name).to_owned())).collect(),
+        from_environment: names().filter(|name| std::env::var_os(variable(name)).is_some()).collect(),
+    }
 }

@@ -2,7 +2,7 @@
 
 use api::etcdserverpb::DowngradeRequest;
 use api::etcdserverpb::downgrade_request::DowngradeAction;
-use etcdutl::cli::{Command, Exit, Invocation, Outcome};
+use cli::{Command, Exit, Invocation, Outcome};
 
 use crate::global::{Session, block_on};
 

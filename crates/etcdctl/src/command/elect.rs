@@ -1,8 +1,8 @@
 //! `elect`: take part in an election.
 
 use api::etcdserverpb::RangeRequest;
+use cli::{Command, Exit, Flag, Invocation, Outcome};
 use client::{Context, Election, Error, Session as LeaseSession, observe};
-use etcdutl::cli::{Command, Exit, Flag, Invocation, Outcome};
 
 use super::lock::{Signals, give_back};
 use crate::global::{Session, block_on};

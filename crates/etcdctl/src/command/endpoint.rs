@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use api::ErrorCode;
 use api::etcdserverpb::{HashKvRequest, MemberListRequest, RangeRequest, StatusRequest};
+use cli::{BAD_ARGUMENTS, Command, ERROR, Exit, Flag, Invocation, Outcome, err};
 use client::Config;
-use etcdutl::cli::{BAD_ARGUMENTS, Command, ERROR, Exit, Flag, Invocation, Outcome, err};
 use tokio::sync::mpsc;
 
 use super::alarm;

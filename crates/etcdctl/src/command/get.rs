@@ -2,8 +2,8 @@
 
 use api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use api::etcdserverpb::{RangeRequest, RangeResponse};
+use cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Outcome};
 use client::{Client, Context, Error};
-use etcdutl::cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Outcome};
 
 use crate::global::{Session, block_on};
 use crate::print::Format;

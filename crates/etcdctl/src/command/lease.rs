@@ -1,8 +1,8 @@
 //! `lease`: grant, revoke, renew and list leases.
 
 use api::etcdserverpb::{LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest};
+use cli::{BAD_CONNECTION, Command, Exit, Flag, Invocation, Outcome, out, parse_int};
 use client::{Context, KeepAlive};
-use etcdutl::cli::{BAD_CONNECTION, Command, Exit, Flag, Invocation, Outcome, out, parse_int};
 
 use crate::global::{Session, block_on};
 use crate::print::Format;

@@ -8,8 +8,8 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use api::etcdserverpb::RangeRequest;
+use cli::{Command, Exit, Flag, Invocation, Kind, Outcome, err};
 use client::{Context, Error, Mutex, Session as LeaseSession};
-use etcdutl::cli::{Command, Exit, Flag, Invocation, Kind, Outcome, err};
 use gotext::quote;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 

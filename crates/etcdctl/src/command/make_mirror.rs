@@ -11,8 +11,8 @@ use api::etcdserverpb::{
 };
 use api::mvccpb::Event;
 use api::mvccpb::event::EventType;
+use cli::{Command, Exit, Flag, Invocation, Kind, Outcome, out};
 use client::{Client, Config, Context, Error, TlsSettings, Watch, WatchOptions};
-use etcdutl::cli::{Command, Exit, Flag, Invocation, Kind, Outcome, out};
 
 use crate::global::{Session, block_on, credentials};
 

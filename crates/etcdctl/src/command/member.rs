@@ -4,7 +4,7 @@ use api::etcdserverpb::{
     MemberAddRequest, MemberAddResponse, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
     MemberUpdateRequest,
 };
-use etcdutl::cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Outcome, out, parse_uint};
+use cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Outcome, out, parse_uint};
 use gotext::quote;
 
 use crate::global::{Session, block_on};

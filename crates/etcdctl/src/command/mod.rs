@@ -29,7 +29,7 @@ mod version;
 mod watch;
 mod words;
 
-use etcdutl::cli::{Command, Tool};
+use cli::{Command, Tool};
 
 /// `etcdctl` as a table of commands.
 pub(crate) static TOOL: Tool = Tool {

@@ -1,7 +1,7 @@
 //! `move-leader`.
 
 use api::etcdserverpb::{MoveLeaderRequest, StatusRequest};
-use etcdutl::cli::{Command, Exit, Invocation, Outcome, parse_uint};
+use cli::{Command, Exit, Invocation, Outcome, parse_uint};
 
 use crate::global::{Session, block_on};
 

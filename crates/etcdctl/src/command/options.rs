@@ -1,6 +1,6 @@
 //! `options`.
 
-use etcdutl::cli::{Command, flag_lines, out};
+use cli::{Command, flag_lines, out};
 
 pub(super) static COMMAND: Command = Command {
     name: "options",

@@ -3,7 +3,7 @@
 use std::io::Read;
 
 use api::etcdserverpb::PutRequest;
-use etcdutl::cli::{Command, Exit, Flag, Invocation, Outcome};
+use cli::{Command, Exit, Flag, Invocation, Outcome};
 
 use crate::global::{Session, block_on};
 
@@ -72,7 +72,7 @@ pub(super) fn request(
             value => value,
         },
     };
-    let lease = etcdutl::cli::parse_int(invocation.text("lease"), 16)
+    let lease = cli::parse_int(invocation.text("lease"), 16)
         .map_err(|why| Exit::arguments(format!("bad lease ID ({why}), expecting ID in Hex")))?;
     Ok(PutRequest {
         key: key.clone().into(),

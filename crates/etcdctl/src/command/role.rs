@@ -6,8 +6,8 @@ use api::etcdserverpb::{
     AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest,
     AuthRoleListRequest, AuthRoleRevokePermissionRequest,
 };
+use cli::{Command, Exit, Flag, Invocation, Outcome};
 use client::Context;
-use etcdutl::cli::{Command, Exit, Flag, Invocation, Outcome};
 
 use crate::global::{Session, block_on};
 

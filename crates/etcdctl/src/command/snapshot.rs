@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use api::etcdserverpb::SnapshotRequest;
+use backup::checksum::{self, Download};
+use cli::{BAD_CONNECTION, Command, Exit, INTERRUPTED, Invocation, Outcome, out, path_of};
 use client::{Client, Config, Context, Error};
-use etcdutl::cli::{BAD_CONNECTION, Command, Exit, INTERRUPTED, Invocation, Outcome, out, path_of};
 use gotext::quantity;
 
 use super::get::next;
-use crate::checksum::{self, Download};
 use crate::global::{Session, block_on};
 use crate::log;
 
@@ -141,7 +141,7 @@ async fn fetch(
         error => ended(&error),
     })?;
     log::line("info", "", CALLER, "fetching snapshot", &[("endpoint", endpoint)]);
-    let (mut download, mut version) = (Download::new(), String::new());
+    let (mut download, mut version) = (Download::default(), String::new());
     let unwritten = |why: &dyn Display| format!("could not write snapshot: {why}");
     loop {
         let received = next(&mut stream, context).await.map_err(|error| {
@@ -156,7 +156,7 @@ async fn fetch(
         file.write_all(&piece.blob)
             .map_err(|error| unwritten(&format!("write {part}: {}", gotext::os_words(&error))))?;
     }
-    let size = download.finish()?;
+    let size = download.finish().map_err(|error| error.to_string())?;
     log::line("info", "client", CALLER, "completed snapshot read; closing", &[]);
     file.sync_all()
         .map_err(|error| format!("could not fsync snapshot: sync {part}: {}", gotext::os_words(&error)))?;

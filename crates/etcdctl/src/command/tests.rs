@@ -1,6 +1,6 @@
 //! Compares the tree of commands with a table of the flags of Go's etcdctl, and the help texts with its own.
 
-use etcdutl::cli::{Command, Flag, Kind, command_help};
+use cli::{Command, Flag, Kind, command_help};
 
 use super::{ROOT, TOOL};
 

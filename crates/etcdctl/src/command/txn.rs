@@ -4,10 +4,10 @@ use std::io::{self, BufRead};
 
 use api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::etcdserverpb::{Compare, RequestOp, TxnRequest, request_op};
-use client::Context;
-use etcdutl::cli::{
+use cli::{
     Command, Exit, Flag, INVALID_INPUT, Invocation, Outcome, err, flag_lines, out, parse_flags, parse_int,
 };
+use client::Context;
 use gotext::{quote, unquote};
 
 use super::{del, get, put, words};

@@ -5,8 +5,8 @@ use api::etcdserverpb::{
     AuthRoleGetRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest,
     AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest,
 };
+use cli::{Command, Exit, Flag, Invocation, Kind, Outcome, out};
 use client::Context;
-use etcdutl::cli::{Command, Exit, Flag, Invocation, Kind, Outcome, out};
 
 use crate::global::{Session, block_on};
 use crate::password;

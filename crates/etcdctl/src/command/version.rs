@@ -1,6 +1,6 @@
 //! `version`.
 
-use etcdutl::cli::{Command, out};
+use cli::{Command, out};
 
 pub(super) static COMMAND: Command = Command {
     name: "version",

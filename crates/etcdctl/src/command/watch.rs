@@ -9,10 +9,8 @@ use std::sync::Arc;
 use api::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use api::mvccpb::Event;
 use api::mvccpb::event::EventType;
+use cli::{Command, Exit, Flag, INTERRUPTED, INVALID_INPUT, Invocation, Outcome, err, out, parse_flags};
 use client::{Client, Error, Watch, WatchOptions};
-use etcdutl::cli::{
-    Command, Exit, Flag, INTERRUPTED, INVALID_INPUT, Invocation, Outcome, err, out, parse_flags,
-};
 use gotext::quote;
 use tokio::process::Command as Process;
 use tokio::sync::mpsc;
@@ -187,7 +185,7 @@ async fn execute_for(event: &Event, revision: i64, execute: &[Vec<u8>]) -> Outco
     let shown: Vec<String> = execute.iter().map(|word| quote(word)).collect();
     let failed = |why: String| {
         err(&format!("command [{}] error ({why})\n", shown.join(" ")));
-        Err(Exit::silent(etcdutl::cli::ERROR))
+        Err(Exit::silent(cli::ERROR))
     };
     match status {
         Ok(status) if status.success() => Ok(()),

@@ -8,8 +8,8 @@ use api::etcdserverpb::{
     AuthRoleGetResponse, AuthRoleListResponse, AuthStatusResponse, AuthUserGetResponse, AuthUserListResponse,
     ResponseHeader,
 };
-use etcdutl::cli::Outcome;
-use etcdutl::json::{Writer, quoted};
+use cli::Outcome;
+use cli::json::{Writer, quoted};
 use gotext::quote;
 use prost::Message;
 

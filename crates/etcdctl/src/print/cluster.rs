@@ -7,9 +7,9 @@ use api::etcdserverpb::{
     AlarmMember, AlarmResponse, AlarmType, DowngradeResponse, Member, MemberAddResponse, MemberListResponse,
     MoveLeaderResponse, ResponseHeader,
 };
-use etcdutl::cli::{Outcome, out};
-use etcdutl::json::{Writer, quoted};
-use etcdutl::table;
+use cli::json::{Writer, quoted};
+use cli::table;
+use cli::{Outcome, out};
 use prost::Message;
 
 use super::{Format, Printer, with_header};

@@ -4,9 +4,9 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use api::etcdserverpb::{HashKvResponse, StatusResponse};
-use etcdutl::cli::{Outcome, err, out};
-use etcdutl::json::{Writer, quoted};
-use etcdutl::table;
+use cli::json::{Writer, quoted};
+use cli::table;
+use cli::{Outcome, err, out};
 use gotext::quantity;
 
 use super::{Format, Printer, header_json, with_header};

@@ -4,8 +4,8 @@ use std::fmt::Write;
 
 use api::etcdserverpb::response_op::Response;
 use api::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeResponse, ResponseOp, TxnResponse};
-use etcdutl::cli::Outcome;
-use etcdutl::json::Writer;
+use cli::Outcome;
+use cli::json::Writer;
 use prost::Message;
 
 use super::{Printer, kv_json, with_header};

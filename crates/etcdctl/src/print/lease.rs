@@ -6,8 +6,8 @@ use api::etcdserverpb::{
     LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeResponse,
     LeaseTimeToLiveResponse, ResponseHeader,
 };
-use etcdutl::cli::Outcome;
-use etcdutl::json::{Writer, base64};
+use cli::Outcome;
+use cli::json::{Writer, base64};
 use gotext::quote;
 use prost::Message;
 
@@ -41,7 +41,7 @@ impl Printer {
             || {
                 let mut object = flat(header);
                 object.field("ID", answer.id).field("TTL", answer.ttl);
-                object.field("Error", etcdutl::json::quoted(&answer.error));
+                object.field("Error", cli::json::quoted(&answer.error));
                 Some(object.end())
             },
             || Some(self.lease_fields(header, answer.id, answer.ttl)),

@@ -16,8 +16,8 @@ use std::fmt::Write;
 
 use api::etcdserverpb::ResponseHeader;
 use api::mvccpb::KeyValue;
-use etcdutl::cli::{BAD_FEATURE, Exit, Outcome, out};
-use etcdutl::json::Writer;
+use cli::json::Writer;
+use cli::{BAD_FEATURE, Exit, Outcome, out};
 use gotext::quote;
 use prost::Message;
 

@@ -3,8 +3,8 @@
 use api::etcdserverpb::WatchResponse;
 use api::mvccpb::Event;
 use api::mvccpb::event::EventType;
-use etcdutl::cli::Outcome;
-use etcdutl::json::{Writer, quoted};
+use cli::Outcome;
+use cli::json::{Writer, quoted};
 use prost::Message;
 
 use super::{Printer, header_json, kv_json};

@@ -3,9 +3,9 @@
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
+use cli::{BAD_FEATURE, Command, ERROR, Exit, Flag, Invocation, Outcome, out, path_of};
 use serde_json::{Value, json};
 
-use crate::cli::{BAD_FEATURE, Command, ERROR, Exit, Flag, Invocation, Outcome, out, path_of};
 use crate::database::{exists, lock_wait};
 use crate::recovery::{
     Condition, Diagnosis, Directory, Finding, Kind, Membership, Plan, PlanOptions, Position, Remedy,

@@ -3,15 +3,15 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use cli::json::Writer;
+use cli::progress::Busy;
+use cli::{Command, Exit, Flag, Invocation, Outcome, out};
 use etcdserver::bootstrap::database_path;
+use gotext::quantity;
 
-use crate::cli::{Command, Exit, Flag, Invocation, Outcome, out};
 use crate::database::{lock_wait, open};
-use crate::json::Writer;
 use crate::locate;
 use crate::log::{Value, info};
-use crate::progress::Busy;
-use gotext::quantity;
 
 pub(super) static COMMAND: Command = Command {
     name: "defrag",

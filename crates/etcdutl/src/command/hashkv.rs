@@ -1,12 +1,13 @@
 //! `hashkv`. Unlike Go's, it opens the file read-only, so that a saved snapshot is not changed.
 
+use cli::json::Writer;
+use cli::table;
+use cli::{Command, Exit, Flag, Invocation, Outcome, out, path_of};
 use mvcc::Store;
 
 use super::snapshot::{Format, unsupported};
-use crate::cli::{Command, Exit, Flag, Invocation, Outcome, out, path_of};
 use crate::database::{lock_wait, open};
-use crate::json::Writer;
-use crate::{locate, table};
+use crate::locate;
 
 pub(super) static COMMAND: Command = Command {
     name: "hashkv",

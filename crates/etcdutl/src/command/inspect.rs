@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
+use cli::{Command, Exit, Flag, Invocation, Kind, Outcome, err, path_of};
+
 use super::snapshot::Format;
-use crate::cli::{Command, Exit, Flag, Invocation, Kind, Outcome, err, path_of};
 use crate::database::{lock_wait, open};
 use crate::inspect::{KeyQuery, Output, Wanted, entries, history, snapshots, space, typed_key, value};
 use crate::locate::{self, FileKind};

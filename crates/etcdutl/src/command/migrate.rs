@@ -7,16 +7,16 @@ use api::raftpb::EntryType;
 use api::version::{Minor, SERVER};
 use bolt::{Batch, Db, Op};
 use bytes::Bytes;
+use cli::json::Writer;
+use cli::progress::Busy;
+use cli::{Command, Exit, Flag, Invocation, Outcome, out, parse_int};
 use etcdserver::Config;
 use mvcc::schema::{self, Bucket, Detected, StorageVersion};
 use prost::Message;
 
-use crate::cli::{Command, Exit, Flag, Invocation, Outcome, out, parse_int};
 use crate::database::{disk, lock_wait, open};
-use crate::json::Writer;
 use crate::locate;
 use crate::log::{Value, info, line};
-use crate::progress::Busy;
 
 pub(super) static COMMAND: Command = Command {
     name: "migrate",

@@ -14,7 +14,7 @@ pub use crate::copy::copy_member;
 pub use defrag::defrag_dir;
 pub use snapshot::{RESTORE, STATUS, restore_request};
 
-use crate::cli::{Command, Flag, Kind, Tool};
+use cli::{Command, Flag, Kind, Tool};
 
 /// `etcdutl` as a table of commands.
 pub static TOOL: Tool =

@@ -4,10 +4,10 @@ use std::fmt::Write;
 use std::io::{BufRead, Read};
 use std::path::{Path, PathBuf};
 
+use cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Kind, Outcome, err, out, path_of};
 use etcdserver::Config;
 
 use super::check::{WAL_DIR, findings_text, optional, read_directory};
-use crate::cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Kind, Outcome, err, out, path_of};
 use crate::recovery::{
     self, Destination, Diagnosis, Directory, Identity, Loss, Membership, Plan, PlanOptions, Remedy, Step,
     quorum_loss_steps, quoted,

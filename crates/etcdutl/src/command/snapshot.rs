@@ -3,16 +3,16 @@
 use std::path::{Path, PathBuf};
 
 use api::url;
+use cli::json::Writer;
+use cli::table;
+use cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Kind, Outcome, out, path_of};
 use etcdserver::Config;
+use gotext::quantity;
 use mvcc::Store;
 use mvcc::schema::{self, Bucket};
 
-use crate::cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Kind, Outcome, out, path_of};
 use crate::database::{exists, lock_wait, open};
-use crate::json::Writer;
 use crate::restore::{Request, latest_revision, restore};
-use crate::table;
-use gotext::quantity;
 
 pub(super) static COMMAND: Command = Command {
     name: "snapshot",
@@ -175,7 +175,7 @@ fn run_status(invocation: &Invocation) -> Outcome {
             let mut object = Writer::object();
             object.field("hash", status.hash).field("revision", status.revision);
             object.field("totalKey", status.keys).field("totalSize", status.size);
-            object.field("version", crate::json::quoted(&status.version));
+            object.field("version", cli::json::quoted(&status.version));
             out(object.end() + "\n")
         }
         Format::Fields => out(format!(

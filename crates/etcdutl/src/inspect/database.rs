@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use api::mvccpb::KeyValue;
 use bytes::Bytes;
+use cli::json::{Writer, base64, quoted};
+use cli::{Exit, Outcome, out};
+use gotext::quantity;
+use gotext::{quote, unquote};
 use mvcc::Revision;
 use mvcc::schema::{self, Bucket};
 use prost::Message;
 
 use super::{Output, object};
-use crate::cli::{Exit, Outcome, out};
-use crate::json::{Writer, base64, quoted};
-use gotext::quantity;
-use gotext::{quote, unquote};
 
 /// How much is shown.
 #[derive(Clone, Copy, Debug)]

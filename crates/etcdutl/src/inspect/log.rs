@@ -6,15 +6,15 @@ use api::etcdserverpb as pb;
 use api::etcdserverpb::request_op::Request as Operation;
 use api::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, HardState};
 use api::walpb;
+use cli::json::Writer;
+use cli::{Exit, Outcome, out};
+use gotext::quote;
 use prost::Message;
 use wal::decoder::{Decoder, Fault, Frame};
 use wal::record::Kind;
 
 use super::Output;
-use crate::cli::{Exit, Outcome, out};
-use crate::json::Writer;
 use crate::target::failed;
-use gotext::quote;
 
 /// Prints up to `limit` entries from index `from` on, and the other records between them.
 pub(crate) fn entries(files: &[PathBuf], from: u64, limit: usize, output: Output) -> Outcome {

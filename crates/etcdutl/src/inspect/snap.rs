@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use api::raftpb::SnapshotMetadata;
+use cli::json::{Writer, quoted};
+use cli::{Exit, Outcome, out};
 
 use super::Output;
-use crate::cli::{Exit, Outcome, out};
 use crate::database::disk;
-use crate::json::{Writer, quoted};
 
 /// Prints every readable file, and then fails if there were others.
 pub(crate) fn snapshots(files: &[PathBuf], output: Output) -> Outcome {

@@ -3,13 +3,14 @@
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use cli::text::date_and_time;
 use etcdserver::Config;
 use etcdserver::membership::Member;
+use gotext::for_shell;
 
 use super::base::Origin;
 use super::write::DEFAULT_BUMP;
 use super::{Directory, Loss, Membership, Plan};
-use crate::text::{date_and_time, for_shell};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bolt::{Db, View};
+use cli::Exit;
 use disk::Disk;
 use disk::mem::MemDisk;
 
 use super::database::{self, Condition, Database};
 use super::{Diagnosis, Directory, Loss, align, salvage};
-use crate::cli::Exit;
 use crate::database::disk;
 
 /// A scratch database that may grow beyond this size is a temporary file instead of memory.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use api::authpb;
 use api::etcdserverpb as pb;
 use bolt::View;
+use cli::Exit;
 use etcdserver::apply::policy::field;
 use etcdserver::apply::request::Envelope;
 use mvcc::schema::Bucket;
@@ -15,7 +16,6 @@ use super::base::Base;
 use super::database::{self, Database, Record};
 use super::replay::{self, ReplayOptions};
 use super::{Directory, align};
-use crate::cli::Exit;
 
 /// A WAL with more bytes of entries is not replayed for a comparison, because that happens in memory.
 const REBUILD_BYTES_MAX: usize = 512 << 20;

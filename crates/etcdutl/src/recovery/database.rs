@@ -6,13 +6,13 @@ use std::path::Path;
 use api::authpb;
 use bolt::View;
 use bytes::Bytes;
+use cli::Exit;
 use etcdserver::membership::Cluster;
 use mvcc::schema::{self, Bucket};
 use mvcc::{KeyValue, RangeEnd, Revision, Store};
 use prost::Message;
 
 use super::directory::Position;
-use crate::cli::Exit;
 use crate::database::disk;
 use crate::target::failed;
 

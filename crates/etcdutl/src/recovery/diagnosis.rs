@@ -1,14 +1,14 @@
 //! The findings about a data directory.
 
+use cli::Exit;
+use cli::progress::Busy;
 use etcdserver::membership::Member;
 use wal::salvage::End;
 
 use super::database::Condition;
 use super::start::{self, Failure, Start};
 use super::{Directory, compare};
-use crate::cli::Exit;
 use crate::database::disk;
-use crate::progress::Busy;
 
 /// Declares the kinds together with their ids, so that no kind can be missing from the list that tests go by.
 macro_rules! kinds {

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use api::etcdserverpb::Metadata;
+use cli::Exit;
+use cli::progress::Busy;
 use disk::{File, LockKind, OpenMode};
 use etcdserver::Config;
 use etcdserver::apply::policy::field;
@@ -13,10 +15,8 @@ use wal::salvage::Salvage;
 
 use super::database::{self, Condition};
 use super::replay::requests;
-use crate::cli::Exit;
 use crate::database::{disk, exists, is_in_use, open};
 use crate::locate::member_dir;
-use crate::progress::Busy;
 use crate::target::failed;
 
 /// A place in the raft log. The order is raft's: of two logs, the one with the greater end is more complete.

@@ -4,6 +4,8 @@ use std::path::Path;
 
 use api::etcdserverpb as pb;
 use bytes::Bytes;
+use cli::Exit;
+use cli::progress::Busy;
 use etcdserver::apply::policy::field;
 use etcdserver::membership::{Member, V2Membership};
 use mvcc::schema::{self, Bucket, StorageVersion};
@@ -14,9 +16,7 @@ use super::base::{self, Base, Origin};
 use super::database::{count_keys, has_auth};
 use super::replay::{self, ReplayOptions, Replayed, Schedule, requests};
 use super::{Diagnosis, Directory, Loss};
-use crate::cli::Exit;
 use crate::database::disk;
-use crate::progress::Busy;
 
 /// A compaction request for a higher revision was a client's mistake, and says nothing about the store.
 const PLAUSIBLE_REVISION_MAX: i64 = 1 << 46;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use api::error::ErrorCode;
 use api::raftpb;
 use bolt::{Db, View};
+use cli::Exit;
 use disk::Disk;
 use etcdserver::apply::policy::field;
 use etcdserver::apply::request::{Envelope, Op, Txn};
@@ -22,7 +23,6 @@ use wal::salvage::{FoundEntry, Salvage};
 use super::base::{Base, scratch};
 use super::database::cluster_of;
 use super::{Directory, Loss};
-use crate::cli::Exit;
 
 /// The changes of a replay stay in memory until they are written.
 const REPLAY_BYTES_MAX: usize = 8 << 30;

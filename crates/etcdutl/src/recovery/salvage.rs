@@ -10,6 +10,7 @@ use bolt::bulk::BulkWriter;
 use bolt::salvage::{Buckets, PartialBucket, Salvage};
 use bolt::{Batch, Db, Op};
 use bytes::Bytes;
+use cli::Exit;
 use mvcc::Revision;
 use mvcc::schema::{self, Bucket};
 
@@ -18,7 +19,6 @@ use super::base::{Base, Origin, scratch};
 use super::database::{self, Continuity, Record};
 use super::refill::{self, Salvaged};
 use super::{Directory, Loss};
-use crate::cli::Exit;
 use crate::database::disk;
 
 /// The number of records that an unreadable place is assumed to have held, where revisions do not tell.

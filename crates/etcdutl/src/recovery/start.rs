@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use cli::Exit;
+use cli::progress::Busy;
 use disk::Disk;
 use etcdserver::apply::{Applier, Settings};
 use etcdserver::bootstrap::{self, StorageOptions};
@@ -10,8 +12,6 @@ use etcdserver::raft::Node;
 use etcdserver::{Config, Now};
 
 use super::overlay::Overlay;
-use crate::cli::Exit;
-use crate::progress::Busy;
 
 /// What a start would do.
 pub(super) enum Start {

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use api::raftpb::HardState;
+use cli::Exit;
+use cli::progress::Busy;
 use etcdserver::Config;
 use etcdserver::bootstrap::{Founding, check_founding};
 use prost::Message;
@@ -14,10 +16,8 @@ use wal::{EncodedEntry, Wal};
 
 use super::advice::timestamp;
 use super::{Directory, Plan};
-use crate::cli::Exit;
 use crate::database::disk;
 use crate::ownership::{Owner, set_owner_recursively};
-use crate::progress::Busy;
 use crate::target::{Target, check_free, failed};
 
 /// What the documentation of etcd suggests for Kubernetes: more than a week of writes at 1,500 per second.

@@ -4,13 +4,14 @@ use std::io::Read;
 use std::path::Path;
 use std::time::Duration;
 
-use etcdutl::cli::{Exit, Invocation};
-use etcdutl::text::for_shell;
+use backup::encryption::{Identities, Recipients};
+use backup::policy::{Policy, Request, Retention};
+use backup::{Keep, duration};
+use cli::{Exit, Invocation};
+use gotext::for_shell;
 
-use crate::backup::encryption::{Identities, Recipients};
-use crate::backup::policy::{Policy, Request, Retention};
-use crate::backup::s3::settings::FLAGS as S3_FLAGS;
-use crate::backup::{Keep, duration};
+use super::exit;
+use super::s3::FLAGS as S3_FLAGS;
 use crate::global::file;
 
 /// Commands of other backup tools, which users try here.
@@ -138,7 +139,7 @@ fn recipients(invocation: &Invocation) -> Result<Option<Recipients>, Exit> {
 pub(super) fn identities(invocation: &Invocation) -> Result<Identities, Exit> {
     let mut identities = Identities::default();
     for path in invocation.texts("identity") {
-        identities.add_file(Path::new(&path))?;
+        identities.add_file(Path::new(&path)).map_err(exit)?;
     }
     Ok(identities)
 }

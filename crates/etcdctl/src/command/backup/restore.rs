@@ -2,16 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
-use etcdutl::cli::{Command, Exit, Flag, Invocation, Outcome, err, out};
+use backup::restore::counted;
+use backup::restore::data_dir::{self, AuthPolicy, Contents};
+use backup::restore::reader::Reader;
+use backup::restore::replay::Replayed;
+use backup::restore::target::{self, Wanted};
+use backup::restore::time::{self, precise};
+use cli::{Command, Exit, Flag, Invocation, Outcome, err, out};
 use etcdutl::command::{RESTORE as RESTORE_SNAPSHOT, restore_request};
 
-use super::{existing, restore_keys};
-use crate::backup::restore::counted;
-use crate::backup::restore::data_dir::{self, AuthPolicy, Contents};
-use crate::backup::restore::reader::Reader;
-use crate::backup::restore::replay::Replayed;
-use crate::backup::restore::target::{self, Wanted};
-use crate::backup::restore::time::{self, precise};
+use super::{existing, exit, restore_keys};
 
 pub(super) static COMMAND: Command = Command {
     name: "restore",
@@ -110,16 +110,18 @@ fn restore_data_dir(invocation: &Invocation) -> Outcome {
     // The file system of the data directory is the one most likely to have space for a database.
     let data_dir = std::path::absolute(&config.data_dir).map_err(Exit::error)?;
     let parent = data_dir.ancestors().skip(1).find(|parent| parent.is_dir());
-    let mut reader = Reader::new(store, parent.unwrap_or(&std::env::temp_dir()))?;
+    let mut reader = Reader::new(store, parent.unwrap_or(&std::env::temp_dir())).map_err(exit)?;
     reader.skips_snapshot_checksums = request.skip_check;
-    let timelines = reader.timelines()?;
-    let target = target::select(&reader, target::filter(&timelines, timeline_flag(invocation))?, wanted)?;
+    let timelines = reader.timelines().map_err(exit)?;
+    let target =
+        target::select(&reader, target::filter(&timelines, timeline_flag(invocation)).map_err(exit)?, wanted)
+            .map_err(exit)?;
     let policy = if invocation.switch("allow-auth-disabled") {
         AuthPolicy::AllowDisabled
     } else {
         AuthPolicy::KeepEnabled
     };
-    let restored = data_dir::restore(&reader, target, &request, policy)?;
+    let restored = data_dir::restore(&reader, target, &request, policy).map_err(exit)?;
     out(summary(&restored, &config.data_dir, config.initial_cluster.len()))
 }
 

@@ -5,24 +5,22 @@
 use std::fmt::Write;
 use std::io::{BufRead, Read};
 
-use etcdutl::cli::{BAD_FEATURE, Exit, Invocation, Outcome, err, out};
+use backup::restore::apply::{Applied, Rejection, apply};
+use backup::restore::deletions::{Deletion, Deletions};
+use backup::restore::diff::{Action, Cluster, Diff, Difference, ExistingKeys, PREVIEW_BYTES, Selection};
+use backup::restore::reader::{Reader, Timeline};
+use backup::restore::target::{self, Wanted};
+use backup::restore::time::precise;
+use backup::restore::{counted, replay, revisions, warn};
+use cli::table;
+use cli::{BAD_FEATURE, Exit, Invocation, Outcome, err, out};
 use etcdutl::snapshot_db::SnapshotDb;
-use etcdutl::table;
-use etcdutl::text::for_shell;
+use gotext::for_shell;
 use gotext::quantity;
 use gotext::quote;
 
-use super::existing;
 use super::restore::{timeline_flag, wanted};
-use crate::backup::restore::apply::{Applied, Rejection, apply};
-use crate::backup::restore::deletions::{Deletion, Deletions};
-use crate::backup::restore::diff::{
-    Action, Cluster, Diff, Difference, ExistingKeys, PREVIEW_BYTES, Selection,
-};
-use crate::backup::restore::reader::{Reader, Timeline};
-use crate::backup::restore::target::{self, Wanted};
-use crate::backup::restore::time::precise;
-use crate::backup::restore::{counted, replay, revisions, warn};
+use super::{existing, exit};
 use crate::global::{Session, block_on};
 use crate::print::Format;
 
@@ -70,10 +68,12 @@ fn scope(prefix: &[u8]) -> String {
 }
 
 fn load(invocation: &Invocation, prefix: &[u8], wanted: Wanted) -> Result<Source, Exit> {
-    let reader = Reader::new(existing(invocation)?, &std::env::temp_dir())?;
-    let timelines = reader.timelines()?;
-    let target = target::select(&reader, target::filter(&timelines, timeline_flag(invocation))?, wanted)?;
-    let replayed = replay::into_scratch(&reader, target)?;
+    let reader = Reader::new(existing(invocation)?, &std::env::temp_dir()).map_err(exit)?;
+    let timelines = reader.timelines().map_err(exit)?;
+    let target =
+        target::select(&reader, target::filter(&timelines, timeline_flag(invocation)).map_err(exit)?, wanted)
+            .map_err(exit)?;
+    let replayed = replay::into_scratch(&reader, target).map_err(exit)?;
     let description = format!("revision {} ({})", replayed.revision, replayed.origin);
     let keys = replayed.output.keys(prefix)?;
     if keys.is_empty() {
@@ -101,7 +101,7 @@ async fn restore(session: &Session, source: &Source) -> Outcome {
     let client = session.connect(config).await?;
     let cluster = Cluster { client: &client, timeout: invocation.duration("command-timeout") };
     let existing = if invocation.switch("overwrite") { ExistingKeys::Overwrite } else { ExistingKeys::Keep };
-    let diff = Diff::new(cluster, selection, existing).await?;
+    let diff = Diff::new(cluster, selection, existing).await.map_err(exit)?;
     out(format!(
         "Keys {} at {}, compared with the cluster:\n",
         scope(&selection.prefix),
@@ -206,7 +206,7 @@ fn report(applied: Applied<'_>, source: &str) -> Outcome {
     let keys = counted(created + overwritten, "key");
     out(format!("Restored {keys} from {source}: {created} created, {overwritten} overwritten\n"))?;
     if let Some(failure) = failure {
-        return Err(failure);
+        return Err(exit(failure));
     }
     match rejected.iter().filter(|(_, rejection)| *rejection != Rejection::LeaseExpired).count() {
         0 => Ok(()),
@@ -218,9 +218,9 @@ fn report(applied: Applied<'_>, source: &str) -> Outcome {
 }
 
 fn list_deletions(invocation: &Invocation, prefix: &[u8]) -> Outcome {
-    let reader = Reader::new(existing(invocation)?, &std::env::temp_dir())?;
-    let timelines = reader.timelines()?;
-    let candidates = target::filter(&timelines, timeline_flag(invocation))?;
+    let reader = Reader::new(existing(invocation)?, &std::env::temp_dir()).map_err(exit)?;
+    let timelines = reader.timelines().map_err(exit)?;
+    let candidates = target::filter(&timelines, timeline_flag(invocation)).map_err(exit)?;
     let timeline = candidates.last().expect("there is a timeline");
     let found = Deletions::find(&reader, timeline, prefix);
     let (name, listed) = (&timeline.life.name, found.listed());
@@ -261,8 +261,8 @@ fn list_deletions(invocation: &Invocation, prefix: &[u8]) -> Outcome {
             out(format!("To restore the newest state that it has now:\n  {command}\n"))
         }
         Ok(false) => out(format!("Its newest state has no keys {}.\n", scope(prefix))),
-        Err(exit) => {
-            warn(&exit.message.unwrap_or_default());
+        Err(error) => {
+            warn(&error.to_string());
             Ok(())
         }
     }
@@ -284,7 +284,12 @@ fn search_scope(found: &Deletions, searched: &Timeline, all: &[Timeline]) -> Str
 }
 
 /// Whether a restore of this revision would find any keys.
-fn has_keys(reader: &Reader, timeline: &Timeline, revision: i64, prefix: &[u8]) -> Result<bool, Exit> {
+fn has_keys(
+    reader: &Reader,
+    timeline: &Timeline,
+    revision: i64,
+    prefix: &[u8],
+) -> Result<bool, backup::Error> {
     let target = target::select(reader, std::slice::from_ref(timeline), Wanted::Revision(revision))?;
     Ok(!replay::into_scratch(reader, target)?.output.keys(prefix)?.is_empty())
 }
@@ -300,7 +305,7 @@ fn restore_command(invocation: &Invocation, timeline: Option<&Timeline>, revisio
         let value = invocation.text(flag.name);
         // etcdctl prompts for the password that is left out here.
         let value = if flag.name == "user" { value.split(':').next().unwrap_or(value) } else { value };
-        let is_switch = flag.kind == etcdutl::cli::Kind::Bool && value == "true";
+        let is_switch = flag.kind == cli::Kind::Bool && value == "true";
         words.push(if is_switch { format!("--{}", flag.name) } else { format!("--{}={value}", flag.name) });
     }
     words.extend(timeline.map(|timeline| format!("--timeline={}", timeline.life.name)));

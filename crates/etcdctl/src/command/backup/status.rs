@@ -3,14 +3,14 @@
 use std::fmt;
 use std::time::Duration;
 
-use etcdutl::cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Outcome, out};
+use backup::encryption::Recipients;
+use backup::past::{RestorableRange, shown};
+use backup::status::{RecoveryPoint, Status, Timeline, now};
+use backup::{Error, duration};
+use cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Outcome, out};
 use serde_json::{Value, json};
 
 use super::flags::positive_duration;
-use crate::backup::encryption::Recipients;
-use crate::backup::past::{RestorableRange, shown};
-use crate::backup::status::{RecoveryPoint, Status, Timeline, now};
-use crate::backup::{NO_BACKUP, duration};
 use crate::global::{block_on, take_environment};
 
 pub(super) static COMMAND: Command = Command {
@@ -42,7 +42,7 @@ enum Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Failure::NoBackup => formatter.write_str(NO_BACKUP),
+            Failure::NoBackup => Error::NoBackup.fmt(formatter),
             Failure::NothingRestorable => {
                 formatter.write_str("the repository has no full snapshot to restore")
             }
@@ -84,7 +84,7 @@ fn run(invocation: &Invocation) -> Outcome {
         invocation.is_given("max-age").then(|| positive_duration(&invocation, "max-age")).transpose()?;
     let store = super::existing_without_keys(&invocation)?;
     block_on(async {
-        let (status, now) = (Status::read(&store).await?, now());
+        let (status, now) = (Status::read(&store).await.map_err(super::exit)?, now());
         let point = status.recovery_point().map(|(_, point)| point);
         let verdict =
             if status.timelines.is_empty() { Err(Failure::NoBackup) } else { judge(point, max_age, now) };

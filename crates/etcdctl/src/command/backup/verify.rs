@@ -2,14 +2,14 @@
 
 use std::fmt::Write;
 
-use etcdutl::cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Outcome, err, out};
+use backup::Error;
+use backup::restore::reader::Reader;
+use backup::restore::verify::{Report, verify};
+use backup::restore::{counted, revisions, target};
+use cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Outcome, err, out};
 
-use super::existing;
 use super::restore::timeline_flag;
-use crate::backup::NO_BACKUP;
-use crate::backup::restore::reader::Reader;
-use crate::backup::restore::verify::{Report, verify};
-use crate::backup::restore::{counted, revisions, target};
+use super::{existing, exit};
 
 pub(super) static COMMAND: Command = Command {
     name: "verify",
@@ -30,27 +30,27 @@ fn run(invocation: &Invocation) -> Outcome {
             "backup verify supports only -w simple; use its exit code, or `etcdctl backup status -w json`";
         return Err(Exit::new(BAD_FEATURE, text));
     }
-    let reader = Reader::new(existing(invocation)?, &std::env::temp_dir())?;
-    let timelines = reader.timelines()?;
+    let reader = Reader::new(existing(invocation)?, &std::env::temp_dir()).map_err(exit)?;
+    let timelines = reader.timelines().map_err(exit)?;
     let (mut files, mut problems) = (0, 0);
-    let timelines = target::filter(&timelines, timeline_flag(invocation))?;
+    let timelines = target::filter(&timelines, timeline_flag(invocation)).map_err(exit)?;
     for timeline in timelines {
         let life = &timeline.life;
         let (snapshots, changes) =
             (counted(life.full.len(), "full snapshot"), counted(life.changes.len(), "change file"));
         err(&format!("Verifying {snapshots} and {changes}\n"));
-        let report = verify(&reader, timeline)?;
+        let report = verify(&reader, timeline).map_err(exit)?;
         out(format!("timeline {}\n{}", life.name, describe(&report)))?;
         files += report.files;
         problems += report.problems.len();
     }
-    if let Some(problem) = reader.settings_problem()? {
+    if let Some(problem) = reader.settings_problem().map_err(exit)? {
         out(format!("repository\n  problem: {problem}\n"))?;
         problems += 1;
     }
     target::warn_of_emptied_cluster(&reader, timelines);
     match (files, problems) {
-        (0, _) => Err(Exit::error(NO_BACKUP)),
+        (0, _) => Err(exit(Error::NoBackup)),
         (1, 0) => out("1 file is intact\n"),
         (_, 0) => out(format!("{files} files are intact\n")),
         _ => Err(Exit::error(format!(

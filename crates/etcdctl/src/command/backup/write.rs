@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use etcdutl::cli::{Exit, Invocation, Outcome};
+use backup::metrics::Metrics;
+use backup::{Job, keep};
+use cli::{Exit, Invocation, Outcome};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::flags;
-use crate::backup::metrics::Metrics;
-use crate::backup::{Job, keep};
 use crate::command::lock::Signals;
 use crate::global::{Session, block_on};
 
@@ -36,7 +36,7 @@ pub(super) fn run(invocation: &Invocation) -> Outcome {
         };
         let job = Job { client: &client, store: &store, wanted: &wanted, metrics: &metrics, stop: &stop };
         let outcome = tokio::select! {
-            outcome = keep(job) => outcome,
+            outcome = keep(job) => outcome.map_err(super::exit),
             () = deadline => Err(Exit::error("the repository did not respond; the last changes may not be saved")),
         };
         store.abort_uploads().await;

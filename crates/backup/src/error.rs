@@ -1,0 +1,195 @@
+//! Why a backup, a restore or a verification failed.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use gotext::for_shell;
+
+use crate::policy::Conflict;
+use crate::restore::diff::advice;
+
+/// An error of this crate. Its text says what is wrong and, where possible, what to do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Error {
+    /// This URL has another scheme than `s3://`.
+    UnsupportedScheme(String),
+    /// An S3 setting is invalid or missing, as described.
+    BucketSettings(String),
+    /// The requested encryption or retention does not fit the repository.
+    Conflict {
+        /// Its directory or URL.
+        repository: String,
+        /// What does not fit.
+        conflict: Conflict,
+    },
+    /// An identity file cannot be used.
+    Identity {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        cause: String,
+    },
+    /// A private key was given instead of the name of its file.
+    KeyAsFileName,
+    /// No identity decrypts the repository.
+    IdentityMismatch {
+        /// Its directory or URL.
+        repository: String,
+        /// The identity files that were tried.
+        files: Vec<PathBuf>,
+    },
+    /// The requested timeline does not exist.
+    UnknownTimeline {
+        /// The requested name.
+        name: String,
+        /// Lists the timelines that exist.
+        choices: String,
+    },
+    /// A single pass was stopped before it had saved everything.
+    Interrupted,
+    /// The directory or prefix holds no timeline.
+    NoBackup,
+    /// A file or directory cannot be read, decrypted or written.
+    Storage {
+        /// Its path or URL.
+        path: String,
+        /// What failed.
+        cause: String,
+    },
+    /// The directory of a timeline has vanished, as it does when its volume is unmounted.
+    TimelineMissing {
+        /// The directory that should contain it.
+        repository: String,
+        /// Its name.
+        timeline: String,
+    },
+    /// A file cannot be encrypted, for this reason.
+    Encryption(String),
+    /// A request to the cluster failed.
+    Request(client::Error),
+    /// The cluster did not deliver what was requested.
+    Disrupted(Disruption),
+    /// A restore into a cluster failed before it wrote anything.
+    Compare(client::Error),
+    /// A restore into a cluster failed, and may have written some of the keys.
+    Incomplete(client::Error),
+    /// The request selects no state of the backup, or an uncertain one, as described.
+    Target(String),
+    /// Files that the selected state needs are missing or corrupt, as described.
+    Unrestorable(String),
+    /// Authentication was enabled, but no intact snapshot has the users and roles.
+    AuthNotSaved,
+    /// A database or data directory cannot be read or written, as described.
+    Database(String),
+    /// The thread or runtime for transfers cannot be started, for this reason.
+    Runtime(String),
+}
+
+/// How a cluster failed to deliver changes, keys or a snapshot. Another attempt may succeed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Disruption {
+    /// The client has no endpoint.
+    NoEndpoint,
+    /// The endpoints lead to another cluster than before.
+    OtherCluster,
+    /// The current revision was compacted before it was read.
+    Compacted,
+    /// The member closed the watch.
+    WatchClosed,
+    /// The watch sent nothing although the cluster has later revisions.
+    WatchSilent,
+    /// The snapshot stream ended without data.
+    SnapshotEmpty,
+    /// The snapshot stream timed out.
+    SnapshotStalled,
+    /// The snapshot does not match its checksum.
+    SnapshotCorrupt,
+    /// A transaction returned fewer responses than it had requests.
+    IncompleteResponse,
+}
+
+impl Error {
+    pub(crate) fn storage(path: impl fmt::Display, cause: impl fmt::Display) -> Error {
+        Error::Storage { path: path.to_string(), cause: cause.to_string() }
+    }
+}
+
+/// `etcdutl` describes every failure of a database only by its message.
+impl From<cli::Exit> for Error {
+    fn from(exit: cli::Exit) -> Error {
+        Error::Database(exit.message.unwrap_or_default())
+    }
+}
+
+impl std::error::Error for Error {}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::UnsupportedScheme(url) => write!(f, "{url}: a backup goes to a folder or to s3://BUCKET/PREFIX"),
+            Error::Conflict { repository, conflict } => write!(f, "{repository}: {conflict}"),
+            Error::Identity { path, cause } => write!(
+                f,
+                "--identity {}: {cause}; expected the unencrypted file that age-keygen wrote, with an \
+                 AGE-SECRET-KEY line",
+                path.display()
+            ),
+            Error::KeyAsFileName => f.write_str("--identity takes the name of a file, not the private key itself"),
+            Error::IdentityMismatch { repository, files } if files.is_empty() => {
+                write!(f, "{repository} is encrypted; pass the file with its private key as --identity FILE")
+            }
+            Error::IdentityMismatch { repository, files } => write!(
+                f,
+                "{repository} is not encrypted to the identity in {}; `etcdctl backup status {}` lists its recipients",
+                files.iter().map(|file| file.to_string_lossy()).collect::<Vec<_>>().join(" or "),
+                for_shell(repository)
+            ),
+            Error::UnknownTimeline { name, choices } => write!(f, "the backup has no timeline {name:?}. {choices}"),
+            Error::Interrupted => f.write_str("interrupted before the backup was complete"),
+            Error::NoBackup => f.write_str("there is no backup here; check the path"),
+            Error::Storage { path, cause } => write!(f, "{path}: {cause}"),
+            Error::TimelineMissing { repository, timeline } => write!(
+                f,
+                "{repository}: the timeline {timeline} is missing: mount its volume again, or restart the backup to \
+                 start a new timeline there"
+            ),
+            Error::Encryption(cause) => write!(f, "encryption failed: {cause}"),
+            Error::Request(error) => error.fmt(f),
+            Error::Disrupted(disruption) => disruption.fmt(f),
+            Error::Compare(error) => {
+                write!(f, "cannot read from the cluster, and nothing was changed: {error}{}", advice(error))
+            }
+            Error::Incomplete(error) => write!(
+                f,
+                "the restore is incomplete: {error}{}. Run the command again to restore the remaining keys",
+                advice(error)
+            ),
+            Error::AuthNotSaved => f.write_str(
+                "authentication was enabled in the cluster, but the backup has no intact full snapshot with its \
+                 users and roles. To restore the keys with authentication disabled, use --allow-auth-disabled",
+            ),
+            Error::Runtime(cause) => write!(f, "start the runtime: {cause}"),
+            Error::BucketSettings(text) | Error::Target(text) | Error::Unrestorable(text) | Error::Database(text) => {
+                f.write_str(text)
+            }
+        }
+    }
+}
+
+impl fmt::Display for Disruption {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Disruption::NoEndpoint => "no endpoint is configured",
+            Disruption::OtherCluster => "the endpoints now belong to another cluster",
+            Disruption::Compacted => "the cluster was compacted while the backup was starting",
+            Disruption::WatchClosed => "the member closed the watch",
+            Disruption::WatchSilent => "the member did not send the changes since the last backup",
+            Disruption::SnapshotEmpty => "the member sent an empty snapshot",
+            Disruption::SnapshotStalled => "the member stopped sending its database",
+            Disruption::SnapshotCorrupt => {
+                "the snapshot is damaged: its checksum does not match; save it again"
+            }
+            Disruption::IncompleteResponse => "the cluster returned an incomplete transaction response",
+        })
+    }
+}

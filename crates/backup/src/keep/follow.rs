@@ -1,0 +1,290 @@
+//! The writer's loop for one connection: receives changes, polls the cluster, starts snapshots, and drains on a signal.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, Interval, MissedTickBehavior, sleep_until, timeout};
+
+use super::{Backup, Buffer, End, Task};
+use crate::Error;
+use crate::auth::{self, Method};
+use crate::changes::Change;
+use crate::checkpoint::AuthState;
+use crate::feed::{Feed, Told, now};
+use crate::log::{Recurring, log};
+use crate::probe::{Observation, Pace, observe};
+use crate::status::RecoveryPoint;
+
+/// Buffered changes are written as soon as they exceed this size.
+const BYTES_MAX: usize = 16 << 20;
+/// The cluster is polled at the flush interval, within these bounds.
+const POLL_MIN: Duration = Duration::from_secs(1);
+const POLL_MAX: Duration = Duration::from_secs(30);
+/// The interval of checkpoints while change files show the progress, and of enumerating users and roles.
+const SLOW_POLL: Duration = Duration::from_secs(60);
+/// Time between two checks that the watched member follows the cluster.
+const PACE_EVERY: Duration = Duration::from_secs(120);
+/// After a signal: the time for the last poll, for a full snapshot, and for the remaining changes.
+const LAST_POLL_WAIT: Duration = Duration::from_secs(1);
+const SNAPSHOT_GRACE: Duration = Duration::from_secs(2);
+const CHANGES_GRACE: Duration = Duration::from_secs(5);
+
+/// The state of one connection.
+pub(super) struct Follower<'b, 'a> {
+    backup: &'b mut Backup<'a>,
+    feed: Feed,
+    buffer: Buffer,
+    /// The last revision that was received.
+    revision: i64,
+    /// The revision of the cluster at the last poll.
+    cluster_revision: i64,
+    /// The oldest poll whose revision is not restorable yet.
+    unconfirmed: Option<RecoveryPoint>,
+    /// When a poll last wrote the checkpoint.
+    checkpointed: Option<Instant>,
+    method: Method,
+    auth_polled: Instant,
+    auth_polls: Recurring,
+    poll: Option<Task<'a, Observation>>,
+    pace: Pace,
+    pace_at: Instant,
+    snapshot_at: Instant,
+    /// When the signal arrived.
+    stopped_at: Option<Instant>,
+}
+
+fn interval(period: Duration) -> Interval {
+    let mut interval = tokio::time::interval_at(Instant::now() + period, period);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    interval
+}
+
+/// Waits for a task; forever if there is none.
+async fn finished<T>(task: &mut Option<Task<'_, T>>) -> T {
+    match task {
+        Some(task) => task.await,
+        None => std::future::pending().await,
+    }
+}
+
+impl<'b, 'a> Follower<'b, 'a> {
+    pub(super) fn new(backup: &'b mut Backup<'a>, feed: Feed, method: Method, revision: i64) -> Self {
+        let start = Instant::now();
+        Follower {
+            backup,
+            feed,
+            buffer: Buffer::default(),
+            revision,
+            cluster_revision: 0,
+            unconfirmed: None,
+            checkpointed: None,
+            method,
+            auth_polled: start,
+            auth_polls: Recurring::default(),
+            poll: None,
+            pace: Pace { told: revision, present: revision },
+            pace_at: start + PACE_EVERY,
+            snapshot_at: start,
+            stopped_at: None,
+        }
+    }
+
+    /// `changes` and `observation` are what was received while the connection was set up.
+    pub(super) async fn follow(
+        mut self,
+        changes: Vec<Change>,
+        observation: Observation,
+    ) -> Result<End, Error> {
+        // Written at once, because the files decide whether a snapshot is due.
+        self.buffer.extend(changes);
+        self.flush().await?;
+        self.observed(observation).await;
+        let end = self.run().await;
+        self.flush().await?;
+        if matches!(end, Ok(End::Complete | End::Stopped)) {
+            self.backup.save_checkpoint().await;
+        }
+        end
+    }
+
+    async fn run(&mut self) -> Result<End, Error> {
+        let job = self.backup.job;
+        let mut flushes = interval(job.wanted.flush_every);
+        let mut polls = interval(job.wanted.flush_every.clamp(POLL_MIN, POLL_MAX));
+        loop {
+            if let Some(end) = self.advance().await? {
+                return Ok(end);
+            }
+            let is_open_ended = !job.wanted.once && self.stopped_at.is_none();
+            let has_snapshot = self.backup.snapshot.is_some();
+            let grace = if has_snapshot { SNAPSHOT_GRACE } else { CHANGES_GRACE };
+            let wake_at = self.stopped_at.map_or(self.snapshot_at, |at| at + grace);
+            tokio::select! {
+                told = self.feed.next() => match told {
+                    Ok(Told::Changes(changes, term)) => self.received(changes, term).await?,
+                    Ok(Told::Compacted(_)) => return Ok(self.disconnected("the watch fell behind a compaction")),
+                    Err(error) => return Ok(self.disconnected(&error.to_string())),
+                },
+                _ = flushes.tick() => self.flush().await?,
+                // A single pass polls only to notice a stalled watch, and keeps its target.
+                _ = polls.tick(), if self.poll.is_none() && self.stopped_at.is_none() => self.begin_poll()?,
+                observation = finished(&mut self.poll) => {
+                    self.poll = None;
+                    if self.is_stalled(&observation) {
+                        return Ok(self.disconnected("the watched member sends no changes although the cluster has some"));
+                    }
+                    if is_open_ended {
+                        self.observed(observation).await;
+                    }
+                }
+                result = finished(&mut self.backup.snapshot) => {
+                    self.backup.end_snapshot(result).await?;
+                    self.flush().await?;
+                    // With a short interval the next snapshot would already be due, and the pass would never end.
+                    if job.wanted.once {
+                        self.backup.schedule.skip_periodic();
+                    }
+                    self.reschedule();
+                }
+                () = sleep_until(wake_at), if !has_snapshot || self.stopped_at.is_some() => {}
+                () = job.stopped(), if self.stopped_at.is_none() => self.begin_stop().await?,
+            }
+        }
+    }
+
+    /// Starts or cancels a snapshot as time requires, and decides whether the loop is done.
+    async fn advance(&mut self) -> Result<Option<End>, Error> {
+        let has_passed = |grace| self.stopped_at.is_some_and(|at: Instant| at.elapsed() >= grace);
+        let (is_late_for_snapshot, is_late) = (has_passed(SNAPSHOT_GRACE), has_passed(CHANGES_GRACE));
+        if is_late_for_snapshot && self.backup.snapshot.is_some() {
+            self.backup.cancel_snapshot().await;
+            self.reschedule();
+        }
+        let is_due = self.snapshot_at <= Instant::now();
+        if is_due && !is_late_for_snapshot && self.backup.snapshot.is_none() {
+            self.backup.begin_snapshot()?;
+        }
+        let is_ending = self.backup.job.wanted.once || self.stopped_at.is_some();
+        if is_ending && self.backup.snapshot.is_none() && self.revision >= self.cluster_revision {
+            return Ok(Some(if is_due { End::Stopped } else { End::Complete }));
+        }
+        Ok(is_late.then_some(End::Stopped))
+    }
+
+    fn disconnected(&self, why: &str) -> End {
+        if self.stopped_at.is_some() {
+            return End::Stopped;
+        }
+        self.backup.job.report(&format!("{why}; reconnecting"));
+        End::Disconnected
+    }
+
+    async fn received(&mut self, changes: Vec<Change>, term: u64) -> Result<(), Error> {
+        self.backup.term = self.backup.term.max(term);
+        self.revision = changes.last().map_or(self.revision, Change::revision);
+        self.buffer.extend(changes);
+        if self.buffer.len() > BYTES_MAX { self.flush().await } else { Ok(()) }
+    }
+
+    async fn flush(&mut self) -> Result<(), Error> {
+        self.backup.flush(&mut self.buffer).await?;
+        self.confirm();
+        Ok(())
+    }
+
+    /// Saves what was received, then learns what else the cluster acknowledged before the signal.
+    async fn begin_stop(&mut self) -> Result<(), Error> {
+        self.stopped_at = Some(Instant::now());
+        self.poll = None;
+        self.flush().await?;
+        match timeout(LAST_POLL_WAIT, observe(self.backup.job.client, Some(self.method))).await {
+            Ok(observation) => self.observed(observation).await,
+            Err(_) => log("the cluster did not respond; it may have changes that were not received"),
+        }
+        Ok(())
+    }
+
+    fn begin_poll(&mut self) -> Result<(), Error> {
+        // On an idle cluster no write would notice an unmounted volume.
+        self.backup.must_have_files()?;
+        let job = self.backup.job;
+        let is_due = self.method == Method::Status || self.auth_polled.elapsed() >= SLOW_POLL;
+        let method = (is_due && !job.wanted.once).then_some(self.method);
+        if method.is_some() {
+            self.auth_polled = Instant::now();
+        }
+        self.poll = Some(Box::pin(observe(job.client, method)));
+        Ok(())
+    }
+
+    fn is_stalled(&mut self, observation: &Observation) -> bool {
+        // Without quorum there is nothing to follow.
+        let Ok(header) = &observation.header else { return false };
+        if Instant::now() < self.pace_at {
+            return false;
+        }
+        self.pace_at = Instant::now() + PACE_EVERY;
+        self.pace.is_lost(self.revision, header.revision)
+    }
+
+    async fn observed(&mut self, observation: Observation) {
+        let before = self.backup.checkpoint.clone();
+        // Behind the same address there may be another or a restored cluster, which the watch is about to notice.
+        let is_ours = observation.header.as_ref().ok().is_none_or(|header| {
+            header.cluster_id == self.backup.life.cluster && header.revision >= self.cluster_revision
+        });
+        if let Some(auth) = observation.auth.filter(|_| is_ours) {
+            let auth = auth.map_err(Error::Request);
+            self.auth_polls.report("cannot check for changes of users and roles", auth.as_ref().err());
+            if let Ok(auth) = auth {
+                self.observed_auth(auth);
+            }
+        }
+        if let Some(header) = observation.header.ok().filter(|_| is_ours) {
+            self.cluster_revision = header.revision;
+            self.unconfirmed
+                .get_or_insert(RecoveryPoint { revision: header.revision, time_ms: observation.at });
+            self.confirm();
+        }
+        self.reschedule();
+        self.backup.publish();
+        let checkpoint = &self.backup.checkpoint;
+        // While changes arrive, the names of their files show the progress.
+        let is_idle = checkpoint.time_ms != before.time_ms;
+        let is_old = self.checkpointed.is_none_or(|at| at.elapsed() >= SLOW_POLL);
+        if is_idle || is_old || checkpoint.auth != before.auth {
+            self.checkpointed = Some(Instant::now());
+            self.backup.save_checkpoint().await;
+        }
+    }
+
+    fn observed_auth(&mut self, auth: AuthState) {
+        let checkpoint = &mut self.backup.checkpoint;
+        // A user without the root role may follow the keys, but learns nothing new about users.
+        let is_known = auth == auth::DENIED && checkpoint.auth.is_some_and(|known| known.enabled);
+        if is_known || checkpoint.auth == Some(auth) {
+            return;
+        }
+        if auth == auth::DENIED {
+            log("authentication is enabled, and full snapshots need the root role; pass --user or --cert");
+        } else if checkpoint.auth.is_some() {
+            log("authentication, users or roles changed; a full snapshot will save them");
+        }
+        (checkpoint.auth, checkpoint.auth_since_ms) = (Some(auth), now());
+    }
+
+    /// Moves the checkpoint to the pending poll, if its revision is restorable by now.
+    fn confirm(&mut self) {
+        let restorable = RecoveryPoint::of(&self.backup.life, None).map_or(0, |point| point.revision);
+        let is_mounted = self.backup.must_have_files().is_ok();
+        if let Some(point) = self.unconfirmed.take_if(|point| point.revision <= restorable && is_mounted) {
+            (self.backup.checkpoint.revision, self.backup.checkpoint.time_ms) =
+                (point.revision, point.time_ms);
+            self.backup.publish();
+        }
+    }
+
+    fn reschedule(&mut self) {
+        let backup = &*self.backup;
+        self.snapshot_at = backup.schedule.next(&backup.life, &backup.checkpoint, backup.recipients());
+    }
+}

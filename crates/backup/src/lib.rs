@@ -1,0 +1,251 @@
+//! Continuous backups: full copies of the database, and every change between them.
+//!
+//! Must not know: argument parsing, exit codes, the layout of a database. Log messages, warnings and progress go to
+//! standard error; everything else is returned.
+//!
+//! A "life" is one history of a cluster. For each life, a folder or a bucket holds a directory with two kinds
+//! of files. A file appears only once it is complete, and is never changed:
+//!
+//! ```text
+//! 1798001012000-cdf818194e3a8c32/                            when it was begun, and the cluster
+//!     full-00000000000000004711-1798001013000.db             as `snapshot save` writes it, with at least this revision
+//!     changes-00000000000000004712-00000000000000004790-1798001018000-0000000003.bin
+//!                                                            first and last revision, when, term of raft
+//! ```
+//!
+//! A restored cluster continues from an older revision and so has a different history: it gets a new
+//! directory.
+//!
+//! Reading order: this file (names), `changes.rs` (content), `store.rs` (where they are), `feed.rs` (how changes
+//! arrive), `keep.rs` (the writer's loop, with `resume.rs`, `snapshot.rs` and `retention.rs`), `past.rs` (how a
+//! revision is found in the files), `restore/` (restoring and verifying).
+
+#![allow(clippy::disallowed_methods, reason = "deadlines, and the times in file names")]
+
+mod auth;
+mod changes;
+mod checkpoint;
+pub mod checksum;
+pub mod duration;
+pub mod encryption;
+mod error;
+mod feed;
+mod keep;
+mod log;
+pub mod metrics;
+pub mod past;
+pub mod policy;
+mod probe;
+mod record;
+pub mod restore;
+mod resume;
+mod retention;
+mod s3;
+mod schedule;
+mod snapshot;
+pub mod status;
+mod store;
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+pub use error::{Disruption, Error};
+pub use keep::{Job, Keep, keep};
+pub use s3::{Setting, Settings};
+pub use store::Store;
+
+/// One history of a cluster, and the directory that holds it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Life {
+    /// Name of the directory.
+    pub name: String,
+    /// The cluster ID.
+    pub cluster: u64,
+    /// Full copies, oldest first.
+    pub full: Vec<Full>,
+    /// Changes, in order.
+    pub changes: Vec<Changes>,
+    /// Whether its files are encrypted.
+    pub encrypted: bool,
+}
+
+/// A full copy.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+pub struct Full {
+    /// The copy holds everything up to this revision, and perhaps more.
+    pub revision: i64,
+    /// When the copy was begun, in Unix milliseconds.
+    pub at: i64,
+}
+
+/// Changes in one file.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Changes {
+    /// The first revision.
+    pub first: i64,
+    /// The last revision.
+    pub last: i64,
+    /// When the file was written, in Unix milliseconds.
+    pub at: i64,
+    pub(crate) term: u64,
+}
+
+impl Full {
+    fn name(&self) -> String {
+        format!("full-{:020}-{:013}.db", self.revision, self.at)
+    }
+
+    fn parse(name: &str) -> Option<Full> {
+        let (revision, at) = name.strip_prefix("full-")?.strip_suffix(".db")?.split_once('-')?;
+        Some(Full { revision: revision.parse().ok()?, at: at.parse().ok()? })
+    }
+}
+
+impl Changes {
+    fn name(&self) -> String {
+        format!("changes-{:020}-{:020}-{:013}-{:010}.bin", self.first, self.last, self.at, self.term)
+    }
+
+    fn parse(name: &str) -> Option<Changes> {
+        let mut numbers = name.strip_prefix("changes-")?.strip_suffix(".bin")?.split('-');
+        let changes = Changes {
+            first: numbers.next()?.parse().ok()?,
+            last: numbers.next()?.parse().ok()?,
+            at: numbers.next()?.parse().ok()?,
+            term: numbers.next()?.parse().ok()?,
+        };
+        (numbers.next().is_none() && changes.first <= changes.last).then_some(changes)
+    }
+}
+
+impl Life {
+    fn new(at: i64, cluster: u64) -> Life {
+        Life { name: format!("{at:013}-{cluster:016x}"), cluster, ..Life::default() }
+    }
+
+    /// When it was begun, as its name says.
+    fn begun(&self) -> i64 {
+        life_of(&self.name).map_or(0, |(begun, _)| begun)
+    }
+
+    /// When its newest file was written.
+    fn written(&self) -> i64 {
+        let full = self.full.iter().map(|full| full.at);
+        full.chain(self.changes.iter().map(|changes| changes.at)).max().unwrap_or(0)
+    }
+
+    fn path(&self, file: &str) -> String {
+        let suffix = if self.encrypted { encryption::SUFFIX } else { "" };
+        format!("{}/{file}{suffix}", self.name)
+    }
+
+    /// Paths of all its files in the store.
+    pub(crate) fn files(&self) -> Vec<String> {
+        let names = self.full.iter().map(Full::name).chain(self.changes.iter().map(Changes::name));
+        names.map(|name| self.path(&name)).collect()
+    }
+
+    /// The revision up to which it has followed the cluster: changes continue after it.
+    pub(crate) fn followed(&self) -> i64 {
+        let last = self.changes.iter().map(|changes| changes.last).max();
+        last.or(self.full.iter().map(|full| full.revision).max()).unwrap_or(0)
+    }
+
+    /// The newest revision that it is certain to hold.
+    pub(crate) fn last(&self) -> i64 {
+        let full = self.full.iter().map(|full| full.revision).max();
+        full.max(self.changes.iter().map(|changes| changes.last).max()).unwrap_or(0)
+    }
+}
+
+/// What the name of a life's directory says: when it was begun, and the id of the cluster.
+fn life_of(directory: &str) -> Option<(i64, u64)> {
+    let (begun, cluster) = directory.split_once('-')?;
+    Some((begun.parse().ok()?, u64::from_str_radix(cluster, 16).ok()?))
+}
+
+/// All lives that have files, oldest first. Files that do not belong to a backup are ignored.
+pub fn lives(names: &[String]) -> Vec<Life> {
+    let mut found: BTreeMap<(&str, bool), Life> = BTreeMap::new();
+    let mut names: Vec<&String> = names.iter().collect();
+    names.sort();
+    for path in names {
+        let Some((directory, file)) = path.split_once('/') else { continue };
+        let Some((_, cluster)) = life_of(directory) else { continue };
+        let encrypted = file.ends_with(encryption::SUFFIX);
+        let file = file.strip_suffix(encryption::SUFFIX).unwrap_or(file);
+        let (full, changes) = (Full::parse(file), Changes::parse(file));
+        if full.is_none() && changes.is_none() {
+            continue;
+        }
+        let new = || Life { name: directory.into(), cluster, encrypted, ..Life::default() };
+        let life = found.entry((directory, encrypted)).or_insert_with(new);
+        life.full.extend(full);
+        life.changes.extend(changes);
+    }
+    // The writer never mixes the two forms in a directory. The rarer one is what somebody converted with `age`.
+    let rarity = |life: &Life| Reverse(life.full.len() + life.changes.len());
+    let mut lives: Vec<Life> = found.into_values().collect();
+    lives.sort_by_key(|life| (life.name.clone(), rarity(life)));
+    lives.dedup_by(|later, first| later.name == first.name);
+    lives
+}
+
+/// Whether the later one of two lives took the place of the first. If not, two clusters have their backups in one
+/// place: that of the later life was there before the first life had ended.
+fn took_place(lives: &[Life], first: usize, later: usize) -> bool {
+    let (life, cluster) = (&lives[first], lives[later].cluster);
+    if cluster == life.cluster {
+        return true;
+    }
+    let ended = life.written();
+    lives.iter().all(|other| other.cluster != cluster || other.begun() >= ended)
+}
+
+/// Whether several clusters have their backups in one place.
+fn are_of_several(lives: &[Life]) -> bool {
+    (0..lives.len()).any(|later| (0..later).any(|first| !took_place(lives, first, later)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Without a word, one of two clusters was restored from the backup of the other.
+    #[test]
+    fn clusters_that_share_a_place_are_told_from_restored_ones() {
+        let life = |begun, cluster, written| Life {
+            full: vec![Full { revision: 1, at: written }],
+            ..Life::new(begun, cluster)
+        };
+        let (one, restored, beside) = (life(10, 1, 20), life(30, 2, 40), life(15, 2, 40));
+        assert!(!are_of_several(&[one.clone(), restored.clone()]));
+        assert!(are_of_several(&[one.clone(), beside]));
+        assert!(are_of_several(&[one, restored, life(50, 1, 60)]));
+    }
+
+    #[test]
+    fn a_file_that_was_converted_in_place_does_not_hide_the_others() {
+        for encrypted in [false, true] {
+            let full = vec![Full { revision: 1, at: 10 }, Full { revision: 2, at: 20 }];
+            let life = Life { full, encrypted, ..Life::new(5, 7) };
+            let mut names = life.files();
+            names.push(Life { encrypted: !encrypted, ..life.clone() }.files().remove(0));
+            assert_eq!(lives(&names), [life]);
+        }
+    }
+
+    #[test]
+    fn lives_are_read_from_file_names() {
+        let full = Full { revision: 4711, at: 1_798_001_013_000 };
+        let changes = Changes { first: 4712, last: 4790, at: 1_798_001_018_000, term: 3 };
+        let life = Life::new(1_798_001_012_000, 0xcdf8_1819_4e3a_8c32);
+        let names =
+            [life.path(&changes.name()), life.path(&full.name()), "notes/a.txt".into(), life.path("x.db")];
+        let found = lives(&names);
+        assert_eq!(found, [Life { full: vec![full], changes: vec![changes], ..life }]);
+        assert_eq!((found[0].last(), found[0].begun()), (4790, 1_798_001_012_000));
+        assert_eq!(found[0].name, "1798001012000-cdf818194e3a8c32");
+        assert_eq!(Changes::parse("changes-5-4-0-0.bin"), None);
+    }
+}

@@ -1,0 +1,37 @@
+//! Reading a backup: restoring it into a data directory or a running cluster, and verifying it.
+//!
+//! Reading order: `reader.rs` (fetches and checks files), `target.rs` (from flags to a timeline and a revision),
+//! `replay.rs` (runs the plan of `../past.rs`, avoiding corrupt files), then its users: `data_dir.rs`, and `diff.rs`
+//! with `apply.rs`. `verify.rs` and `deletions.rs` only read.
+
+pub mod apply;
+pub mod data_dir;
+pub mod deletions;
+pub mod diff;
+pub mod reader;
+pub mod replay;
+pub mod target;
+pub mod time;
+pub mod verify;
+
+use std::ops::RangeInclusive;
+
+use cli::err;
+
+/// Prints a warning on standard error.
+pub fn warn(text: &str) {
+    err(&format!("Warning: {text}\n"));
+}
+
+/// `1 key`, `2 keys`.
+pub fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// `revision 5`, `revisions 5 to 9`.
+pub fn revisions(range: &RangeInclusive<i64>) -> String {
+    match (range.start(), range.end()) {
+        (first, last) if first == last => format!("revision {first}"),
+        (first, last) => format!("revisions {first} to {last}"),
+    }
+}

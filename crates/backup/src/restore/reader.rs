@@ -1,0 +1,368 @@
+//! Fetches the files of a backup and checks them. Restore and verify accept a file by the same rules, which are here.
+
+use std::fs::{File, Permissions};
+use std::io::Read;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use cli::progress::{Busy, Progress};
+use etcdutl::snapshot_db::SnapshotDb;
+use futures_util::{StreamExt, stream};
+use tempfile::TempDir;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use crate::Error;
+use crate::changes::{self, Change};
+use crate::checkpoint::{Checkpoint, Loaded};
+use crate::checksum::Check;
+use crate::policy::{self, Recorded};
+use crate::store::Local;
+use crate::{Changes, Full, Life, Store, lives};
+
+/// Small change files that are fetched at the same time. Their cost is the latency of the bucket.
+const SMALL_FILES_IN_FLIGHT: usize = 64;
+/// Listings do not include sizes, so a file that turns out to be larger than this is abandoned and fetched again
+/// with the lower concurrency below. Together the three constants bound the memory for prefetching.
+const SMALL_FILE_BYTES: usize = 1 << 20;
+/// Large change files that are fetched at the same time. The writer ends a file at about 16 MiB.
+const LARGE_FILES_IN_FLIGHT: usize = 4;
+
+const CHECKSUM_MISMATCH: &str = "its checksum does not match";
+
+/// A file that is corrupt or cannot be read.
+#[derive(Clone, Debug)]
+pub(crate) struct BadFile {
+    /// Names the file and the cause.
+    pub(crate) message: String,
+}
+
+impl BadFile {
+    fn corrupt(path: &str, cause: &str) -> BadFile {
+        BadFile { message: format!("{path} is corrupt: {cause}") }
+    }
+}
+
+impl<E: Into<Error>> From<E> for BadFile {
+    fn from(error: E) -> BadFile {
+        BadFile { message: error.into().to_string() }
+    }
+}
+
+/// The files of a timeline, and what its writer last recorded about the cluster.
+#[derive(Clone, Debug)]
+pub struct Timeline {
+    /// Its files.
+    pub life: Life,
+    /// Earlier releases wrote none.
+    pub(crate) checkpoint: Option<Checkpoint>,
+    pub(super) is_checkpoint_corrupt: bool,
+}
+
+impl Timeline {
+    /// The newest full snapshot that was saved, if its file is missing now.
+    pub(super) fn lost_snapshot(&self) -> Option<&Full> {
+        self.checkpoint.as_ref()?.lost_snapshot(&self.life)
+    }
+
+    /// Describes a corrupt checkpoint and its consequence.
+    pub(super) fn checkpoint_problem(&self) -> Option<String> {
+        let consequence =
+            "the end of the backup is unknown, and the loss of its newest files cannot be detected";
+        self.is_checkpoint_corrupt
+            .then(|| format!("{} is corrupt, so {consequence}", Checkpoint::path(&self.life)))
+    }
+
+    /// The newest revision that was backed up, even if its file is missing now.
+    pub(super) fn latest_revision(&self) -> i64 {
+        self.life.last().max(self.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.revision))
+    }
+
+    /// Whether the writer last saw authentication enabled.
+    pub(super) fn ends_with_auth_enabled(&self) -> bool {
+        let auth = self.checkpoint.as_ref().and_then(|checkpoint| checkpoint.auth.as_ref());
+        auth.is_some_and(|auth| auth.enabled)
+    }
+}
+
+/// A full snapshot on this machine that has passed the checks.
+pub(crate) struct Snapshot {
+    pub(super) full: Full,
+    /// The revision that it really has, which can be above the one in its name.
+    pub(super) revision: i64,
+    /// The oldest revision that compaction has left in it.
+    pub(super) oldest_revision: i64,
+    pub(super) is_auth_enabled: bool,
+    local: Local,
+}
+
+impl Snapshot {
+    pub(super) fn path(&self) -> &Path {
+        &self.local.path
+    }
+}
+
+/// Blocking access to a backup.
+pub struct Reader {
+    store: Store,
+    runtime: Handle,
+    /// Dropping it stops the thread that drives the runtime.
+    _stop: oneshot::Sender<()>,
+    /// Where temporary files go. It need not exist unless one is written.
+    scratch: PathBuf,
+    _scratch_guard: Option<TempDir>,
+    /// `--skip-hash-check`.
+    pub skips_snapshot_checksums: bool,
+}
+
+impl Reader {
+    /// Temporary files go into a private directory below `scratch_parent`, or below `$TMPDIR` if that fails.
+    pub fn new(store: Store, scratch_parent: &Path) -> Result<Reader, Error> {
+        let failed = |error: std::io::Error| Error::Runtime(error.to_string());
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
+        let handle = runtime.handle().clone();
+        let (stop, stopped) = oneshot::channel();
+        // A thread of its own keeps connections alive while the caller writes to the database.
+        let drive = move || drop(runtime.block_on(stopped));
+        std::thread::Builder::new().name("backup-io".into()).spawn(drive).map_err(failed)?;
+        let mut builder = tempfile::Builder::new();
+        builder.prefix("etcdctl-backup-").permissions(Permissions::from_mode(0o700));
+        // An unencrypted directory is read in place, also on a read-only file system. In other cases the missing
+        // directory is reported by the first attempt to create a file in it.
+        let guard = builder.tempdir_in(scratch_parent).or_else(|_| builder.tempdir()).ok();
+        let scratch =
+            guard.as_ref().map_or_else(|| "/dev/null/TMPDIR-is-not-writable".into(), |dir| dir.path().into());
+        Ok(Reader {
+            store,
+            runtime: handle,
+            _stop: stop,
+            scratch,
+            _scratch_guard: guard,
+            skips_snapshot_checksums: false,
+        })
+    }
+
+    /// The path for a temporary file.
+    pub(super) fn scratch_file(&self, name: &str) -> PathBuf {
+        self.scratch.join(name)
+    }
+
+    /// Lists the files of all timelines, oldest first.
+    pub(super) fn list(&self) -> Result<Vec<Life>, Error> {
+        let _busy = Busy::new("listing the backup");
+        Ok(lives(&self.runtime.block_on(self.store.list())?))
+    }
+
+    /// All timelines, oldest first. There is at least one.
+    pub fn timelines(&self) -> Result<Vec<Timeline>, Error> {
+        let mut timelines = Vec::new();
+        for life in self.list()? {
+            let Loaded { checkpoint, is_corrupt } =
+                self.runtime.block_on(Checkpoint::load(&self.store, &life))?;
+            timelines.push(Timeline { life, checkpoint, is_checkpoint_corrupt: is_corrupt });
+        }
+        if timelines.is_empty() {
+            return Err(Error::NoBackup);
+        }
+        // A running backup may have written a file and a checkpoint since the listing. That file is not missing.
+        if timelines.iter().any(|timeline| {
+            timeline.latest_revision() > timeline.life.last() || timeline.lost_snapshot().is_some()
+        }) {
+            for life in self.list()? {
+                if let Some(timeline) = timelines.iter_mut().find(|timeline| timeline.life.name == life.name)
+                {
+                    timeline.life = life;
+                }
+            }
+        }
+        Ok(timelines)
+    }
+
+    /// Describes a corrupt settings file. A restore does not need that file, but the writer does.
+    pub fn settings_problem(&self) -> Result<Option<String>, Error> {
+        let is_corrupt = self.runtime.block_on(Recorded::load(&self.store))? == Recorded::Corrupt;
+        let advice =
+            "run the backup with --keep, and with the recipients if it is encrypted, to write it again";
+        Ok(is_corrupt.then(|| format!("{} is corrupt; {advice}", policy::FILE)))
+    }
+
+    /// Downloads and decrypts a full snapshot if necessary. [`Reader::check_snapshot`] must follow.
+    pub(super) fn download(&self, life: &Life, full: &Full) -> Result<Local, BadFile> {
+        let _busy = Busy::new("downloading the full snapshot");
+        let (path, copy) = (life.path(&full.name()), self.scratch_file(&full.name()));
+        Ok(self.runtime.block_on(self.store.local(&path, &copy))?)
+    }
+
+    pub(super) fn check_snapshot(&self, life: &Life, full: &Full, local: Local) -> Result<Snapshot, BadFile> {
+        let path = life.path(&full.name());
+        if !self.skips_snapshot_checksums {
+            let check =
+                hash_file(&local.path).map_err(|error| BadFile { message: format!("{path}: {error}") })?;
+            check.verify().map_err(|_| BadFile::corrupt(&path, CHECKSUM_MISMATCH))?;
+        }
+        let corrupt = |failure: cli::Exit| BadFile::corrupt(&path, &Error::from(failure).to_string());
+        let db = SnapshotDb::open(&local.path).map_err(corrupt)?;
+        let revision = db.revision().map_err(corrupt)?;
+        if revision < full.revision {
+            return Err(BadFile::corrupt(&path, &format!("it ends at revision {revision}")));
+        }
+        let oldest_revision = db.oldest_revision().map_err(corrupt)?;
+        let is_auth_enabled = db.is_auth_enabled().map_err(corrupt)?;
+        Ok(Snapshot { full: full.clone(), revision, oldest_revision, is_auth_enabled, local })
+    }
+
+    /// Fetches and checks a full snapshot.
+    pub(super) fn snapshot(&self, life: &Life, full: &Full) -> Result<Snapshot, BadFile> {
+        self.check_snapshot(life, full, self.download(life, full)?)
+    }
+
+    /// Verifies only the checksum of a full snapshot, which needs no temporary file.
+    pub(super) fn verify_checksum(&self, life: &Life, full: &Full) -> Result<(), BadFile> {
+        let (path, mut check) = (life.path(&full.name()), Check::default());
+        self.runtime.block_on(self.store.pieces(&path, |piece| {
+            check.take(&piece);
+            Ok(())
+        }))?;
+        check.verify().map_err(|_| BadFile::corrupt(&path, CHECKSUM_MISMATCH))
+    }
+
+    /// Fetches and checks one change file.
+    pub(super) fn change_file(&self, life: &Life, file: &Changes) -> Result<Vec<Change>, BadFile> {
+        decode(life, file, &self.runtime.block_on(self.store.read(&life.path(&file.name())))?)
+    }
+
+    /// Fetches change files concurrently and yields them in order. `activity` labels the progress line.
+    pub(super) fn change_files<'a>(
+        &'a self,
+        life: &'a Life,
+        files: &'a [Changes],
+        activity: &'static str,
+    ) -> impl Iterator<Item = (&'a Changes, Result<Vec<Change>, BadFile>)> {
+        let store = &self.store;
+        let fetched = stream::iter(files)
+            .map(move |file| async move { (file, read_if_small(store, &life.path(&file.name())).await) })
+            .buffered(SMALL_FILES_IN_FLIGHT)
+            .map(move |(file, small)| async move {
+                match small.transpose() {
+                    Some(result) => (file, result),
+                    None => (file, store.read(&life.path(&file.name())).await),
+                }
+            })
+            .buffered(LARGE_FILES_IN_FLIGHT);
+        let mut fetched = Box::pin(fetched);
+        let mut progress = Progress::files(activity, files.len() as u64);
+        std::iter::from_fn(move || {
+            let (file, bytes) = self.runtime.block_on(fetched.next())?;
+            progress.add(1);
+            Some((file, bytes.map_err(BadFile::from).and_then(|bytes| decode(life, file, &bytes))))
+        })
+    }
+}
+
+/// Returns `None` for a file above [`SMALL_FILE_BYTES`].
+async fn read_if_small(store: &Store, path: &str) -> Result<Option<Bytes>, Error> {
+    let (mut content, mut is_large) = (Vec::new(), false);
+    let read = store.pieces(path, |piece| {
+        is_large = content.len() + piece.len() > SMALL_FILE_BYTES;
+        if is_large {
+            // Only stops the transfer. The caller never sees it.
+            return Err(Error::Interrupted);
+        }
+        content.extend_from_slice(&piece);
+        Ok(())
+    });
+    let read = read.await;
+    if is_large { Ok(None) } else { read.map(|()| Some(content.into())) }
+}
+
+/// Plans are made from file names, so a file must hold exactly the revisions that its name promises.
+fn decode(life: &Life, file: &Changes, bytes: &Bytes) -> Result<Vec<Change>, BadFile> {
+    let corrupt = |cause: &str| BadFile::corrupt(&life.path(&file.name()), cause);
+    let changes = changes::read(bytes).map_err(corrupt)?;
+    if !changes.iter().map(Change::revision).eq(file.first..=file.last) {
+        return Err(corrupt("it does not contain the revisions in its name"));
+    }
+    Ok(changes)
+}
+
+fn hash_file(path: &Path) -> std::io::Result<Check> {
+    let mut file = File::open(path)?;
+    let mut progress = Progress::new("checking the full snapshot", Some(file.metadata()?.len()));
+    let (mut check, mut buffer) = (Check::default(), vec![0; 1 << 20]);
+    loop {
+        let count = file.read(&mut buffer)?;
+        if count == 0 {
+            return Ok(check);
+        }
+        check.take(&buffer[..count]);
+        progress.add(count as u64);
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use api::mvccpb::{Event, KeyValue};
+
+    use super::*;
+    use crate::Settings;
+    use crate::changes::Writer;
+
+    /// A backup in a temporary directory.
+    pub(crate) struct Fixture {
+        pub(crate) reader: Reader,
+        pub(crate) life: Life,
+        _directory: TempDir,
+    }
+
+    pub(crate) fn change(revision: i64, at: i64, value_size: usize) -> Change {
+        let kv =
+            KeyValue { mod_revision: revision, value: vec![7; value_size].into(), ..KeyValue::default() };
+        Change { at, is_older: false, events: vec![Event { kv: Some(kv), ..Event::default() }] }
+    }
+
+    impl Fixture {
+        pub(crate) fn new() -> Fixture {
+            let directory = tempfile::tempdir().unwrap();
+            let store = Store::open(directory.path().to_str().unwrap(), &Settings::default()).unwrap();
+            let reader = Reader::new(store, directory.path()).unwrap();
+            Fixture { reader, life: Life::new(100, 7), _directory: directory }
+        }
+
+        /// Writes a change file at the time `at`.
+        pub(crate) fn write(&mut self, at: i64, changes: impl IntoIterator<Item = Change>) {
+            let mut changes = changes.into_iter();
+            let mut writer = Writer::new(changes.next().unwrap());
+            changes.for_each(|change| writer.push(change));
+            let file = Changes { first: writer.first, last: writer.last, at, term: 2 };
+            let path = self.life.path(&file.name());
+            self.reader.runtime.block_on(self.reader.store.write(&path, writer.finish())).unwrap();
+            self.life.changes.push(file);
+            self.life.changes.sort();
+        }
+    }
+
+    #[test]
+    fn small_large_and_missing_files_arrive_in_order() {
+        let mut backup = Fixture::new();
+        for revision in 1..=80 {
+            backup.write(
+                revision,
+                [change(revision, 0, if revision % 30 == 2 { SMALL_FILE_BYTES } else { 1 })],
+            );
+        }
+        backup.life.changes[40].at = 0;
+        let files = backup.reader.change_files(&backup.life, &backup.life.changes, "test");
+        let read: Vec<_> =
+            files.map(|(_, changes)| changes.ok().map(|changes| changes[0].revision())).collect();
+        assert_eq!(read, (1..=80).map(|revision| (revision != 41).then_some(revision)).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn a_valid_file_under_the_wrong_name_is_corrupt() {
+        let bytes = Bytes::from(Writer::new(change(5, 0, 1)).finish());
+        let is_valid =
+            |first, last| decode(&Life::new(1, 7), &Changes { first, last, at: 0, term: 2 }, &bytes).is_ok();
+        assert_eq!([is_valid(5, 5), is_valid(6, 6), is_valid(5, 6)], [true, false, false]);
+    }
+}

@@ -1,0 +1,150 @@
+//! Runs restore plans. When a file turns out to be corrupt, the same revision is planned again without that file.
+
+use std::fmt::Write;
+
+use api::mvccpb::Event;
+use cli::err;
+use etcdutl::restore::AsOf;
+use etcdutl::snapshot_db::SnapshotDb;
+
+use super::reader::{BadFile, Reader, Snapshot};
+use super::target::Target;
+use super::time::precise;
+use super::{counted, revisions, warn};
+use crate::Error;
+use crate::past::{RestorePlan, gaps, plan, restorable_ranges};
+use crate::{Changes, Life};
+
+/// Corrupt files that a restore works around before it gives up. Each one can cost a copy of the database.
+const BAD_FILES_MAX: usize = 100;
+/// Corrupt files that an error message names.
+const BAD_FILES_SHOWN: usize = 3;
+
+/// The result of a replay.
+pub struct Replayed<T> {
+    /// What was built from the files.
+    pub output: T,
+    /// The revision that it holds.
+    pub revision: i64,
+    /// Timeline and time of the revision, for the user.
+    pub origin: String,
+}
+
+/// Builds the target state in a temporary database.
+pub fn into_scratch(reader: &Reader, target: Target<'_>) -> Result<Replayed<SnapshotDb>, Error> {
+    replay(reader, target, |snapshot, mut as_of| {
+        Ok(SnapshotDb::replay(snapshot.path(), &reader.scratch_file("replay.db"), as_of.as_mut())?)
+    })
+}
+
+/// Calls `build` with a snapshot and the changes that take it to the target, or with no changes if the snapshot is
+/// to be used as it is. `build` must leave nothing behind when it fails, because it may be called again.
+pub(super) fn replay<T>(
+    reader: &Reader,
+    target: Target<'_>,
+    mut build: impl FnMut(&Snapshot, Option<AsOf<'_>>) -> Result<T, Error>,
+) -> Result<Replayed<T>, Error> {
+    let revision = target.point.revision;
+    let mut usable = target.timeline.life.clone();
+    let (mut bad_files, mut is_compacted) = (Vec::new(), false);
+    while let Some(RestorePlan { snapshot: full, mut changes }) =
+        plan(&usable, target.point).filter(|_| bad_files.len() < BAD_FILES_MAX)
+    {
+        let is_as_is = target.is_latest && full.revision == revision;
+        if is_as_is {
+            changes.clear();
+        }
+        err(&format!(
+            "Reading {} and {}\n",
+            usable.path(&full.name()),
+            counted(changes.len(), "change file")
+        ));
+        let snapshot = match reader.snapshot(&usable, &full) {
+            Ok(snapshot) => snapshot,
+            Err(bad) => {
+                bad_files.push(bad);
+                usable.full.retain(|other| *other != full);
+                continue;
+            }
+        };
+        if !is_as_is && snapshot.oldest_revision > revision {
+            // Later snapshots are compacted at least as far.
+            usable.full.retain(|other| *other < full);
+            is_compacted = true;
+            continue;
+        }
+        let mut failure = None;
+        let built = {
+            let mut events = events(reader, &usable, &changes, &mut failure);
+            build(&snapshot, (!is_as_is).then_some(AsOf { revision, changes: &mut events, auth_from: None }))
+        };
+        if let Some((file, bad)) = failure {
+            bad_files.push(bad);
+            usable.changes.retain(|other| *other != file);
+            continue;
+        }
+        let output = built?;
+        for bad in &bad_files {
+            warn(&format!("{}; other files were used instead", bad.message));
+        }
+        let revision = if is_as_is { snapshot.revision } else { revision };
+        let origin = format!("timeline {}, {}", usable.name, recorded(reader, &usable, &snapshot, revision));
+        return Ok(Replayed { output, revision, origin });
+    }
+    Err(unrestorable(target, &usable, &bad_files, is_compacted))
+}
+
+/// The events of each revision in `files`. A file that cannot be used yields an error and is stored in `failure`.
+fn events<'a>(
+    reader: &'a Reader,
+    life: &'a Life,
+    files: &'a [Changes],
+    failure: &'a mut Option<(Changes, BadFile)>,
+) -> impl Iterator<Item = Result<Vec<Event>, String>> {
+    reader.change_files(life, files, "applying changes").flat_map(move |(file, read)| match read {
+        Ok(changes) => changes.into_iter().map(|change| Ok(change.events)).collect(),
+        Err(bad) => {
+            *failure = Some((file.clone(), bad.clone()));
+            vec![Err(bad.message)]
+        }
+    })
+}
+
+/// When the backup recorded a revision.
+fn recorded(reader: &Reader, life: &Life, snapshot: &Snapshot, revision: i64) -> String {
+    let files = life.changes.iter().filter(|file| (file.first..=file.last).contains(&revision));
+    // The restore did not need a file that cannot be read here, and the snapshot's time is a correct bound.
+    let changes = files.filter_map(|file| reader.change_file(life, file).ok()).flatten();
+    match changes.filter(|change| change.revision() == revision).map(|change| change.at).min() {
+        Some(time) => format!("recorded at {}", precise(time)),
+        None if revision >= snapshot.full.revision => format!("recorded at {}", precise(snapshot.full.at)),
+        None => format!("written before {}", precise(snapshot.full.at)),
+    }
+}
+
+/// Explains why no plan is left, and names the closest revision that has one.
+fn unrestorable(target: Target<'_>, usable: &Life, bad_files: &[BadFile], is_compacted: bool) -> Error {
+    let (life, revision) = (&target.timeline.life, target.point.revision);
+    let gap = gaps(life).into_iter().rfind(|gap| *gap.start() <= revision);
+    let cause = if !bad_files.is_empty() {
+        let shown: Vec<&str> =
+            bad_files.iter().take(BAD_FILES_SHOWN).map(|bad| bad.message.as_str()).collect();
+        shown.join("; ")
+    } else if life.full.is_empty() {
+        "the timeline has no full snapshot".to_owned()
+    } else if revision > life.last() {
+        format!("the change files for {} are missing", revisions(&(life.last() + 1..=revision)))
+    } else if let Some(gap) = gap {
+        let later = if is_compacted { "it was compacted before the next" } else { "there is no later" };
+        format!("the change files lack {}, and {later} full snapshot", revisions(&gap))
+    } else {
+        "it was compacted before the next full snapshot".to_owned()
+    };
+    let mut text = format!("cannot restore revision {revision}: {cause}");
+    if let Some(range) = restorable_ranges(usable).iter().rfind(|range| range.last < revision) {
+        let (name, last) = (&life.name, range.last);
+        let _ =
+            write!(text, ". To restore the closest earlier state, use --timeline {name} --revision {last}");
+    }
+    Error::Unrestorable(text)
+}

@@ -1,0 +1,368 @@
+//! Turns `--timeline`, `--revision` and `--time` into one timeline and one revision.
+//!
+//! The target is fixed before any file turns out to be corrupt, so corruption can never lead to another state being
+//! restored. Whatever makes the target uncertain is an error or a warning.
+
+use std::fmt::Write;
+
+use gotext::quantity;
+
+use super::reader::{BadFile, Reader, Timeline};
+use super::time::precise;
+use super::{counted, replay, revisions, warn};
+use crate::Error;
+use crate::changes::Change;
+use crate::feed::now;
+use crate::past::{RestorePoint, restorable_ranges};
+use crate::{Life, are_of_several};
+
+/// How far `--time` may be ahead of this machine's clock.
+const CLOCK_SKEW_MS: i64 = 60_000;
+
+/// The state that the user requested.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wanted {
+    /// The end of the newest timeline.
+    Latest,
+    /// This revision, in the newest timeline that has it.
+    Revision(i64),
+    /// In Unix milliseconds.
+    Time(i64),
+}
+
+/// The state to restore.
+#[derive(Clone, Copy, Debug)]
+pub struct Target<'a> {
+    /// The timeline that holds the state.
+    pub timeline: &'a Timeline,
+    pub(super) point: RestorePoint,
+    /// No revision or time was requested, so a snapshot that has more revisions than its name keeps them.
+    pub(super) is_latest: bool,
+}
+
+impl<'a> Target<'a> {
+    fn latest(timeline: &'a Timeline) -> Target<'a> {
+        Target { is_latest: true, ..Target::at_revision(timeline, timeline.latest_revision()) }
+    }
+
+    fn at_revision(timeline: &'a Timeline, revision: i64) -> Target<'a> {
+        Target { timeline, point: RestorePoint { revision, time: None }, is_latest: false }
+    }
+}
+
+/// The timeline with this name, as a slice, or all of them if no name is given.
+pub fn filter<'a>(timelines: &'a [Timeline], name: Option<&str>) -> Result<&'a [Timeline], Error> {
+    let Some(name) = name else { return Ok(timelines) };
+    let found = timelines.iter().find(|timeline| timeline.life.name == name.trim_end_matches('/'));
+    let unknown = || Error::UnknownTimeline { name: name.into(), choices: choices(timelines) };
+    found.map(std::slice::from_ref).ok_or_else(unknown)
+}
+
+/// Lists the timelines for a user who has to choose one.
+pub(super) fn choices(timelines: &[Timeline]) -> String {
+    let mut text = "Select a timeline with one of these flags:".to_owned();
+    for timeline in timelines {
+        let life = &timeline.life;
+        let range = revisions(&(first_revision(life)..=timeline.latest_revision()));
+        let (from, to) = (precise(start_time(life)), precise(end_time(timeline)));
+        let _ = write!(text, "\n  --timeline {}   ({range}, {from} to {to})", life.name);
+    }
+    text
+}
+
+/// Selects the target among `timelines`, which must not be empty.
+pub fn select<'a>(reader: &Reader, timelines: &'a [Timeline], wanted: Wanted) -> Result<Target<'a>, Error> {
+    let target = match wanted {
+        Wanted::Latest => Target::latest(timelines.last().expect("there is a timeline")),
+        Wanted::Revision(revision) => {
+            Target::at_revision(with_revision(reader, timelines, revision)?, revision)
+        }
+        Wanted::Time(time) => at_time(reader, timelines, time)?,
+    };
+    if let Some(problem) = target.timeline.checkpoint_problem() {
+        warn(&problem);
+    }
+    if timelines.len() > 1 {
+        let name = &target.timeline.life.name;
+        if target.timeline.life.full.is_empty() {
+            return Err(Error::Target(format!(
+                "timeline {name} has no full snapshot. {}",
+                choices(timelines)
+            )));
+        }
+        reject_emptied_cluster(reader, timelines, target, wanted)?;
+        let lives: Vec<Life> = timelines.iter().map(|timeline| timeline.life.clone()).collect();
+        let of = if are_of_several(&lives) { " of different clusters" } else { "" };
+        warn(&format!("the backup has {} timelines{of}; using {name}. {}", lives.len(), choices(timelines)));
+    }
+    Ok(target)
+}
+
+/// Warns if a restore without `--timeline` would reject the newest of several timelines.
+pub fn warn_of_emptied_cluster(reader: &Reader, timelines: &[Timeline]) {
+    let Some(newest) = timelines.last() else { return };
+    if let Err(error) = reject_emptied_cluster(reader, timelines, Target::latest(newest), Wanted::Latest) {
+        warn(&format!("a restore needs --timeline, because {error}"));
+    }
+}
+
+fn first_revision(life: &Life) -> i64 {
+    let changes = life.changes.first().map(|changes| changes.first);
+    life.full.iter().map(|full| full.revision).chain(changes).min().unwrap_or(0)
+}
+
+fn start_time(life: &Life) -> i64 {
+    life.full
+        .iter()
+        .map(|full| full.at)
+        .chain(life.changes.iter().map(|changes| changes.at))
+        .min()
+        .unwrap_or(0)
+}
+
+/// The last time at which the timeline is known to have been up to date.
+pub(super) fn end_time(timeline: &Timeline) -> i64 {
+    timeline.life.written().max(timeline.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.time_ms))
+}
+
+/// The newest timeline that includes a revision. A restored cluster reuses revision numbers, so several may.
+fn with_revision<'a>(
+    reader: &Reader,
+    timelines: &'a [Timeline],
+    revision: i64,
+) -> Result<&'a Timeline, Error> {
+    let mut candidates =
+        timelines.iter().rev().filter(|timeline| timeline.latest_revision() >= revision).peekable();
+    while let Some(timeline) = candidates.next() {
+        let life = &timeline.life;
+        if revision >= first_revision(life) || candidates.peek().is_none() {
+            return Ok(timeline);
+        }
+        // The revision precedes this timeline, but its first snapshot may still hold it.
+        let Some(full) = life.full.first() else { continue };
+        let unknown = |bad: BadFile| Error::Target(format!("{}. {}", bad.message, choices(timelines)));
+        if reader.snapshot(life, full).map_err(unknown)?.oldest_revision <= revision {
+            return Ok(timeline);
+        }
+    }
+    let newest = timelines.iter().map(Timeline::latest_revision).max().unwrap_or(0);
+    Err(Error::Target(format!(
+        "revision {revision} is not in this backup, whose newest is {newest}. If the cluster has that \
+         revision, run etcdctl backup with --once to update the backup"
+    )))
+}
+
+fn at_time<'a>(reader: &Reader, timelines: &'a [Timeline], requested: i64) -> Result<Target<'a>, Error> {
+    let start = timelines.iter().map(|timeline| start_time(&timeline.life)).min().unwrap_or(0);
+    // A time that `date` printed just after the first backup is truncated to the second, and so precedes it.
+    let time = if requested == start - start % 1000 { start } else { requested };
+    let Some(timeline) = timelines.iter().rev().find(|timeline| start_time(&timeline.life) <= time) else {
+        let text = format!("{} is before this backup, which begins at {}", precise(time), precise(start));
+        return Err(Error::Target(text));
+    };
+    if time > requested {
+        warn(&format!(
+            "the backup begins at {}, within the requested second; using that time",
+            precise(time)
+        ));
+    }
+    let (end, shown) = (end_time(timeline), precise(time));
+    if time > end.max(now()).saturating_add(CLOCK_SKEW_MS) {
+        return Err(Error::Target(format!(
+            "{shown} is in the future. To restore the state at the end of the backup, use --time {}",
+            precise(end)
+        )));
+    }
+    let Position { revision, next } = position_at(reader, timeline, time)?;
+    match next {
+        Some(next) if next.revision() > revision + 1 => warn(&format!(
+            "the backup lacks {}, which may predate {shown}; using revision {revision}",
+            revisions(&(revision + 1..=next.revision() - 1))
+        )),
+        Some(next) if next.is_older => warn(&format!(
+            "no backup was running at {shown}. Revision {} was recorded at {}, but may have been written before the \
+             requested time; using revision {revision}",
+            next.revision(),
+            precise(next.at)
+        )),
+        None if time > end => warn(&format!(
+            "the backup ends at {}, {} before the requested time; later changes are not restored",
+            precise(end),
+            quantity::duration(std::time::Duration::from_millis(time.abs_diff(end)))
+        )),
+        _ => {}
+    }
+    Ok(Target { timeline, point: RestorePoint { revision, time: Some(time) }, is_latest: false })
+}
+
+/// Where a time falls in a timeline.
+struct Position {
+    /// The last revision that had been recorded by then.
+    revision: i64,
+    /// The first change that was recorded later.
+    next: Option<Change>,
+}
+
+fn position_at(reader: &Reader, timeline: &Timeline, time: i64) -> Result<Position, Error> {
+    let life = &timeline.life;
+    let snapshots = life.full.iter().map(|full| (full.at, full.revision));
+    let files = life.changes.iter().map(|file| (file.at, file.last));
+    // A checkpoint's time precedes the read of its revision, so it is used only to notice that the newest files are lost.
+    let checkpoint = timeline.checkpoint.iter().filter(|checkpoint| checkpoint.revision > life.last());
+    let checkpoint = checkpoint.map(|checkpoint| (checkpoint.time_ms, checkpoint.revision));
+    let recorded = snapshots.chain(files).chain(checkpoint).filter(|(at, _)| *at <= time);
+    let mut revision = recorded.map(|(_, revision)| revision).max().unwrap_or(0);
+    let (mut next, mut unreadable) = (None::<Change>, None);
+    // Two writers may have recorded the same change, and only one of them as it happened, so all files that could
+    // hold the next revision are read.
+    for file in &life.changes {
+        if file.last <= revision {
+            continue;
+        }
+        if file.first > revision + 1 && (next.is_some() || unreadable.is_some()) {
+            break;
+        }
+        let changes = reader.change_file(life, file).unwrap_or_else(|bad| {
+            unreadable = Some(bad);
+            Vec::new()
+        });
+        for change in changes {
+            if change.revision() <= revision {
+                continue;
+            }
+            if change.at > time {
+                next = next.filter(|next| !next.is_older).or(Some(change));
+                break;
+            }
+            (revision, next) = (change.revision(), None);
+        }
+    }
+    match unreadable {
+        Some(bad) if next.is_none() => Err(Error::Target(format!(
+            "cannot determine the revision at {}: {}. The last revision known to precede that time is selected \
+             with --revision {revision}",
+            precise(time),
+            bad.message
+        ))),
+        _ => Ok(Position { revision, next }),
+    }
+}
+
+/// A cluster that has lost its data starts again at revision 1, and a running backup then begins a timeline of the
+/// empty cluster. That timeline is the newest, but hardly the one to restore. File names cannot distinguish it from
+/// the timeline of a cluster that was restored on purpose, so the numbers of keys are compared.
+fn reject_emptied_cluster(
+    reader: &Reader,
+    timelines: &[Timeline],
+    target: Target<'_>,
+    wanted: Wanted,
+) -> Result<(), Error> {
+    let life = &target.timeline.life;
+    let earlier = timelines.iter().take_while(|timeline| timeline.life.name != life.name);
+    let went_further = earlier.filter(|timeline| timeline.latest_revision() >= first_revision(life));
+    let alternatives = went_further.filter_map(|timeline| {
+        let last = restorable_ranges(&timeline.life).last()?.last;
+        match wanted {
+            Wanted::Revision(revision) => (revision <= last).then(|| Target::at_revision(timeline, revision)),
+            Wanted::Latest | Wanted::Time(_) => Some(Target::at_revision(timeline, last)),
+        }
+    });
+    let Some(alternative) = alternatives.max_by_key(|target| target.timeline.latest_revision()) else {
+        return Ok(());
+    };
+    let count = |target| Ok::<_, Error>(replay::into_scratch(reader, target)?.output.keys(b"")?.len());
+    let other = &alternative.timeline.life.name;
+    let (keys, other_keys) = match count(target).and_then(|keys| Ok((keys, count(alternative)?))) {
+        Ok(counts) => counts,
+        // The comparison is a safeguard. It must not prevent a restore that is possible.
+        Err(error) => {
+            warn(&format!("cannot compare with timeline {other}: {error}"));
+            return Ok(());
+        }
+    };
+    if keys * 2 >= other_keys {
+        return Ok(());
+    }
+    Err(Error::Target(format!(
+        "timeline {} has {} at revision {}, but the earlier timeline {other} has {other_keys} at revision {}. The \
+         cluster may have lost its data and started empty. {}",
+        life.name,
+        counted(keys, "key"),
+        target.point.revision,
+        alternative.point.revision,
+        choices(timelines)
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::reader::tests::{Fixture, change};
+    use super::*;
+    use crate::Full;
+    use crate::checkpoint::Checkpoint;
+
+    fn backup() -> Fixture {
+        let mut backup = Fixture::new();
+        backup.life.full.push(Full { revision: 10, at: 100 });
+        backup.write(300, [change(11, 210, 0), change(12, 220, 0)]);
+        backup
+    }
+
+    /// The revision at a time, and whether the next change may in fact be older.
+    fn position(backup: &Fixture, time: i64) -> Result<(i64, bool), Error> {
+        let timeline = Timeline { life: backup.life.clone(), checkpoint: None, is_checkpoint_corrupt: false };
+        let Position { revision, next } = position_at(&backup.reader, &timeline, time)?;
+        Ok((revision, next.is_some_and(|next| next.is_older || next.revision() > revision + 1)))
+    }
+
+    /// A backup that runs once an hour does not know when in that hour a change was made.
+    #[test]
+    fn a_time_at_which_no_backup_ran_is_uncertain() {
+        let mut backup = backup();
+        let caught_up = |revision| Change { is_older: true, ..change(revision, 800, 0) };
+        backup.write(900, [caught_up(13), caught_up(14), change(15, 850, 0)]);
+        let all = |backup: &Fixture| [150, 215, 500, 820, 1_000].map(|time| position(backup, time).unwrap());
+        assert_eq!(all(&backup), [(10, false), (11, false), (12, true), (14, false), (15, false)]);
+        // A second writer saw the changes as they happened.
+        backup.write(600, [change(13, 450, 0), change(14, 550, 0)]);
+        assert_eq!(all(&backup), [(10, false), (11, false), (13, false), (14, false), (15, false)]);
+    }
+
+    #[test]
+    fn a_time_after_a_gap_does_not_select_the_state_before_it() {
+        let mut backup = backup();
+        backup.write(900, [change(20, 800, 0), change(21, 850, 0)]);
+        let positions = [500, 820, 950].map(|time| position(&backup, time).unwrap());
+        assert_eq!(positions, [(12, true), (20, false), (21, false)]);
+    }
+
+    #[test]
+    fn a_time_within_an_unreadable_file_is_an_error() {
+        let mut backup = backup();
+        backup.life.changes[0].term += 1;
+        assert!(position(&backup, 215).unwrap_err().to_string().ends_with("--revision 10"));
+        assert_eq!(position(&backup, 300), Ok((12, false)));
+    }
+
+    #[test]
+    fn a_checkpoint_selects_a_revision_only_if_its_file_is_lost() {
+        let backup = backup();
+        let at_215 = |revision| {
+            let checkpoint = Some(Checkpoint { revision, time_ms: 215, ..Checkpoint::default() });
+            let timeline = Timeline { life: backup.life.clone(), checkpoint, is_checkpoint_corrupt: false };
+            position_at(&backup.reader, &timeline, 215).unwrap().revision
+        };
+        assert_eq!([at_215(12), at_215(13)], [11, 13]);
+    }
+
+    #[test]
+    fn times_outside_the_backup_are_rejected() {
+        let backup = backup();
+        let mut life = backup.life.clone();
+        life.full[0].at = 5_100;
+        life.changes.clear();
+        let timelines = [Timeline { life, checkpoint: None, is_checkpoint_corrupt: false }];
+        let is_accepted = |time| at_time(&backup.reader, &timelines, time).is_ok();
+        assert_eq!([4_999, 5_000, now(), now() + 3_600_000].map(is_accepted), [false, true, true, false]);
+    }
+}

@@ -1,0 +1,216 @@
+//! Decides whether the writer continues the newest timeline or starts a new one.
+//!
+//! Invariants:
+//! - Changes continue where the newest file ends, even if another process wrote that file, and only if the cluster
+//!   still has what is in it. A restored cluster has another history, often under the same id and address, so it gets
+//!   its own timeline.
+//! - Revisions that were compacted before they were saved leave a gap, and a full snapshot follows the gap.
+//! - No private key is needed.
+
+use std::time::Duration;
+
+use api::ErrorCode;
+use api::etcdserverpb::{RangeRequest, ResponseHeader};
+use client::{Client, Context};
+use prost::Message;
+use sha2::{Digest, Sha256};
+
+use super::changes::{self, Change, Fingerprint};
+use super::checkpoint::{Checkpoint, Origin};
+use super::feed::{ANSWER_WAIT, Begun, Feed, now};
+use super::log::log;
+use super::{Life, Store, encryption, record};
+use crate::{Disruption, Error};
+
+/// Keys per range request. Even with the largest values a response stays below the client's limit of 2 GiB.
+const PAGE_KEYS: i64 = 500;
+const PAGE_WAIT: Duration = Duration::from_secs(120);
+
+/// A timeline, and a watch that continues it.
+pub(super) struct Position {
+    pub(super) life: Life,
+    pub(super) checkpoint: Checkpoint,
+    pub(super) feed: Feed,
+    /// What the watch has already delivered.
+    pub(super) changes: Vec<Change>,
+    /// Everything up to this revision is saved, or in `changes`, or will be in the full snapshot that is due.
+    pub(super) revision: i64,
+}
+
+/// What the cluster still has of a timeline.
+enum Standing {
+    /// All that was saved last. The watch continues after it, and has delivered these changes.
+    Same(Feed, Vec<Change>),
+    /// The revisions to compare are compacted.
+    Compacted,
+    /// Something else, or there is nothing to compare with.
+    Other,
+}
+
+/// What the decision depends on.
+pub(super) struct Resume<'a> {
+    pub(super) client: &'a Client,
+    pub(super) store: &'a Store,
+    /// The current state of the cluster.
+    pub(super) header: ResponseHeader,
+    /// Whether new files are encrypted.
+    pub(super) encrypted: bool,
+}
+
+impl Resume<'_> {
+    /// Continues `newest` if the cluster still has that history, and otherwise starts a timeline.
+    pub(super) async fn position(&self, newest: Option<(Life, Checkpoint)>) -> Result<Position, Error> {
+        let until = self.header.revision;
+        // The newest timeline has the last name, even after a clock was set back.
+        let begun_at = newest.as_ref().map_or(0, |(life, _)| life.begun() + 1).max(now());
+        let previous = newest.as_ref().map(|(life, _)| (life.name.clone(), life.cluster));
+        let mut with_gap = None;
+        if let Some((mut life, checkpoint)) = newest {
+            match self.standing(&mut life, &checkpoint).await? {
+                Standing::Same(feed, changes) => {
+                    let revision = changes.last().map_or(life.followed(), Change::revision);
+                    return Ok(Position { life, checkpoint, feed, changes, revision });
+                }
+                // At least one revision must be missing, or the gap would not be visible later.
+                Standing::Compacted if life.last() + 1 < until => with_gap = Some((life, checkpoint)),
+                _ => {}
+            }
+        }
+        // The watch starts at the current revision, not after it, so that the next run has something to compare.
+        let is_compacted = until > 1 && self.is_compacted(until - 1).await?;
+        let just_compacted = || Error::Disrupted(Disruption::Compacted);
+        let Begun::Changes(feed, changes) = Feed::begin_at_present(self.client, until, is_compacted).await?
+        else {
+            return Err(just_compacted());
+        };
+        let has_first_change = changes.first().is_some_and(|change| change.revision() == until);
+        if let Some((life, checkpoint)) = with_gap.filter(|_| has_first_change) {
+            let last = life.followed();
+            log(&format!(
+                "revisions after {last} were compacted before they were saved; taking a full snapshot"
+            ));
+            return Ok(Position { life, checkpoint, feed, changes, revision: until });
+        }
+        let mut checkpoint = Checkpoint::default();
+        if until > 1 && !has_first_change {
+            checkpoint.origin = Some(self.origin(until).await?.ok_or_else(just_compacted)?);
+        }
+        let life = Life { encrypted: self.encrypted, ..Life::new(begun_at, self.header.cluster_id) };
+        if let Some((previous, cluster)) = previous {
+            let cause = if cluster == life.cluster {
+                "it was restored or replaced, or its history is compacted".to_owned()
+            } else {
+                format!(
+                    "the cluster id differs: {:x}, not {cluster:x}; unless this cluster replaces that one, give it \
+                     its own directory or prefix",
+                    life.cluster
+                )
+            };
+            log(&format!(
+                "starting timeline {}: the cluster does not continue {previous} ({cause})",
+                life.name
+            ));
+        }
+        let revision = changes.last().map_or(until, Change::revision);
+        Ok(Position { life, checkpoint, feed, changes, revision })
+    }
+
+    /// Compares the end of a timeline with the same revisions in the cluster.
+    async fn standing(&self, life: &mut Life, checkpoint: &Checkpoint) -> Result<Standing, Error> {
+        let header = &self.header;
+        let term = life.changes.iter().map(|changes| changes.term).max().unwrap_or(0);
+        let is_behind = life.last() > header.revision || term > header.raft_term;
+        if life.cluster != header.cluster_id || is_behind || life.encrypted != self.encrypted {
+            return Ok(Standing::Other);
+        }
+        let mut saved = self.last_saved(life).await?;
+        if saved.is_empty() && life.last() > 1 {
+            let Some(origin) = checkpoint.origin.as_ref().filter(|origin| origin.revision == life.last())
+            else {
+                return Ok(Standing::Other);
+            };
+            match self.origin(origin.revision).await? {
+                Some(found) if found == *origin => {}
+                Some(_) => return Ok(Standing::Other),
+                None => return Ok(Standing::Compacted),
+            }
+        }
+        loop {
+            let from = saved.first().map_or(life.followed() + 1, |saved| saved.revision);
+            // Only a response reveals that the revision is compacted.
+            let count = saved.len().max(usize::from(from <= header.revision));
+            match Feed::begin(self.client, from, count, header.revision).await? {
+                Begun::Changes(_, changes) if !are_same(&changes, &saved) => return Ok(Standing::Other),
+                Begun::Changes(feed, mut changes) if changes.len() >= saved.len() => {
+                    return Ok(Standing::Same(feed, changes.split_off(saved.len())));
+                }
+                // Later revisions exist, so silence says nothing about the history.
+                Begun::Changes(..) if life.followed() < header.revision => {
+                    return Err(Error::Disrupted(Disruption::WatchSilent));
+                }
+                Begun::Changes(..) => return Ok(Standing::Other),
+                Begun::Compacted(oldest) => {
+                    let count = saved.len();
+                    saved.retain(|saved| saved.revision >= oldest);
+                    if saved.is_empty() || saved.len() == count {
+                        return Ok(Standing::Compacted);
+                    }
+                }
+            }
+        }
+    }
+
+    /// The fingerprints in the newest intact change file. Corrupt files are dropped from `life`, so that their
+    /// revisions are saved again.
+    async fn last_saved(&self, life: &mut Life) -> Result<Vec<Fingerprint>, Error> {
+        while let Some(newest) = life.changes.iter().max_by_key(|changes| changes.last).cloned() {
+            let file = life.path(&newest.name());
+            let saved = if life.encrypted {
+                encryption::fingerprints(&self.store.head(&file).await?)
+            } else {
+                let changes = changes::read(&self.store.read(&file).await?).unwrap_or_default();
+                changes.iter().map(Fingerprint::of).collect()
+            };
+            if saved.last().is_some_and(|saved| saved.revision == newest.last) {
+                return Ok(saved);
+            }
+            log(&format!("{file} is corrupt; saving its revisions again"));
+            life.changes.retain(|changes| *changes != newest);
+        }
+        Ok(Vec::new())
+    }
+
+    async fn is_compacted(&self, revision: i64) -> Result<bool, Error> {
+        let request = RangeRequest { key: "\0".into(), count_only: true, revision, ..Default::default() };
+        match self.client.call(request, Context::timeout(ANSWER_WAIT)).await {
+            Ok(_) => Ok(false),
+            Err(error) if error.is(ErrorCode::Compacted) => Ok(true),
+            Err(error) => Err(Error::Request(error)),
+        }
+    }
+
+    /// Hashes the keyspace at a revision; `None` if that is compacted. `HashKV` does not serve here, because its
+    /// result changes with compaction.
+    async fn origin(&self, revision: i64) -> Result<Option<Origin>, Error> {
+        let (mut hash, mut key) = (Sha256::new(), vec![0]);
+        loop {
+            let range_end = "\0".into();
+            let request =
+                RangeRequest { key: key.into(), range_end, revision, limit: PAGE_KEYS, ..Default::default() };
+            let page = match self.client.call(request, Context::timeout(PAGE_WAIT)).await {
+                Err(error) if error.is(ErrorCode::Compacted) => return Ok(None),
+                page => page.map_err(Error::Request)?,
+            };
+            page.kvs.iter().for_each(|kv| hash.update(kv.encode_length_delimited_to_vec()));
+            match page.kvs.last().filter(|_| page.more) {
+                Some(last) => key = [&last.key[..], &[0]].concat(),
+                None => return Ok(Some(Origin { revision, sha256: record::hex(hash) })),
+            }
+        }
+    }
+}
+
+/// Whether changes are those that were saved, as far as both go.
+fn are_same(changes: &[Change], saved: &[Fingerprint]) -> bool {
+    changes.iter().zip(saved).all(|(change, saved)| Fingerprint::of(change) == *saved)
+}

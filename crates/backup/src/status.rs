@@ -1,0 +1,231 @@
+//! What a repository can restore, and up to when. It reads only names, settings and checkpoints, so it needs no private
+//! key and does not detect corrupt content.
+
+use std::fmt;
+
+use super::checkpoint::{Checkpoint, Loaded};
+use super::past::{RestorableRange, restorable_ranges, shown};
+use super::policy::{self, Policy, Recorded};
+use super::{Life, Store, are_of_several, lives};
+use crate::Error;
+
+pub use super::feed::now;
+
+/// The newest state that a timeline can restore.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RecoveryPoint {
+    /// The newest restorable revision.
+    pub revision: i64,
+    /// The cluster had nothing newer until this time, in Unix milliseconds.
+    pub time_ms: i64,
+}
+
+/// The restorable ranges of a timeline. The checkpoint extends the last one while the cluster is idle.
+fn ranges(life: &Life, checkpoint: Option<&Checkpoint>) -> Vec<RestorableRange> {
+    let mut ranges = restorable_ranges(life);
+    if let Some((last, checkpoint)) = ranges.last_mut().zip(checkpoint)
+        && checkpoint.revision <= last.last
+    {
+        last.until = last.until.max(checkpoint.time_ms);
+    }
+    ranges
+}
+
+impl RecoveryPoint {
+    pub(super) fn of(life: &Life, checkpoint: Option<&Checkpoint>) -> Option<RecoveryPoint> {
+        ranges(life, checkpoint).last().map(RecoveryPoint::at_end)
+    }
+
+    fn at_end(range: &RestorableRange) -> RecoveryPoint {
+        RecoveryPoint { revision: range.last, time_ms: range.until }
+    }
+}
+
+/// One timeline.
+pub struct Timeline {
+    /// Its files.
+    pub life: Life,
+    /// What it can restore, oldest first.
+    pub ranges: Vec<RestorableRange>,
+    checkpoint: Option<Checkpoint>,
+    is_checkpoint_corrupt: bool,
+}
+
+/// Something that the operator should know before relying on the backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Warning {
+    /// The newest timeline has no full snapshot.
+    NoSnapshot,
+    /// The newest change files are missing.
+    MissingChanges {
+        /// The newest revision that can be restored.
+        restorable: i64,
+        /// The newest revision that was saved.
+        known: i64,
+    },
+    /// The newest full snapshot is missing.
+    MissingSnapshot {
+        /// When it was taken, in Unix milliseconds.
+        taken_ms: i64,
+    },
+    /// The checkpoint of the newest timeline is corrupt.
+    CheckpointCorrupt,
+    /// The cluster was restored, or has lost its data.
+    RevisionWentBack {
+        /// The last revision of the newest timeline.
+        newest: i64,
+        /// The highest revision of an earlier one.
+        earlier: i64,
+    },
+    /// No full snapshot has the current users and roles.
+    UnsavedAuth {
+        /// When the change was noticed, in Unix milliseconds.
+        since_ms: i64,
+    },
+    /// More than one cluster writes to the repository.
+    SeveralClusters,
+    /// An encrypted repository has unencrypted timelines.
+    PartlyPlaintext,
+    /// The settings file is corrupt or from a later release.
+    SettingsUnreadable,
+}
+
+impl Warning {
+    /// The identifier in JSON output.
+    pub fn id(self) -> &'static str {
+        match self {
+            Warning::NoSnapshot => "no-snapshot",
+            Warning::MissingChanges { .. } => "missing-changes",
+            Warning::MissingSnapshot { .. } => "missing-snapshot",
+            Warning::CheckpointCorrupt => "checkpoint-corrupt",
+            Warning::RevisionWentBack { .. } => "revision-went-back",
+            Warning::UnsavedAuth { .. } => "auth-unsaved",
+            Warning::SeveralClusters => "several-clusters",
+            Warning::PartlyPlaintext => "partly-plaintext",
+            Warning::SettingsUnreadable => "settings-unreadable",
+        }
+    }
+}
+
+impl fmt::Display for Warning {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Warning::NoSnapshot => {
+                formatter.write_str("the newest timeline has no full snapshot, so it cannot be restored")
+            }
+            Warning::MissingChanges { restorable, known } => write!(
+                formatter,
+                "the newest timeline reached revision {known}, but changes after revision {restorable} are missing"
+            ),
+            Warning::MissingSnapshot { taken_ms } => write!(
+                formatter,
+                "the newest full snapshot, from {}, is missing, so a restore yields older users and roles; run the \
+                 backup again to take a new one",
+                shown(*taken_ms)
+            ),
+            Warning::CheckpointCorrupt => formatter.write_str(
+                "checkpoint.json of the newest timeline is corrupt, so the loss of its newest files cannot be detected",
+            ),
+            Warning::RevisionWentBack { newest, earlier } => write!(
+                formatter,
+                "the newest timeline ends at revision {newest}, but an earlier one reached {earlier}. If the cluster \
+                 lost its data and started empty, a restore needs --timeline; `etcdctl backup verify` checks that"
+            ),
+            Warning::UnsavedAuth { since_ms } => write!(
+                formatter,
+                "authentication, users or roles had changed by {}, and no full snapshot holds that change; the \
+                 backup needs the root role to take one",
+                shown(*since_ms)
+            ),
+            Warning::SeveralClusters => formatter.write_str(
+                "several clusters write to this repository; give each its own directory or prefix",
+            ),
+            Warning::PartlyPlaintext => formatter
+                .write_str("some timelines are not encrypted; an earlier release may be writing here"),
+            Warning::SettingsUnreadable => {
+                write!(formatter, "{} is corrupt, or a later release wrote it", policy::FILE)
+            }
+        }
+    }
+}
+
+/// The state of a repository.
+pub struct Status {
+    /// Oldest first.
+    pub timelines: Vec<Timeline>,
+    /// The recorded retention and recipients.
+    pub policy: Policy,
+    /// Empty if the backup can be relied on.
+    pub warnings: Vec<Warning>,
+}
+
+impl Status {
+    /// Reads the names, settings and checkpoints of a repository.
+    pub async fn read(store: &Store) -> Result<Status, Error> {
+        // Checkpoints are read between two listings. One that is newer than the listing would report missing files.
+        let mut checkpoints = Vec::new();
+        for life in lives(&store.list().await?) {
+            checkpoints.push((Checkpoint::load(store, &life).await?, life.name));
+        }
+        let lives = lives(&store.list().await?);
+        let recorded = Recorded::load(store).await?;
+        let policy = recorded.policy();
+        let conditions = [
+            (are_of_several(&lives), Warning::SeveralClusters),
+            (
+                policy.recipients.is_some() && lives.iter().any(|life| !life.encrypted),
+                Warning::PartlyPlaintext,
+            ),
+            (matches!(recorded, Recorded::Corrupt | Recorded::Unsupported), Warning::SettingsUnreadable),
+        ];
+        let timeline = |life: Life| {
+            let checkpoint = checkpoints.iter().find(|(_, name)| *name == life.name);
+            let Loaded { checkpoint, is_corrupt } =
+                checkpoint.map(|(loaded, _)| loaded.clone()).unwrap_or_default();
+            Timeline {
+                ranges: ranges(&life, checkpoint.as_ref()),
+                life,
+                checkpoint,
+                is_checkpoint_corrupt: is_corrupt,
+            }
+        };
+        let timelines: Vec<Timeline> = lives.into_iter().map(timeline).collect();
+        let mut warnings = timelines.last().map(Timeline::warnings).unwrap_or_default();
+        warnings.extend(conditions.into_iter().filter_map(|(holds, warning)| holds.then_some(warning)));
+        warnings.extend(revision_went_back(&timelines));
+        Ok(Status { timelines, policy, warnings })
+    }
+
+    /// The newest timeline that can restore anything, and the newest state in it.
+    pub fn recovery_point(&self) -> Option<(&Timeline, RecoveryPoint)> {
+        let mut newest_first = self.timelines.iter().rev();
+        newest_first.find_map(|timeline| Some((timeline, RecoveryPoint::at_end(timeline.ranges.last()?))))
+    }
+}
+
+/// Names do not show whether the cluster was restored on purpose or started empty; only `verify` counts the keys.
+fn revision_went_back(timelines: &[Timeline]) -> Option<Warning> {
+    let (newest, earlier) = timelines.split_last()?;
+    let (newest, earlier) = (newest.life.last(), earlier.iter().map(|timeline| timeline.life.last()).max()?);
+    (newest < earlier).then_some(Warning::RevisionWentBack { newest, earlier })
+}
+
+impl Timeline {
+    fn warnings(&self) -> Vec<Warning> {
+        let Some(last) = self.ranges.last() else { return vec![Warning::NoSnapshot] };
+        let mut warnings = Vec::new();
+        let known =
+            self.life.last().max(self.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.revision));
+        if known > last.last {
+            warnings.push(Warning::MissingChanges { restorable: last.last, known });
+        }
+        let lost = self.checkpoint.as_ref().and_then(|checkpoint| checkpoint.lost_snapshot(&self.life));
+        warnings.extend(lost.map(|full| Warning::MissingSnapshot { taken_ms: full.at }));
+        warnings.extend(self.is_checkpoint_corrupt.then_some(Warning::CheckpointCorrupt));
+        if let Some(checkpoint) = self.checkpoint.as_ref().filter(|checkpoint| checkpoint.has_unsaved_auth())
+        {
+            warnings.push(Warning::UnsavedAuth { since_ms: checkpoint.auth_since_ms });
+        }
+        warnings
+    }
+}

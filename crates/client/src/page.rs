@@ -1,0 +1,48 @@
+//! The HTTP pages of a member, such as `/metrics`.
+
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper::body::{Bytes, Incoming};
+use hyper::{Request, Response};
+use tokio::time::{Instant, timeout_at};
+
+use crate::{Endpoint, Scheme, TlsSettings, http};
+
+/// Most bytes that are read of a page.
+const PAGE_MAX: usize = 8 << 20;
+
+/// Requests `/metrics`.
+pub async fn ask(endpoint: &str, tls: Option<&TlsSettings>, until: Instant) -> Result<http::Answer, String> {
+    get(endpoint, "/metrics", tls, until).await
+}
+
+/// Requests a path, with TLS where calls to this endpoint use it.
+pub async fn get(
+    endpoint: &str,
+    path: &str,
+    tls: Option<&TlsSettings>,
+    until: Instant,
+) -> Result<http::Answer, String> {
+    let target = Endpoint::parse(endpoint);
+    let scheme = match target.scheme() {
+        Scheme::Https => "https",
+        Scheme::None if tls.is_some() => "https",
+        Scheme::None | Scheme::Http => "http",
+        Scheme::Unix | Scheme::Unixs => return Err("there is no page of metrics behind a socket file".into()),
+    };
+    let url = format!("{scheme}://{}{path}", target.authority());
+    let request = Request::get(url).body(Empty::<Bytes>::new()).map_err(|error| error.to_string())?;
+    http::send_via(http::Route::LikeGrpc, &tls.cloned().unwrap_or_default(), request, until).await
+}
+
+/// The text of an answer.
+pub async fn text(answer: Response<Incoming>, until: Instant) -> Result<String, String> {
+    let body = timeout_at(until, Limited::new(answer.into_body(), PAGE_MAX).collect());
+    let body = body.await.map_err(|_| "i/o timeout")?.map_err(|error| error.to_string())?;
+    Ok(String::from_utf8_lossy(&body.to_bytes()).into_owned())
+}
+
+/// The value of a metric without labels.
+pub fn value(text: &str, name: &str) -> Option<f64> {
+    let mut values = text.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    values.next()?.trim().parse().ok()
+}

@@ -1,0 +1,206 @@
+//! Findings and their remedies.
+
+use super::facts::Member;
+
+/// How much a finding matters. The worst one decides the exit code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// No action is required.
+    Note,
+    /// The cluster works, but is at risk.
+    Warning,
+    /// Something does not work.
+    Error,
+}
+
+impl Severity {
+    /// The name in reports.
+    pub fn name(self) -> &'static str {
+        match self {
+            Severity::Note => "note",
+            Severity::Warning => "warning",
+            Severity::Error => "error",
+        }
+    }
+}
+
+macro_rules! kinds {
+    ($($kind:ident = $id:literal, $summary:literal;)*) => {
+        /// What a finding is about. Findings of the same severity are reported in this order, causes before their
+        /// effects. The `doctor` test program fails unless it executes a remedy for each kind.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Kind {
+            $(#[doc = $summary] $kind,)*
+        }
+
+        impl Kind {
+            /// Every kind, in the order of reports.
+            pub const ALL: &[Kind] = &[$(Kind::$kind,)*];
+
+            /// The name for scripts, which never changes.
+            pub fn id(self) -> &'static str {
+                match self {
+                    $(Kind::$kind => $id,)*
+                }
+            }
+
+            /// The meaning, in one line.
+            pub fn summary(self) -> &'static str {
+                match self {
+                    $(Kind::$kind => $summary,)*
+                }
+            }
+        }
+    };
+}
+
+kinds! {
+    NoQuorum = "no-quorum", "A majority of the voting members is missing";
+    Scheme = "scheme", "The endpoint has the wrong scheme (http or https)";
+    PeerPort = "peer-port", "The endpoint is a peer port";
+    Tls = "tls", "A certificate is missing or not trusted";
+    CertificateExpired = "certificate-ended", "A certificate has expired";
+    Login = "login", "The credentials are missing or rejected";
+    Down = "down", "A member is not running";
+    NotServing = "not-serving", "A member accepts connections but does not respond";
+    Unreachable = "unreachable", "An endpoint cannot be reached from this machine";
+    NotStarted = "not-started", "A member was added but never started";
+    OtherCluster = "other-cluster", "An endpoint belongs to another cluster";
+    Corrupt = "corrupt", "The CORRUPT alarm is active";
+    DataDiffers = "data-differs", "Members store different data at the same revision";
+    DiskFull = "disk-full", "A member's disk is full";
+    NoSpace = "no-space", "The NOSPACE alarm is active";
+    NoLeader = "no-leader", "A member has no leader";
+    Read = "read", "A linearizable read fails";
+    Lag = "lag", "A member is far behind the others";
+    Quota = "quota", "A database is close to its quota";
+    History = "history", "Old revisions are not being compacted";
+    Downgrade = "downgrade", "A downgrade was enabled and not finished";
+    Versions = "versions", "Members run different versions";
+    Settings = "settings", "Members have different settings";
+    Certificate = "certificate", "A server certificate expires soon";
+    Clock = "clock", "A member's clock differs from this machine's";
+    Slow = "slow", "Reads are slow";
+    SlowDisk = "slow-disk", "Disk writes are slow";
+    Files = "files", "A member is running out of file descriptors";
+    Elections = "elections", "The leader changes often";
+    Unchecked = "unchecked", "A check could not be made";
+    NoFsync = "no-fsync", "Members run with --unsafe-no-fsync";
+    Growth = "growth", "A database will reach its quota within a week";
+    Fragmented = "fragmented", "Most of a database file is free space";
+    Learner = "learner", "A member is a learner";
+    Even = "even", "The number of voting members is even";
+    Alone = "alone", "The cluster has a single voting member";
+}
+
+/// A problem or a remark, and what to do about it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    /// How much it matters.
+    pub severity: Severity,
+    /// Its stable identifier.
+    pub kind: Kind,
+    /// The member that it is about; empty for the whole cluster.
+    pub member: String,
+    /// What was observed.
+    pub what: String,
+    /// Alternatives, the preferred one first.
+    pub remedies: Vec<Remedy>,
+}
+
+/// One way to fix a finding.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Remedy {
+    /// When to choose this remedy, and what it loses. Empty if there is nothing to consider.
+    pub condition: String,
+    /// In the order in which to take them.
+    pub steps: Vec<Step>,
+}
+
+/// One step of a remedy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Step {
+    /// What to do, in words.
+    pub text: String,
+    /// The same for a program.
+    pub action: Action,
+}
+
+/// Stopping and starting are not commands, because they depend on how etcd is deployed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// A complete shell command.
+    Run(String),
+    /// Stop a member.
+    Stop {
+        /// Its name.
+        member: String,
+    },
+    /// `flags` replace the member's settings of the same names.
+    Start {
+        /// Its name.
+        member: String,
+        /// Server flags, as `--name=value`.
+        flags: Vec<String>,
+    },
+    /// Stop a member, then start it as for [`Action::Start`].
+    Restart {
+        /// Its name.
+        member: String,
+        /// Server flags, as `--name=value`.
+        flags: Vec<String>,
+    },
+    /// Only the text describes what to do.
+    Manual,
+}
+
+impl Finding {
+    pub(crate) fn new(severity: Severity, kind: Kind, what: impl Into<String>) -> Finding {
+        Finding { severity, kind, member: String::new(), what: what.into(), remedies: Vec::new() }
+    }
+
+    pub(crate) fn about(self, member: &Member) -> Finding {
+        Finding { member: member.name.clone(), ..self }
+    }
+
+    pub(crate) fn remedy(self, steps: impl IntoIterator<Item = Step>) -> Finding {
+        self.remedy_if("", steps)
+    }
+
+    /// Adds a remedy unless it has no steps.
+    pub(crate) fn remedy_if(mut self, condition: &str, steps: impl IntoIterator<Item = Step>) -> Finding {
+        let steps: Vec<Step> = steps.into_iter().collect();
+        if !steps.is_empty() {
+            self.remedies.push(Remedy { condition: condition.to_owned(), steps });
+        }
+        self
+    }
+
+    /// Adds a remedy that consists of one manual step.
+    pub(crate) fn advice(self, text: impl Into<String>) -> Finding {
+        self.remedy([Step::manual(text)])
+    }
+}
+
+impl Step {
+    pub(crate) fn manual(text: impl Into<String>) -> Step {
+        Step { text: text.into(), action: Action::Manual }
+    }
+
+    pub(crate) fn run(text: impl Into<String>, command: String) -> Step {
+        Step { text: text.into(), action: Action::Run(command) }
+    }
+
+    pub(crate) fn stop(member: &Member) -> Step {
+        Step { text: format!("Stop {}.", member.name), action: Action::Stop { member: member.name.clone() } }
+    }
+
+    pub(crate) fn start(member: &Member, text: impl Into<String>, flags: Vec<String>) -> Step {
+        Step { text: text.into(), action: Action::Start { member: member.name.clone(), flags } }
+    }
+
+    pub(crate) fn restart(member: &Member, flags: Vec<String>) -> Step {
+        let text = format!("Restart {} with these settings, and wait until it is healthy:", member.name);
+        Step { text, action: Action::Restart { member: member.name.clone(), flags } }
+    }
+}

@@ -1,0 +1,118 @@
+//! The metrics that `doctor` uses. Upstream etcd and Mainstay serve them without a login.
+
+use client::page;
+
+use super::facts::MemberId;
+
+/// Values from `/metrics`. Counters start at zero when the process starts.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Metrics {
+    pub(crate) member_id: Option<MemberId>,
+    pub(crate) version: Option<String>,
+    pub(crate) is_learner: bool,
+    /// The members to which it has a peer connection.
+    pub(crate) active_peers: Vec<MemberId>,
+    pub(crate) revision: Option<i64>,
+    pub(crate) compact_revision: Option<i64>,
+    pub(crate) keys: Option<i64>,
+    pub(crate) compactions: Option<i64>,
+    pub(crate) seconds_since_compaction: Option<f64>,
+    pub(crate) db_size: Option<i64>,
+    pub(crate) db_size_in_use: Option<i64>,
+    pub(crate) quota: Option<i64>,
+    pub(crate) is_disk_full: bool,
+    /// The 99th percentile of WAL syncs, in seconds.
+    pub(crate) fsync_p99: Option<f64>,
+    /// The 99th percentile of database commits, in seconds.
+    pub(crate) commit_p99: Option<f64>,
+    /// The share of the file descriptor limit that is in use.
+    pub(crate) files_used: Option<f64>,
+    /// In seconds.
+    pub(crate) uptime: Option<f64>,
+    pub(crate) puts: Option<i64>,
+    pub(crate) put_bytes: Option<f64>,
+    /// Includes the first leader after the start.
+    pub(crate) leader_changes: Option<f64>,
+}
+
+impl Metrics {
+    /// Reads the text format. `now` is the Unix time in seconds.
+    pub(crate) fn read(text: &str, now: f64) -> Metrics {
+        let value = |name: &str| page::value(text, name);
+        let integer = |name: &str| value(name).map(|value| value as i64);
+        let id = |hex: &str| u64::from_str_radix(hex, 16).ok().map(MemberId);
+        let files = value("process_open_fds").zip(value("process_max_fds"));
+        Metrics {
+            member_id: active_labels(text, "etcd_server_id", "server_id").into_iter().find_map(id),
+            version: active_labels(text, "etcd_server_version", "server_version").pop().map(str::to_owned),
+            is_learner: integer("etcd_server_is_learner") == Some(1),
+            active_peers: active_labels(text, "etcd_network_active_peers", "Remote")
+                .into_iter()
+                .filter_map(id)
+                .collect(),
+            revision: integer("etcd_debugging_mvcc_current_revision"),
+            compact_revision: integer("etcd_debugging_mvcc_compact_revision"),
+            keys: integer("etcd_debugging_mvcc_keys_total"),
+            compactions: integer("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_count"),
+            seconds_since_compaction: value("etcd_debugging_mvcc_db_compaction_last").map(|last| now - last),
+            db_size: integer("etcd_mvcc_db_total_size_in_bytes"),
+            db_size_in_use: integer("etcd_mvcc_db_total_size_in_use_in_bytes"),
+            quota: integer("etcd_server_quota_backend_bytes").filter(|quota| *quota != 0),
+            is_disk_full: integer("mainstay_disk_full") == Some(1),
+            fsync_p99: p99(text, "etcd_disk_wal_fsync_duration_seconds"),
+            commit_p99: p99(text, "etcd_disk_backend_commit_duration_seconds"),
+            files_used: files.filter(|(_, max)| *max > 0.0).map(|(open, max)| open / max),
+            uptime: value("process_start_time_seconds").map(|start| now - start),
+            puts: integer("etcd_mvcc_put_total"),
+            put_bytes: value("etcd_debugging_mvcc_total_put_size_in_bytes"),
+            leader_changes: value("etcd_server_leader_changes_seen_total"),
+        }
+    }
+}
+
+/// The values that `label` has in those series of a metric that are above zero.
+fn active_labels<'a>(text: &'a str, name: &str, label: &str) -> Vec<&'a str> {
+    let of_line = |line: &'a str| {
+        let (labels, value) = line.strip_prefix(name)?.strip_prefix('{')?.rsplit_once("} ")?;
+        value.parse::<f64>().ok().filter(|value| *value > 0.0)?;
+        labels.split(',').find_map(|pair| pair.strip_prefix(label)?.strip_prefix("=\"")?.strip_suffix('"'))
+    };
+    text.lines().filter_map(of_line).collect()
+}
+
+/// The 99th percentile of a histogram, as the upper bound of its bucket. `None` for fewer than 100 samples.
+fn p99(text: &str, name: &str) -> Option<f64> {
+    let start = format!("{name}_bucket{{le=\"");
+    let buckets = text.lines().filter_map(|line| {
+        let (le, count) = line.strip_prefix(&start)?.split_once("\"} ")?;
+        Some((le.parse::<f64>().unwrap_or(f64::INFINITY), count.parse::<f64>().ok()?))
+    });
+    let buckets: Vec<(f64, f64)> = buckets.collect();
+    let (_, all) = *buckets.last().filter(|(_, all)| *all >= 100.0)?;
+    buckets.iter().find(|(_, count)| *count >= all * 0.99).map(|(le, _)| *le)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_is_read() {
+        let text = "# HELP etcd_disk_wal_fsync_duration_seconds x
+etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.001\"} 10
+etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.128\"} 995
+etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"} 1000
+etcd_disk_backend_commit_duration_seconds_bucket{le=\"+Inf\"} 9
+etcd_network_active_peers{Local=\"a\",Remote=\"b\"} 1
+etcd_network_active_peers{Local=\"a\",Remote=\"c\"} 0
+process_open_fds 90
+process_max_fds 100
+process_start_time_seconds 1.5e+09
+";
+        let metrics = Metrics::read(text, 1.500_000_060e9);
+        assert_eq!((metrics.fsync_p99, metrics.commit_p99), (Some(0.128), None));
+        assert_eq!((metrics.files_used, metrics.uptime), (Some(0.9), Some(60.0)));
+        assert_eq!(metrics.active_peers, [MemberId(0xb)]);
+        assert_eq!(Metrics::read("", 0.0), Metrics::default());
+    }
+}

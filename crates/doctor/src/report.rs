@@ -1,0 +1,173 @@
+//! Renders findings as text, as a table and as JSON.
+
+use cli::json::{Writer, quoted};
+use cli::table;
+use gotext::for_shell;
+
+use super::facts::{Cluster, Member};
+use super::finding::{Action, Finding, Kind, Remedy, Severity, Step};
+
+pub(crate) fn text(cluster: &Cluster, findings: &[Finding]) -> String {
+    let leader = cluster.leader().map(|id| cluster.member(id).map_or(id.to_string(), |one| one.name.clone()));
+    // Given endpoints are counted only if no member is known.
+    let known = cluster.members.iter().filter(|member| member.id.is_some()).count();
+    let members = count(if known > 0 { known } else { cluster.members.len() }, "member");
+    let mut lines = vec![format!("{members}, leader: {}", leader.as_deref().unwrap_or("none"))];
+    let mut previous: &[Remedy] = &[];
+    for finding in findings {
+        // An endpoint without a member is already named in the text.
+        let is_named = finding.member.is_empty()
+            || finding.what.contains(&finding.member) && finding.member.contains(':');
+        let member = if is_named { String::new() } else { format!("{}: ", finding.member) };
+        lines.push(format!("{}: {member}{} [{}]", finding.severity.name(), finding.what, finding.kind.id()));
+        if finding.remedies == previous {
+            lines.push("    See the remedy above.".to_owned());
+        } else {
+            lines.extend(finding.remedies.iter().flat_map(remedy_lines).map(|line| format!("    {line}")));
+        }
+        previous = &finding.remedies;
+    }
+    let mut steps = findings.iter().flat_map(|finding| &finding.remedies).flat_map(|remedy| &remedy.steps);
+    if cluster.command_line.omits_token && steps.any(|step| matches!(step.action, Action::Run(_))) {
+        lines.push(
+            "The commands above omit your token. Export it as ETCDCTL_AUTH_JWT_TOKEN first.".to_owned(),
+        );
+    }
+    lines.push(summary(findings));
+    lines.iter().map(|line| printable(line) + "\n").collect()
+}
+
+/// Names and paths come from the servers, and must not control the terminal or forge a line.
+fn printable(line: &str) -> String {
+    line.chars()
+        .map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() })
+        .collect()
+}
+
+fn summary(findings: &[Finding]) -> String {
+    let of = |severity| findings.iter().filter(|finding| finding.severity == severity).count();
+    match (of(Severity::Error), of(Severity::Warning)) {
+        (0, 0) if findings.iter().any(|finding| finding.kind == Kind::Unchecked) => {
+            "no problems found, but some checks could not be made".to_owned()
+        }
+        (0, 0) => "all is well".to_owned(),
+        (errors, warnings) => format!("{}, {}", count(errors, "error"), count(warnings, "warning")),
+    }
+}
+
+pub(super) fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Each command has a line of its own, so that it can be copied.
+fn remedy_lines(remedy: &Remedy) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut indent = "";
+    if !remedy.condition.is_empty() {
+        lines.push(remedy.condition.clone());
+        indent = "  ";
+    }
+    for (number, step) in (1..).zip(&remedy.steps) {
+        let number = if remedy.steps.len() > 1 { format!("{number}. ") } else { String::new() };
+        lines.push(format!("{indent}{number}{}", step.text));
+        lines.extend(literal(step).map(|literal| format!("{indent}     {literal}")));
+    }
+    lines
+}
+
+/// The command or the flags of a step.
+fn literal(step: &Step) -> Option<String> {
+    match &step.action {
+        Action::Run(command) => Some(command.clone()),
+        Action::Start { flags, .. } | Action::Restart { flags, .. } if !flags.is_empty() => {
+            Some(flags.iter().map(|flag| for_shell(flag)).collect::<Vec<_>>().join(" "))
+        }
+        _ => None,
+    }
+}
+
+/// All remedies of a finding on one line.
+fn paragraph(finding: &Finding) -> String {
+    let mut sentences = Vec::new();
+    for remedy in &finding.remedies {
+        sentences.extend(Some(remedy.condition.clone()).filter(|condition| !condition.is_empty()));
+        for step in &remedy.steps {
+            sentences.push(step.text.clone());
+            sentences.extend(literal(step).map(|literal| format!("`{literal}`")));
+        }
+    }
+    sentences.join(" ")
+}
+
+pub(crate) fn table(findings: &[Finding]) -> String {
+    let row = |finding: &Finding| {
+        let cells =
+            [finding.severity.name(), &finding.member, finding.kind.id(), &finding.what, &paragraph(finding)];
+        cells.map(printable).to_vec()
+    };
+    table::draw(
+        &["severity", "member", "kind", "what", "remedy"],
+        &findings.iter().map(row).collect::<Vec<_>>(),
+    )
+}
+
+pub(crate) fn json(cluster: &Cluster, findings: &[Finding]) -> String {
+    let mut object = Writer::object();
+    object.field("cluster_id", cluster.id);
+    object.field("members", list(&cluster.members, member_json));
+    object.field("findings", list(findings, finding_json));
+    object.end() + "\n"
+}
+
+fn list<T>(items: &[T], to_json: impl Fn(&T) -> String) -> String {
+    format!("[{}]", items.iter().map(to_json).collect::<Vec<_>>().join(","))
+}
+
+fn member_json(member: &Member) -> String {
+    let id = member.id.unwrap_or_default().0;
+    let mut object = Writer::object();
+    object.field("name", quoted(&member.name)).field("endpoint", quoted(&member.endpoint));
+    object.field("id", id).field("answers", member.observation().is_some());
+    if let Some(seen) = member.observation() {
+        let status = &seen.status;
+        object.field("version", quoted(&status.version)).field("is_leader", id != 0 && status.leader == id);
+        object.field("db_size", status.db_size).field("db_size_in_use", status.db_size_in_use);
+        object.field("raft_applied_index", status.raft_applied_index);
+        object.field("commit_index", status.raft_index).field("revision", seen.revision());
+        if let Some(last) = seen.last_entry() {
+            object.field("last_term", last.term).field("last_index", last.index);
+        }
+    }
+    object.end()
+}
+
+fn finding_json(finding: &Finding) -> String {
+    let remedy = |remedy: &Remedy| {
+        let mut object = Writer::object();
+        object.field("condition", quoted(&remedy.condition)).field("steps", list(&remedy.steps, step_json));
+        object.end()
+    };
+    let mut object = Writer::object();
+    object.field("severity", quoted(finding.severity.name())).field("kind", quoted(finding.kind.id()));
+    object.field("member", quoted(&finding.member)).field("what", quoted(&finding.what));
+    object.field("remedy", quoted(&paragraph(finding))).field("remedies", list(&finding.remedies, remedy));
+    object.end()
+}
+
+fn step_json(step: &Step) -> String {
+    let mut object = Writer::object();
+    object.field("text", quoted(&step.text));
+    let (action, member, flags) = match &step.action {
+        Action::Run(command) => {
+            object.field("command", quoted(command));
+            ("run", "", &[][..])
+        }
+        Action::Stop { member } => ("stop", member.as_str(), &[][..]),
+        Action::Start { member, flags } => ("start", member.as_str(), &flags[..]),
+        Action::Restart { member, flags } => ("restart", member.as_str(), &flags[..]),
+        Action::Manual => ("manual", "", &[][..]),
+    };
+    object.field("action", quoted(action)).text("member", member);
+    object.items("flags", flags.iter().map(|flag| quoted(flag)));
+    object.end()
+}

@@ -1,0 +1,156 @@
+//! Versions and settings that should be the same on all members.
+
+use std::collections::BTreeMap;
+
+use api::version::{RELEASES, Version};
+use gotext::quantity;
+
+use super::{names, restart_order};
+use crate::facts::{Cluster, Responder};
+use crate::finding::{Finding, Kind, Severity, Step};
+use crate::settings::{AutoCompaction, Setting, Value};
+
+/// The members that have each value.
+type Groups<'a, T> = BTreeMap<T, Vec<Responder<'a>>>;
+
+pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
+    let mut findings: Vec<Finding> = downgrade(cluster).or_else(|| versions(cluster)).into_iter().collect();
+    findings.extend(quotas(cluster));
+    findings.extend(Setting::ALL.into_iter().filter_map(|one| setting(cluster, one)));
+    findings
+}
+
+fn group_by<T: Ord>(cluster: &Cluster, value: impl Fn(Responder<'_>) -> Option<T>) -> Groups<'_, T> {
+    let mut groups = Groups::new();
+    for responder in restart_order(cluster) {
+        if let Some(value) = value(responder) {
+            groups.entry(value).or_default().push(responder);
+        }
+    }
+    groups
+}
+
+fn describe<T>(groups: &Groups<'_, T>, show: impl Fn(&T) -> String) -> String {
+    let group = |(value, members): (&T, &Vec<Responder<'_>>)| {
+        format!("{} on {}", show(value), names(members.iter().copied()))
+    };
+    groups.iter().map(group).collect::<Vec<_>>().join("; ")
+}
+
+/// The members whose value is not `wanted`.
+fn deviants<'a, T: Ord>(groups: &Groups<'a, T>, wanted: &T) -> Vec<Responder<'a>> {
+    groups.iter().filter(|(value, _)| *value != wanted).flat_map(|(_, members)| members.clone()).collect()
+}
+
+/// Moves a member to another version. Mainstay only needs a flag if it can emulate that version.
+fn change_version(responder: Responder<'_>, version: Version) -> Step {
+    let minor = version.minor();
+    let settings = responder.seen.pages.mainstay.as_ref().map(|own| &own.settings);
+    let emulated = settings.and_then(|settings| settings.get("emulated-version"));
+    let can_emulate = RELEASES.iter().any(|release| release.minor() == minor);
+    if can_emulate && emulated.is_some_and(|emulated| *emulated != minor.to_string()) {
+        return Step::restart(responder.member, vec![format!("--emulated-version={minor}")]);
+    }
+    let name = &responder.member.name;
+    Step::manual(format!(
+        "Install the latest etcd {minor} on {name}, restart it, and wait until it is healthy."
+    ))
+}
+
+fn versions(cluster: &Cluster) -> Option<Finding> {
+    let groups = group_by(cluster, |one| one.seen.status.version.parse::<Version>().ok());
+    let newest = *groups.keys().next_back().filter(|_| groups.len() > 1)?;
+    let what = format!("the members run different versions: {}", describe(&groups, Version::to_string));
+    let steps = deviants(&groups, &newest).into_iter().map(|one| change_version(one, newest));
+    let condition = "Finish the upgrade. Afterwards, an older minor version can no longer open the data:";
+    Some(Finding::new(Severity::Warning, Kind::Versions, what).remedy_if(condition, steps))
+}
+
+fn downgrade(cluster: &Cluster) -> Option<Finding> {
+    let infos = cluster.responders().filter_map(|one| one.seen.status.downgrade_info.as_ref());
+    let target: Version =
+        infos.filter(|info| info.enabled).find_map(|info| info.target_version.parse().ok())?;
+    let groups = group_by(cluster, |one| Some(one.seen.status.version.parse::<Version>().ok()?.minor()));
+    let remaining = deviants(&groups, &target.minor());
+    // etcd ends the downgrade by itself shortly after the last member was restarted.
+    if remaining.is_empty() {
+        return None;
+    }
+    let what = format!(
+        "a downgrade to {} is unfinished: a newer version still runs on {}",
+        target.minor(),
+        names(remaining.iter().copied())
+    );
+    let cancel =
+        cluster.has_quorum().then(|| Step::run("Cancel it:", cluster.etcdctl(None, "downgrade cancel")));
+    // The older version cannot open a member's data before the member has converted it.
+    let is_converted = |one: &Responder<'_>| {
+        one.seen
+            .status
+            .storage_version
+            .parse::<Version>()
+            .is_ok_and(|storage| storage.minor() <= target.minor())
+    };
+    let finish = if remaining.iter().all(is_converted) {
+        remaining.into_iter().map(|one| change_version(one, target)).collect()
+    } else {
+        vec![Step::manual("The members have not yet converted their data. Wait, then run doctor again.")]
+    };
+    let finding = Finding::new(Severity::Warning, Kind::Downgrade, what)
+        .remedy_if("To finish the downgrade:", finish)
+        .remedy_if("If you no longer want to downgrade:", cancel);
+    Some(finding)
+}
+
+fn quotas(cluster: &Cluster) -> Option<Finding> {
+    let groups = group_by(cluster, |one| one.seen.quota().map(|quota| quota.max(-1)));
+    // Lowering a quota could raise the NOSPACE alarm at once.
+    let largest = *groups.keys().max_by_key(|quota| quota.cast_unsigned()).filter(|_| groups.len() > 1)?;
+    let show = |quota: &i64| u64::try_from(*quota).map_or("none".to_owned(), quantity::bytes);
+    let what = format!(
+        "the members have different quotas, and the smallest limits all: {}",
+        describe(&groups, show)
+    );
+    let restart =
+        |one: Responder<'_>| Step::restart(one.member, vec![format!("--quota-backend-bytes={largest}")]);
+    Some(
+        Finding::new(Severity::Warning, Kind::Settings, what)
+            .remedy(deviants(&groups, &largest).into_iter().map(restart)),
+    )
+}
+
+fn setting(cluster: &Cluster, setting: Setting) -> Option<Finding> {
+    // If one member has the flag on its command line, its absence from another's is a difference. Otherwise the
+    // others may well get the same value from their environment.
+    let uses_flag = cluster.responders().any(|one| one.seen.pages.has_flag_for(setting));
+    let groups = group_by(cluster, |Responder { seen, .. }| {
+        if uses_flag { seen.pages.assumed_setting(setting) } else { seen.pages.setting(setting) }
+    });
+    let restarts = |wanted: Value| {
+        deviants(&groups, &wanted).into_iter().map(move |one| Step::restart(one.member, wanted.flags()))
+    };
+    if groups.len() > 1 {
+        let values = describe(&groups, |value| value.flags().join(" "));
+        let what = format!("the members have different {}: {values}", setting.label());
+        return Some(
+            Finding::new(Severity::Warning, Kind::Settings, what).remedy(restarts(preferred(&groups)?)),
+        );
+    }
+    let unsafe_members = names(groups.get(&Value::Fsync(false))?.iter().copied());
+    let what = format!(
+        "--unsafe-no-fsync is set on {unsafe_members}, so a power failure can lose acknowledged writes"
+    );
+    let condition = "Unless the data is disposable:";
+    Some(Finding::new(Severity::Note, Kind::NoFsync, what).remedy_if(condition, restarts(Value::Fsync(true))))
+}
+
+/// The value that all members should have. It never lowers a limit, turns off a safeguard or shortens a retention.
+fn preferred(groups: &Groups<'_, Value>) -> Option<Value> {
+    let weight = |(value, members): &(&Value, &Vec<Responder<'_>>)| match value {
+        Value::Timeouts { .. } => members.len(),
+        Value::Compaction(AutoCompaction::Off) => 0,
+        _ => 1,
+    };
+    // Of equal weights the last one wins, which is the greatest value.
+    groups.iter().max_by_key(weight).map(|(value, _)| *value)
+}

@@ -1,0 +1,97 @@
+//! A member's environment: clock, certificate, disk and file descriptors.
+
+use std::time::Duration;
+
+use gotext::quantity;
+
+use super::reach::RENEW_SERVER_CERTIFICATE;
+use super::restart_order;
+use crate::facts::{Cluster, Observation, Responder};
+use crate::finding::{Finding, Kind, Severity, Step};
+use crate::report::count;
+use crate::settings::{Setting, Value};
+
+/// In seconds. The Date header has no finer resolution than one.
+const CLOCK_SKEW_MIN: i64 = 3;
+const DAY: i64 = 24 * 60 * 60;
+const CERTIFICATE_NOTICE: i64 = 30 * DAY;
+/// In seconds, as in upstream's alert rules.
+const SLOW_FSYNC: f64 = 0.5;
+const SLOW_COMMIT: f64 = 0.25;
+const FILES_SHARE_MAX: f64 = 0.8;
+const ELECTIONS_PER_HOUR_MAX: f64 = 3.0;
+/// The highest value that etcd accepts.
+const ELECTION_TIMEOUT_MAX_MS: i64 = 50_000;
+
+pub(super) fn check(cluster: &Cluster, Responder { member, seen }: Responder<'_>) -> Vec<Finding> {
+    let findings = [clock(seen), certificate(seen), disk(seen), files(seen), elections(cluster, seen)];
+    findings.into_iter().flatten().map(|finding| finding.about(member)).collect()
+}
+
+fn warning(kind: Kind, what: String) -> Finding {
+    Finding::new(Severity::Warning, kind, what)
+}
+
+fn clock(seen: &Observation) -> Option<Finding> {
+    let ahead = seen.pages.clock_ahead.filter(|ahead| ahead.abs() >= CLOCK_SKEW_MIN)?;
+    let direction = if ahead > 0 { "ahead of" } else { "behind" };
+    let skew = quantity::duration(Duration::from_secs(ahead.unsigned_abs()));
+    let advice = "Synchronize the clocks of both machines with NTP. Certificates and tokens depend on them.";
+    Some(warning(Kind::Clock, format!("its clock is {skew} {direction} this machine's")).advice(advice))
+}
+
+fn certificate(seen: &Observation) -> Option<Finding> {
+    let left = seen.certificate_left.filter(|left| *left < CERTIFICATE_NOTICE)?;
+    let what = match usize::try_from(left.div_euclid(DAY)) {
+        Err(_) => "its certificate has expired".to_owned(),
+        Ok(0) => "its certificate expires within a day".to_owned(),
+        Ok(days) => format!("its certificate expires in {}", count(days, "day")),
+    };
+    Some(warning(Kind::Certificate, what).advice(RENEW_SERVER_CERTIFICATE))
+}
+
+fn disk(seen: &Observation) -> Option<Finding> {
+    let fsync = seen.metrics().fsync_p99.filter(|p99| *p99 > SLOW_FSYNC).map(|p99| ("WAL syncs", p99));
+    let commit =
+        seen.metrics().commit_p99.filter(|p99| *p99 > SLOW_COMMIT).map(|p99| ("database commits", p99));
+    let (writes, p99) = fsync.or(commit)?;
+    let took = if p99.is_finite() { format!("up to {p99} s") } else { "several seconds".to_owned() };
+    let advice = "Move the member to a faster disk, or to one that it does not share. A restart resets the measurement.";
+    Some(warning(Kind::SlowDisk, format!("the slowest 1% of its {writes} took {took}")).advice(advice))
+}
+
+fn files(seen: &Observation) -> Option<Finding> {
+    let share = seen.metrics().files_used.filter(|share| *share > FILES_SHARE_MAX)?;
+    let advice = "Raise its limit (LimitNOFILE in a systemd unit) and restart it. Check for clients that leak connections.";
+    Some(
+        warning(Kind::Files, format!("it uses {:.0}% of its file descriptor limit", share * 100.0))
+            .advice(advice),
+    )
+}
+
+fn elections(cluster: &Cluster, seen: &Observation) -> Option<Finding> {
+    // The first leader after the start is not a change.
+    let changes = seen.metrics().leader_changes? - 1.0;
+    let uptime = seen.metrics().uptime?;
+    if changes / (uptime / 3_600.0).max(1.0) <= ELECTIONS_PER_HOUR_MAX {
+        return None;
+    }
+    let since = quantity::duration(Duration::from_secs(uptime as u64));
+    let finding = warning(Kind::Elections, format!("the leader has changed {changes} times in {since}"))
+        .advice(
+            "Unless members were restarted on purpose, check for slow disks, CPU starvation and packet loss.",
+        );
+    let timeouts =
+        cluster.responders().filter_map(|one| one.seen.pages.assumed_setting(Setting::Timeouts)).max();
+    let doubled = match timeouts {
+        Some(Value::Timeouts { election_ms, heartbeat_ms }) if election_ms <= ELECTION_TIMEOUT_MAX_MS / 2 => {
+            Value::Timeouts { election_ms: election_ms * 2, heartbeat_ms: heartbeat_ms.saturating_mul(2) }
+        }
+        _ => return Some(finding),
+    };
+    let restarts = restart_order(cluster).into_iter().map(|one| Step::restart(one.member, doubled.flags()));
+    Some(finding.remedy_if(
+        "If the latency cannot be reduced, raise the timeouts. Failover then takes longer:",
+        restarts,
+    ))
+}

@@ -1,0 +1,115 @@
+//! Whether each member takes part in the cluster, and whether the cluster has a sensible size.
+
+use std::time::Duration;
+
+use gotext::quantity;
+
+use super::replace::{remove, replace};
+use super::{quorum, restart_order};
+use crate::facts::{Cluster, Denial, Responder};
+use crate::finding::{Finding, Kind, Severity, Step};
+use crate::report::count;
+
+/// How many entries a member may be behind the others.
+const LAG_MAX: u64 = 1_000;
+const SLOW_READ: Duration = Duration::from_millis(200);
+
+pub(super) fn check_member(cluster: &Cluster, responder: Responder<'_>) -> Vec<Finding> {
+    let findings = [service(cluster, responder), lag(cluster, responder), learner(cluster, responder)];
+    findings.into_iter().flatten().map(|finding| finding.about(responder.member)).collect()
+}
+
+fn service(cluster: &Cluster, Responder { seen, .. }: Responder<'_>) -> Option<Finding> {
+    let advice = if quorum::is_lost(cluster) {
+        "Restore quorum as described for the no-quorum finding."
+    } else {
+        "Check that this member and the others reach each other's peer URLs, that they trust each other's peer \
+         certificates, and that no disk is stalled."
+    };
+    let error = |kind, what: String| Some(Finding::new(Severity::Error, kind, what).advice(advice));
+    match &seen.read {
+        _ if !seen.has_leader() => {
+            error(Kind::NoLeader, "it has no leader, so it cannot accept writes".into())
+        }
+        _ if seen.denial == Some(Denial::LoginUnavailable) && !seen.status.is_learner => {
+            error(Kind::Read, "logging in fails, because the member cannot commit requests".into())
+        }
+        // A full disk has its own finding.
+        Some(Err(_)) if seen.metrics().is_disk_full => None,
+        Some(Err(why)) => error(Kind::Read, format!("a linearizable read fails: {why}")),
+        Some(Ok(took)) if *took > SLOW_READ => {
+            let what = format!("a read took {}", quantity::duration(*took));
+            let advice = "Check the member's CPU and disk load, and the network latency to it and between the members.";
+            Some(Finding::new(Severity::Warning, Kind::Slow, what).advice(advice))
+        }
+        _ => None,
+    }
+}
+
+/// How many of the entries that were committed a moment ago the member has still not applied.
+fn entries_behind(cluster: &Cluster, responder: Responder<'_>) -> u64 {
+    let committed =
+        cluster.responders().filter_map(|other| other.seen.before.as_ref()).map(|one| one.raft_index);
+    committed.max().unwrap_or_default().saturating_sub(responder.seen.status.raft_applied_index)
+}
+
+fn lag(cluster: &Cluster, responder: Responder<'_>) -> Option<Finding> {
+    let behind = entries_behind(cluster, responder);
+    // Without quorum nothing catches up, and the no-quorum finding compares the logs.
+    if behind <= LAG_MAX || quorum::is_lost(cluster) {
+        return None;
+    }
+    let finding =
+        Finding::new(Severity::Error, Kind::Lag, format!("it is {behind} entries behind the others"))
+            .advice("Check its disk, CPU and peer network. It catches up by itself once the cause is fixed.")
+            .remedy_if("If it does not catch up, replace it:", replace(cluster, responder.member));
+    Some(finding)
+}
+
+fn learner(cluster: &Cluster, responder: Responder<'_>) -> Option<Finding> {
+    let id = responder.member.id.filter(|_| responder.seen.status.is_learner)?;
+    let finding =
+        Finding::new(Severity::Note, Kind::Learner, "it is a learner, which does not count towards quorum");
+    if !cluster.has_quorum() || entries_behind(cluster, responder) > LAG_MAX {
+        return Some(finding.advice("Promote it once the cluster has quorum and the learner has caught up."));
+    }
+    let command = cluster.etcdctl(None, &format!("member promote {id}"));
+    Some(finding.remedy([Step::run("To make it a voting member, promote it:", command)]))
+}
+
+pub(super) fn check_size(cluster: &Cluster) -> Option<Finding> {
+    let voters = cluster.voters();
+    if !cluster.has_quorum() {
+        return None;
+    }
+    if !cluster.is_membership_known {
+        // If access is denied, that has its own finding.
+        let what = "the member list is not available at these endpoints, so other members were not checked";
+        let finding = Finding::new(Severity::Note, Kind::Unchecked, what)
+            .advice("Use the members' own client URLs instead of a proxy's.");
+        return cluster.responders().all(|one| one.seen.denial.is_none()).then_some(finding);
+    }
+    if voters == 1 {
+        let what = "the cluster has a single voting member, so it tolerates no failure";
+        let advice = "Add two members for high availability, and take regular backups.";
+        return Some(Finding::new(Severity::Note, Kind::Alone, what).advice(advice));
+    }
+    if voters == 0 || voters % 2 == 1 {
+        return None;
+    }
+    let what = format!(
+        "a {voters}-member cluster tolerates {}, the same as a {}-member cluster",
+        count(voters / 2 - 1, "failure"),
+        voters - 1
+    );
+    // Removing a healthy member is no advice for a cluster with a broken one, or with only two copies of its data.
+    let healthy: Vec<Responder<'_>> = restart_order(cluster)
+        .into_iter()
+        .filter(|one| one.member.is_voter() && matches!(one.seen.read, Some(Ok(_))))
+        .collect();
+    let spare = healthy.first().filter(|_| voters > 2 && healthy.len() == voters);
+    let finding = Finding::new(Severity::Note, Kind::Even, what)
+        .advice("Add a member.")
+        .remedy_if("Or remove one:", spare.and_then(|spare| remove(cluster, spare.member)));
+    Some(finding)
+}

@@ -1,0 +1,245 @@
+//! Why a member or an endpoint could not be checked.
+
+use client::probe::Failure;
+use client::{Endpoint, Scheme};
+
+use super::replace::{join_flags, remove, replace};
+use crate::facts::{Cluster, Contact, Denial, Member, Observation, Problem};
+use crate::finding::{Finding, Kind, Severity, Step};
+
+pub(super) const RENEW_SERVER_CERTIFICATE: &str = "Replace the files that the member's --cert-file and --key-file name with \
+                                                   a renewed certificate. The member reloads them without a restart.";
+
+pub(super) fn check(cluster: &Cluster, member: &Member) -> Option<Finding> {
+    let finding = match &member.contact {
+        Contact::Responded(seen) if !seen.belongs_to(cluster.id) => other_cluster(cluster, member, seen),
+        // Without a leader nobody can log in, whatever the credentials. That has its own finding.
+        Contact::Responded(seen) => login(cluster, member, seen.denial.filter(|_| seen.has_leader())?)?,
+        Contact::Failed(Problem::Login(denial)) => {
+            login(cluster, member, *denial).unwrap_or_else(|| not_serving(cluster, member))
+        }
+        Contact::Failed(Problem::Connection(failure)) => connection(cluster, member, failure),
+        Contact::Failed(Problem::PeerPort(client_urls)) => peer_port(cluster, member, client_urls),
+        Contact::Failed(Problem::Request(why)) => not_etcd(member, why),
+        Contact::NeverStarted => never_started(cluster, member),
+        Contact::SharedUrl => hidden(cluster, member),
+        // The cause is reported as `login` or `no-quorum`.
+        Contact::AddressUnknown => return None,
+    };
+    Some(finding.about(member))
+}
+
+fn error(kind: Kind, what: String) -> Finding {
+    Finding::new(Severity::Error, kind, what)
+}
+
+fn connection(cluster: &Cluster, member: &Member, failure: &Failure) -> Finding {
+    let at = &member.endpoint;
+    let tls = |advice: &str| {
+        let hint = if Endpoint::parse(at).authority().ends_with(":2380") {
+            " Port 2380 is usually the peer port; clients use 2379."
+        } else {
+            ""
+        };
+        error(Kind::Tls, format!("TLS to {at} fails: {failure}")).advice(format!("{advice}{hint}"))
+    };
+    let expired = || error(Kind::CertificateExpired, format!("TLS to {at} fails: {failure}"));
+    match failure {
+        Failure::Refused | Failure::Unreachable(_) | Failure::Address(_)
+            if cluster.is_connected(member) == Some(true) =>
+        {
+            error(Kind::Unreachable, format!("it is running, but {at} cannot be reached from here: {failure}")).advice(
+                "Add an address at which this machine reaches it to --endpoints. If clients need the address above, \
+                 check the member's --listen-client-urls and --advertise-client-urls, and the firewall.",
+            )
+        }
+        Failure::Refused => down(cluster, member, format!("nothing listens at {at}")),
+        Failure::Unreachable(_) => error(Kind::Unreachable, format!("{at} cannot be reached: {failure}"))
+            .advice("Check that the machine is running, and that no firewall blocks the port.")
+            .remedy_if(IF_DATA_IS_LOST, replace(cluster, member)),
+        Failure::Address(_) => error(Kind::Unreachable, format!("{at} is not a usable address: {failure}"))
+            .advice("Correct the host and port in --endpoints, or the DNS record of the host."),
+        Failure::Silent => not_serving(cluster, member),
+        Failure::NotGrpc => not_etcd(member, &failure.to_string()),
+        Failure::ServerIsPlaintext | Failure::ServerRequiresTls => scheme(cluster, member, failure),
+        Failure::ServerCertificateExpired(_) => expired().advice(RENEW_SERVER_CERTIFICATE),
+        Failure::ClientCertificateExpired => expired().advice("Pass a renewed client certificate with --cert and --key."),
+        Failure::Settings(_) => tls("Check that --cacert, --cert and --key name readable PEM files that belong together."),
+        Failure::ServerCertificateName(_) => {
+            tls("Use a host name or address that the server certificate lists, or reissue it to include this one.")
+        }
+        Failure::ServerCertificateUntrusted(_) => {
+            tls("Pass the valid certificate of the CA that signed the server certificate with --cacert.")
+        }
+        Failure::ClientCertificateMissing => {
+            tls("Pass a client certificate with --cert and --key, signed by a CA in the member's --trusted-ca-file.")
+        }
+        Failure::ClientCertificateRejected(_) => tls(
+            "The member rejected the client certificate. Pass one with --cert and --key that is signed by a CA in the \
+             member's --trusted-ca-file, allows client authentication and is not revoked.",
+        ),
+        Failure::Handshake(_) => tls(
+            "Check whether the member requires a client certificate (--cert and --key), and which TLS versions and \
+             cipher suites it allows.",
+        ),
+    }
+}
+
+const IF_DATA_IS_LOST: &str =
+    "If its data is lost, replace it. The other members have every acknowledged write:";
+
+fn down(cluster: &Cluster, member: &Member, what: String) -> Finding {
+    let finding = error(Kind::Down, what);
+    if member.id.is_none() {
+        return finding.advice("Start the member, or correct the address in --endpoints.");
+    }
+    let text = format!("Start {}. If it exits again, check its log for the reason.", member.name);
+    finding
+        .remedy([Step::start(member, text, Vec::new())])
+        .remedy_if(IF_DATA_IS_LOST, replace(cluster, member))
+}
+
+fn not_serving(cluster: &Cluster, member: &Member) -> Finding {
+    let what = format!("{} accepts connections, but does not respond to requests", member.endpoint);
+    let finding = error(Kind::NotServing, what);
+    if cluster.has_quorum() {
+        return finding.advice(
+            "The process is paused, stuck on its disk, or still joining the cluster. Check its log and that it reaches \
+             the peer URLs of the other members. Restart it if it stays like this.",
+        );
+    }
+    finding
+        .advice(
+            "After a start, a member serves clients only once the cluster has quorum. Start the other members: a majority \
+             must be running and reach each other. This loses nothing. If they are running, check whether this process \
+             is paused or stuck on its disk.",
+        )
+        .remedy_if(
+            "Only if a majority is lost for good:",
+            [Step::manual(
+                "Stop the survivors and run etcdutl check on their data directories. It names the most complete one and \
+                 prints the steps to rebuild the cluster from it.",
+            )],
+        )
+}
+
+fn not_etcd(member: &Member, why: &str) -> Finding {
+    error(Kind::Unreachable, format!("{} does not serve the etcd client API: {why}", member.endpoint)).advice(
+        "Use one of the member's --listen-client-urls, not a peer, metrics or HTTP-only port. If a proxy or load \
+         balancer listens there, check that it has a healthy backend and forwards gRPC.",
+    )
+}
+
+/// The given endpoints with every wrong scheme and peer port corrected, so that one command fixes all of them.
+fn corrected_endpoints(cluster: &Cluster) -> Vec<String> {
+    let mut endpoints = cluster.command_line.endpoints().to_vec();
+    for member in &cluster.members {
+        let endpoint = Endpoint::parse(&member.endpoint);
+        let is_unix = matches!(endpoint.scheme(), Scheme::Unix | Scheme::Unixs);
+        let with_scheme = |tcp: &str, unix: &str| {
+            vec![format!("{}://{}", if is_unix { unix } else { tcp }, endpoint.authority())]
+        };
+        let corrected = match &member.contact {
+            Contact::Failed(Problem::Connection(Failure::ServerIsPlaintext)) => with_scheme("http", "unix"),
+            Contact::Failed(Problem::Connection(Failure::ServerRequiresTls)) => with_scheme("https", "unixs"),
+            Contact::Failed(Problem::PeerPort(client_urls)) => client_urls.clone(),
+            _ => continue,
+        };
+        endpoints.retain(|given| *given != member.endpoint && !corrected.contains(given));
+        endpoints.extend(corrected);
+    }
+    endpoints
+}
+
+fn scheme(cluster: &Cluster, member: &Member, failure: &Failure) -> Finding {
+    let text = if *failure == Failure::ServerIsPlaintext {
+        "Use http://. The connection, including any password, is then not encrypted:"
+    } else {
+        "Use https://, and add --cacert if a private CA signed the server certificate:"
+    };
+    let command = cluster.command_line.at(&corrected_endpoints(cluster)).command("doctor");
+    error(Kind::Scheme, format!("{} has the wrong scheme: {failure}", member.endpoint))
+        .remedy([Step::run(text, command)])
+}
+
+fn peer_port(cluster: &Cluster, member: &Member, client_urls: &[String]) -> Finding {
+    let finding =
+        error(Kind::PeerPort, format!("{} is a peer port, which does not serve clients", member.endpoint));
+    if client_urls.is_empty() {
+        return finding.advice("Use one of the member's --listen-client-urls. The default port is 2379.");
+    }
+    let command = cluster.command_line.at(&corrected_endpoints(cluster)).command("doctor");
+    finding.remedy([Step::run("Use the client URL instead:", command)])
+}
+
+fn login(cluster: &Cluster, member: &Member, denial: Denial) -> Option<Finding> {
+    let (why, user) = match denial {
+        Denial::NoCredentials => ("authentication is enabled, and no user was given", None),
+        Denial::WrongPassword => ("the user name or password is wrong", cluster.command_line.user()),
+        Denial::InvalidToken => ("the token is invalid or has expired", None),
+        Denial::Permission => ("this user lacks the root role", None),
+        Denial::LoginUnavailable => return None,
+    };
+    let command = cluster.command_line.as_user(user.unwrap_or("root")).command("doctor");
+    let step = Step::run("Log in with --user, and enter the password when prompted:", command);
+    Some(error(Kind::Login, format!("{} denies access: {why}", member.endpoint)).remedy([step]))
+}
+
+/// Starts a member that was added and has no name yet.
+pub(super) fn first_start(cluster: &Cluster, member: &Member) -> Step {
+    let members: Vec<&Member> = cluster.members.iter().filter(|member| member.id.is_some()).collect();
+    let mut flags = vec![
+        format!("--name={}", member.name),
+        format!("--initial-advertise-peer-urls={}", member.peer_urls.join(",")),
+    ];
+    flags.extend(join_flags(&members));
+    Step::start(
+        member,
+        "Start the new member with these settings. You can choose another name for it:",
+        flags,
+    )
+}
+
+fn never_started(cluster: &Cluster, member: &Member) -> Finding {
+    let what =
+        format!("it was added with the peer URL {}, but has never started", member.peer_urls.join(","));
+    error(Kind::NotStarted, what)
+        .remedy([first_start(cluster, member)])
+        .remedy_if("If it was added by mistake:", remove(cluster, member))
+}
+
+/// A member whose client URL leads to another server. Only its peers know whether it is running.
+fn hidden(cluster: &Cluster, member: &Member) -> Finding {
+    let shared = format!("another server responds at its client URL {}", member.endpoint);
+    let advice = "Add an address that leads only to this member to --endpoints.";
+    match cluster.is_connected(member) {
+        Some(false) => {
+            down(cluster, member, format!("no responding member is connected to it, and {shared}"))
+        }
+        Some(true) => {
+            let what = format!("it is connected to its peers, but was not checked: {shared}");
+            Finding::new(Severity::Note, Kind::Unchecked, what).advice(advice)
+        }
+        None => Finding::new(Severity::Warning, Kind::Unchecked, format!("it may be down: {shared}"))
+            .advice(advice),
+    }
+}
+
+fn other_cluster(cluster: &Cluster, member: &Member, seen: &Observation) -> Finding {
+    // If the real member is running elsewhere, the server at its URL is unrelated and must be left alone.
+    if cluster.is_connected(member) == Some(true) {
+        return hidden(cluster, member);
+    }
+    let what =
+        format!("it belongs to cluster {:x}, while the others belong to {:x}", seen.cluster_id(), cluster.id);
+    let finding = error(Kind::OtherCluster, what);
+    if member.id.is_none() {
+        let command = cluster.etcdctl(None, "doctor");
+        return finding.remedy([Step::run("Leave it out of --endpoints:", command)]);
+    }
+    let condition = "If it was started on the wrong or an empty data directory, replace it. What clients wrote to it in \
+                     the meantime remains only in its old data:";
+    finding.remedy_if(condition, replace(cluster, member)).advice(
+        "If its original data directory still exists, stop it and start it on that directory instead.",
+    )
+}

@@ -1,0 +1,110 @@
+//! The steps that give a member a fresh copy of the cluster's data.
+
+use gotext::for_shell;
+
+use crate::facts::{Cluster, Member};
+use crate::finding::Step;
+use crate::settings::Directories;
+
+/// etcd rejects a membership change unless the members have been connected for five seconds.
+const RETRY_HINT: &str = "on \"unhealthy cluster\", retry once the other members have been up for 5 seconds";
+
+/// Removes a member and adds it again with an empty data directory. Empty if that is not possible: the other members
+/// must keep quorum.
+pub(super) fn replace(cluster: &Cluster, member: &Member) -> Vec<Step> {
+    let working = cluster.responders().filter(|one| one.member.is_voter() && one.seen.has_leader());
+    let (own, others): (Vec<_>, Vec<_>) = working.partition(|one| one.member.id == member.id);
+    let is_needed_for_quorum =
+        !own.is_empty() && cluster.voters() > 2 && others.len() <= cluster.voters() / 2;
+    let Some(removal) = remove(cluster, member).filter(|_| !is_needed_for_quorum) else { return Vec::new() };
+    let mut steps: Vec<Step> = member.observation().map(|_| Step::stop(member)).into_iter().collect();
+    // A cluster of two loses quorum when one of them stops, so there the removal comes first.
+    steps.insert(if cluster.voters() > 2 { steps.len() } else { 0 }, removal);
+    let members: Vec<&Member> = cluster.members.iter().filter(|member| member.id.is_some()).collect();
+    steps.extend(rejoin(member, &members, |arguments| cluster.etcdctl(Some(member), arguments)));
+    steps
+}
+
+/// `None` unless another voter can take the request.
+pub(super) fn remove(cluster: &Cluster, member: &Member) -> Option<Step> {
+    let mut others = cluster.responders().filter(|other| other.member.id != member.id);
+    if !cluster.has_quorum() || !others.any(|other| other.member.is_voter() && other.seen.has_leader()) {
+        return None;
+    }
+    let command = cluster.etcdctl(Some(member), &format!("member remove {}", member.id?));
+    Some(Step::run(format!("Remove {} from the cluster ({RETRY_HINT}):", member.name), command))
+}
+
+/// Adds a stopped member that is no longer part of the cluster. `members` is the membership including it.
+pub(super) fn rejoin(member: &Member, members: &[&Member], etcdctl: impl Fn(&str) -> String) -> Vec<Step> {
+    let name = &member.name;
+    let mut steps = vec![set_data_aside(member)];
+    if members.iter().any(|member| member.peer_urls.is_empty()) {
+        let text =
+            format!("Add {name} as a new member, and start it with the settings that etcdctl then prints.");
+        steps.push(Step::manual(text));
+        return steps;
+    }
+    let learner = if member.is_learner { " --learner" } else { "" };
+    let urls = for_shell(&member.peer_urls.join(","));
+    let add = etcdctl(&format!("member add --peer-urls={urls}{learner} -- {}", for_shell(name)));
+    steps.push(Step::run(format!("Add {name} as a new member ({RETRY_HINT}):"), add));
+    let text = format!("Start {name} with these settings, and wait until it is healthy:");
+    steps.push(Step::start(member, text, join_flags(members)));
+    steps
+}
+
+/// The flags with which a member joins. `members` is the membership including it.
+pub(super) fn join_flags(members: &[&Member]) -> Vec<String> {
+    let pairs = members.iter().flat_map(|one| one.peer_urls.iter().map(|url| format!("{}={url}", one.name)));
+    let initial_cluster = pairs.collect::<Vec<_>>().join(",");
+    vec![format!("--initial-cluster={initial_cluster}"), "--initial-cluster-state=existing".to_owned()]
+}
+
+fn set_data_aside(member: &Member) -> Step {
+    let Some(directories) = directories(member) else {
+        return Step::manual(format!(
+            "On {}, move the data directory aside, if there still is one.",
+            member.name
+        ));
+    };
+    // Member IDs are not reused, so the new name is free. With -T, mv fails if it is taken all the same.
+    let id = member.id.unwrap_or_default();
+    let rename =
+        |path: &str| format!("mv -T -- {} {}", for_shell(path), for_shell(&format!("{path}.old-{id}")));
+    let mut command = rename(&format!("{}/member", directories.data.trim_end_matches('/')));
+    if let Some(wal) = &directories.wal {
+        command = format!("{command} && {}", rename(wal.trim_end_matches('/')));
+    }
+    Step::run(format!("{}, move its old data aside:", location(member, &directories)), command)
+}
+
+pub(super) fn directories(member: &Member) -> Option<Directories> {
+    member.observation()?.pages.directories()
+}
+
+/// Where a command on a member's files must run.
+pub(super) fn location(member: &Member, directories: &Directories) -> String {
+    let is_absolute = directories.wal.iter().chain([&directories.data]).all(|path| path.starts_with('/'));
+    let directory = if is_absolute { "" } else { ", in etcd's working directory" };
+    format!("On the machine of {}{directory}", member.name)
+}
+
+/// The arguments that name a member's files to `etcdutl`.
+pub(super) fn etcdutl_arguments(directories: &Directories) -> String {
+    let wal = directories.wal.as_ref().map(|wal| format!(" --wal-dir={}", for_shell(wal)));
+    format!("{}{}", for_shell(&directories.data), wal.unwrap_or_default())
+}
+
+/// Runs `etcdutl check` on a stopped member.
+pub(super) fn check_files(member: &Member, purpose: &str) -> Step {
+    match directories(member) {
+        Some(directories) => Step::run(
+            format!("{}, {purpose}:", location(member, &directories)),
+            format!("etcdutl check {}", etcdutl_arguments(&directories)),
+        ),
+        None => {
+            Step::manual(format!("On {}, run etcdutl check on the data directory to {purpose}.", member.name))
+        }
+    }
+}

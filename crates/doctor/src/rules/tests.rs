@@ -1,0 +1,183 @@
+//! Cases that are hard to create with real processes. The `doctor` test program covers every finding end to end.
+
+use std::time::Duration;
+
+use api::etcdserverpb::{AlarmMember, AlarmType, ResponseHeader, StatusResponse};
+use client::probe::Failure;
+
+use super::diagnose;
+use crate::facts::{Cluster, Contact, KvHash, Member, MemberId, Observation, Problem};
+use crate::finding::{Action, Finding, Kind};
+use crate::pages::MainstayStatus;
+use crate::report;
+
+fn healthy(size: u64) -> Cluster {
+    let member = |id: u64| {
+        let status = StatusResponse {
+            header: Some(ResponseHeader { cluster_id: 7, member_id: id, revision: 5, raft_term: 2 }),
+            version: "3.7.5".into(),
+            db_size: 1 << 20,
+            db_size_in_use: 1 << 20,
+            db_size_quota: 2 << 30,
+            leader: 1,
+            raft_index: 9_000,
+            raft_applied_index: 9_000,
+            ..StatusResponse::default()
+        };
+        let mut seen = Observation {
+            before: Some(status.clone()),
+            status,
+            read: Some(Ok(Duration::from_millis(2))),
+            hash: Some(Ok(KvHash { revision: 5, compact_revision: 0, hash: 1 })),
+            ..Observation::default()
+        };
+        seen.pages.mainstay =
+            Some(MainstayStatus { data_dir: format!("/data {id}"), ..MainstayStatus::default() });
+        Member {
+            name: format!("m{id}"),
+            endpoint: format!("http://10.0.0.{id}:2379"),
+            id: Some(MemberId(id)),
+            is_learner: false,
+            peer_urls: vec![format!("http://10.0.0.{id}:2380")],
+            contact: Contact::Responded(Box::new(seen)),
+        }
+    };
+    Cluster {
+        id: 7,
+        members: (1..=size).map(member).collect(),
+        is_membership_known: true,
+        ..Cluster::default()
+    }
+}
+
+fn seen(cluster: &mut Cluster, id: usize) -> &mut Observation {
+    let Contact::Responded(seen) = &mut cluster.members[id - 1].contact else {
+        panic!("m{id} does not respond")
+    };
+    seen
+}
+
+fn fail(cluster: &mut Cluster, id: usize, failure: Failure) {
+    cluster.members[id - 1].contact = Contact::Failed(Problem::Connection(failure));
+}
+
+fn kinds(cluster: &Cluster) -> Vec<Kind> {
+    diagnose(cluster).iter().map(|finding| finding.kind).collect()
+}
+
+fn commands(findings: &[Finding]) -> Vec<&str> {
+    let steps = findings.iter().flat_map(|finding| &finding.remedies).flat_map(|remedy| &remedy.steps);
+    let commands = steps.filter_map(|step| match &step.action {
+        Action::Run(command) => Some(command.as_str()),
+        _ => None,
+    });
+    commands.collect()
+}
+
+/// m1 and m2 survive of five, each with `[last term, last index, commit index]`.
+fn two_survivors(logs: [[u64; 3]; 2]) -> Cluster {
+    let mut cluster = healthy(5);
+    (3..=5).for_each(|id| fail(&mut cluster, id, Failure::Refused));
+    for (id, [term, index, commit]) in (1..).zip(logs) {
+        let seen = seen(&mut cluster, id);
+        (seen.status.leader, seen.status.raft_index, seen.read, seen.hash) = (0, commit, None, None);
+        let own = seen.pages.mainstay.as_mut().unwrap();
+        (own.last_term, own.last_index) = (term, index);
+    }
+    cluster
+}
+
+#[test]
+fn a_healthy_cluster_has_no_findings() {
+    assert_eq!(diagnose(&healthy(3)), []);
+}
+
+#[test]
+fn the_last_term_decides_before_the_last_index_and_the_commit_index() {
+    for logs in [[[2, 900, 10], [3, 20, 10]], [[3, 19, 19], [3, 20, 10]]] {
+        let findings = diagnose(&two_survivors(logs));
+        assert!(findings[0].what.contains("m2 has the most complete log"), "{}", findings[0].what);
+        let commands = commands(&findings);
+        assert_eq!(
+            commands[0],
+            "etcdutl repair '/data 2' --new-cluster --in-place --bump-revision=1000000000"
+        );
+        assert!(!commands.iter().any(|command| command.contains("member remove")), "{commands:?}");
+    }
+}
+
+#[test]
+fn a_survivor_that_does_not_report_its_log_makes_the_ranking_uncertain() {
+    let mut cluster = two_survivors([[3, 20, 20], [3, 30, 19]]);
+    seen(&mut cluster, 2).pages.mainstay = None;
+    let findings = diagnose(&cluster);
+    let what = &findings[0].what;
+    assert!(!what.contains("has the most complete") && what.contains("only etcdutl check shows"), "{what}");
+    assert_eq!(commands(&findings)[0], "etcdutl check '/data 1'");
+}
+
+#[test]
+fn no_rebuild_is_printed_while_a_running_member_has_not_reported_its_log() {
+    let mut cluster = two_survivors([[3, 20, 20], [3, 30, 19]]);
+    fail(&mut cluster, 2, Failure::Silent);
+    seen(&mut cluster, 1).pages.metrics.active_peers = vec![MemberId(2)];
+    let findings = diagnose(&cluster);
+    assert!(findings[0].remedies[1].steps[0].text.contains("m2 is running"), "{:#?}", findings[0]);
+    assert_eq!(commands(&findings), [""; 0]);
+}
+
+#[test]
+fn members_that_cannot_be_reached_from_here_may_be_a_majority() {
+    let mut cluster = healthy(3);
+    (2..=3).for_each(|id| fail(&mut cluster, id, Failure::Unreachable("i/o timeout".into())));
+    assert_eq!(kinds(&cluster), [Kind::Unreachable, Kind::Unreachable]);
+}
+
+#[test]
+fn a_member_that_lost_its_last_write_differs_although_the_hashes_are_equal() {
+    let mut cluster = healthy(3);
+    let behind = seen(&mut cluster, 2);
+    behind.status.header.as_mut().unwrap().revision = 4;
+    behind.before = Some(behind.status.clone());
+    assert_eq!(kinds(&cluster), [Kind::DataDiffers]);
+    seen(&mut cluster, 2).status.raft_applied_index -= 1;
+    assert_eq!(kinds(&cluster), []);
+}
+
+#[test]
+fn no_member_is_replaced_unless_a_majority_agrees() {
+    let mut cluster = healthy(3);
+    for id in 1..=3 {
+        seen(&mut cluster, id).hash = Some(Ok(KvHash { revision: 5, compact_revision: 0, hash: id as u32 }));
+    }
+    cluster.alarms.push(AlarmMember { member_id: 2, alarm: AlarmType::Corrupt as i32 });
+    let findings = diagnose(&cluster);
+    assert_eq!(
+        commands(&findings),
+        (1..=3).map(|id| format!("etcdutl check '/data {id}'")).collect::<Vec<_>>()
+    );
+}
+
+#[test]
+fn commands_never_go_to_an_endpoint_of_another_cluster() {
+    let mut cluster = healthy(4);
+    cluster.members[3].id = None;
+    seen(&mut cluster, 4).status.header.as_mut().unwrap().cluster_id = 8;
+    cluster.command_line = cluster.command_line.at(&[3, 0].map(|at| cluster.members[at].endpoint.clone()));
+    cluster.alarms.push(AlarmMember { member_id: 2, alarm: AlarmType::Nospace as i32 });
+    let expected =
+        ["doctor", "alarm disarm"].map(|rest| format!("etcdctl --endpoints=http://10.0.0.1:2379 {rest}"));
+    assert_eq!(commands(&diagnose(&cluster)), expected);
+}
+
+#[test]
+fn the_text_report_has_each_command_on_a_line_of_its_own() {
+    let mut cluster = two_survivors([[3, 20, 20], [3, 30, 19]]);
+    cluster.members[2].name = "m3\n\x1b[2J".into();
+    let findings = diagnose(&cluster);
+    let text = report::text(&cluster, &findings);
+    for command in commands(&findings) {
+        assert!(text.lines().any(|line| line.trim_start() == command), "{command} is not in {text}");
+    }
+    assert!(!text.contains('\x1b'), "{text}");
+}
