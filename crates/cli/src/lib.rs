@@ -8,7 +8,7 @@
 //! to standard output with exit code 0, and a wrong flag shows the usage on standard error with exit code 1.
 //!
 //! Reading order: this file (the table), `flag.rs` (kinds of values), `parse.rs`, `help.rs`; then the output:
-//! [`json`], [`table`], [`text`], [`progress`].
+//! [`json`], [`table`], [`text`], [`progress`], [`remedy`].
 
 #![allow(clippy::disallowed_methods, reason = "progress lines need a clock and a thread")]
 
@@ -19,11 +19,12 @@ mod help;
 pub mod json;
 mod parse;
 pub mod progress;
+pub mod remedy;
 pub mod table;
 pub mod text;
 
 use std::ffi::OsString;
-use std::io::Write;
+use std::io::{BufRead, IsTerminal, Read as _, Write};
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
@@ -177,6 +178,23 @@ pub fn err(text: &str) {
     let mut stderr = std::io::stderr().lock();
     let written = stderr.write_all(text.as_bytes());
     drop(written);
+}
+
+/// Prints a prompt on standard error, and returns whether the response on standard input is `yes`.
+///
+/// # Errors
+/// Standard input cannot be read.
+pub fn confirm(prompt: &str) -> Result<bool, Exit> {
+    const RESPONSE_BYTES_MAX: u64 = 64;
+    err(prompt);
+    let (stdin, mut response) = (std::io::stdin(), Vec::new());
+    let read = stdin.lock().take(RESPONSE_BYTES_MAX).read_until(b'\n', &mut response);
+    read.map_err(|error| Exit::error(format!("read standard input: {error}")))?;
+    // Otherwise the echo of the response has ended the line.
+    if !response.ends_with(b"\n") || !stdin.is_terminal() {
+        err("\n");
+    }
+    Ok(response.trim_ascii().eq_ignore_ascii_case(b"yes"))
 }
 
 /// Reads the process's command line, runs the command and gives the exit code.

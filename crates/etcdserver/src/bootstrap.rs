@@ -219,9 +219,7 @@ fn read_directory(
     finish_founding(config, &mut wal, &mut replay, &metadata, &restored)?;
     store.set_consistent_index(restored.consistent_index, applied_term(&restored, &from, &replay.entries));
 
-    let mut cluster = Cluster::from_buckets(cluster_id, member_id, |bucket| {
-        store.side_iter(bucket).map(|(key, value)| (key.clone(), value.clone())).collect()
-    })?;
+    let mut cluster = Cluster::from_store(&store, cluster_id, member_id)?;
     if versions::is_before_3_6(&store) {
         let covered = reconcile::Log { disk, config, records, from: &from, entries: &replay.entries };
         let changes = covered.reconcile(&mut cluster, restored.consistent_index, report);

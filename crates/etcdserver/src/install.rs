@@ -116,9 +116,7 @@ fn rebuild(
             snapshot: at.index(),
         });
     }
-    let mut cluster = Cluster::from_buckets(before.id(), before.local_id(), |bucket| {
-        store.side_iter(bucket).map(|(key, value)| (key.clone(), value.clone())).collect()
-    })?;
+    let mut cluster = Cluster::from_store(&store, before.id(), before.local_id())?;
     reconcile::correct_received(&mut store, &mut cluster, snapshot)?;
     let voters = at.conf_state.clone().unwrap_or_default();
     reconcile::follow_snapshot(&mut store, &mut cluster, at.index(), &voters)?;

@@ -234,7 +234,7 @@ impl Source<'_> {
         if found.len() < CHECKSUM {
             return refused("seek", "invalid argument");
         }
-        let has_checksum = found.len() % SECTOR == CHECKSUM;
+        let has_checksum = ends_with_checksum(found.len());
         if !has_checksum && !skip_check {
             return Err(Exit::error("snapshot missing hash but --skip-hash-check=false"));
         }
@@ -297,7 +297,11 @@ impl Source<'_> {
 /// Whether a file ends with a checksum. A saved snapshot does, and a copy of a member's database does not.
 pub(crate) fn has_checksum(path: &Path) -> Result<bool, Exit> {
     let file = std::fs::metadata(path).map_err(|error| failed("stat", path, &error))?;
-    Ok(file.len() % SECTOR == CHECKSUM)
+    Ok(ends_with_checksum(file.len()))
+}
+
+fn ends_with_checksum(file_len: u64) -> bool {
+    file_len % SECTOR == CHECKSUM
 }
 
 /// Whether a file ends with a checksum that does not match.

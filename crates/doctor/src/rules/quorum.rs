@@ -2,15 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use cli::remedy::REVISION_BUMP;
 use client::probe::Failure;
 
 use super::replace::{check_files, directories, etcdutl_arguments, location, rejoin};
 use crate::facts::{Cluster, Contact, Member, Problem, Responder};
 use crate::finding::{Finding, Kind, Severity, Step};
-
-/// The missing members may have issued revisions that no survivor knows. Kubernetes caches rely on revisions never
-/// being reused, so the new cluster skips this many; etcd's disaster recovery guide uses the same number.
-const REVISION_BUMP: u64 = 1_000_000_000;
 
 pub(super) fn is_lost(cluster: &Cluster) -> bool {
     let responding = cluster.responders().filter(|one| one.member.is_voter()).count();

@@ -64,10 +64,7 @@ impl Lane {
         let options = bolt::Options { directory_bucket: Some(b"key"), ..bolt::Options::default() };
         let db = bolt::Db::open(&disk, Path::new("/db"), options).unwrap();
         let (store, restored) = Store::restore(db.reader().view()).unwrap();
-        let cluster = Cluster::from_buckets(CLUSTER, LOCAL, |bucket| {
-            store.side_iter(bucket).map(|(key, value)| (key.clone(), value.clone())).collect()
-        })
-        .unwrap();
+        let cluster = Cluster::from_store(&store, CLUSTER, LOCAL).unwrap();
         let applier = Applier::new(settings, store, restored.attachments, cluster).unwrap();
         Lane { disk, db, frozen: None, applier, settings, last: Outcome::default(), user: (String::new(), 0) }
     }

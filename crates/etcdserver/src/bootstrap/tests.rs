@@ -738,9 +738,7 @@ fn issue_20793_a_received_database_is_corrected_by_its_snapshot() {
         assert_eq!(installed.applier.applied(), at, "{name}");
         assert_eq!(**installed.applier.cluster(), cluster, "{name}");
         let store = installed.applier.store();
-        let stored = Cluster::from_buckets(cluster.id(), cluster.local_id(), |bucket| {
-            store.side_iter(bucket).map(|(key, value)| (key.clone(), value.clone())).collect()
-        });
+        let stored = Cluster::from_store(store, cluster.id(), cluster.local_id());
         assert_eq!(stored, Ok(cluster), "{name}: and this goes into the file");
     }
 }

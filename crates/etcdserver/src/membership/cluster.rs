@@ -92,6 +92,13 @@ impl Cluster {
         Cluster { cluster_id, local_id, ..Cluster::default() }
     }
 
+    /// Reads the membership that a store holds.
+    pub fn from_store(store: &mvcc::Store, cluster_id: u64, local_id: u64) -> Result<Cluster, Fault> {
+        Cluster::from_buckets(cluster_id, local_id, |bucket| {
+            store.side_iter(bucket).map(|(key, value)| (key.clone(), value.clone())).collect()
+        })
+    }
+
     /// Reads the membership from the small buckets. `read` returns all pairs of a bucket.
     pub fn from_buckets(
         cluster_id: u64,

@@ -1,10 +1,10 @@
 //! `repair`: makes the best possible member from what is left of a data directory.
 
 use std::fmt::Write;
-use std::io::{BufRead, Read};
 use std::path::{Path, PathBuf};
 
-use cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Kind, Outcome, err, out, path_of};
+use cli::remedy::REVISION_BUMP;
+use cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Kind, Outcome, out, path_of};
 use etcdserver::Config;
 
 use super::check::{WAL_DIR, findings_text, optional, read_directory};
@@ -33,7 +33,7 @@ repair yields a new single-member cluster whose revision is bumped and compacted
         Flag::switch("keep-identity", "repair one of several members instead of replacing it; fails unless nothing is lost"),
         Flag::switch("stop-at-gap", "discard everything after a gap in the WAL, to get a state that once existed"),
         Flag::switch("disable-auth", "continue even if authentication must be turned off because the root user is lost"),
-        Flag::new(Kind::Uint, "bump-revision", "1000000000", "how much the revision of a new cluster is increased"),
+        Flag::new(Kind::Uint, "bump-revision", REVISION_BUMP, "how much the revision of a new cluster is increased"),
         Flag::text("name", "", "the member's name; needed only if the files do not say which member this is"),
         Flag::text("initial-advertise-peer-urls", "", "the peer URLs in a new cluster (default: the recorded ones)"),
         Flag::switch("dry-run", "print the plan and stop"),
@@ -47,9 +47,6 @@ repair yields a new single-member cluster whose revision is bumped and compacted
 pub(super) const NOTHING_LEFT: &str = "No keys can be recovered from these files. If the cluster has other members, \
     replace this one (`etcdctl member remove`, then `etcdctl member add`). Otherwise restore a backup \
     (`etcdctl backup restore` or `etcdutl snapshot restore`).";
-
-/// Longest response to the confirmation that is read.
-const RESPONSE_BYTES_MAX: u64 = 64;
 
 fn run(invocation: &Invocation) -> Outcome {
     let [path] = &invocation.arguments[..] else {
@@ -226,11 +223,7 @@ fn result_text(directory: &Directory, plan: &Plan, identity: &Identity, destinat
 }
 
 fn confirm() -> Outcome {
-    err("Type \"yes\" to continue: ");
-    let mut response = Vec::new();
-    let read = std::io::stdin().lock().take(RESPONSE_BYTES_MAX).read_until(b'\n', &mut response);
-    read.map_err(|error| Exit::error(format!("read standard input: {error}")))?;
-    if response.trim_ascii().eq_ignore_ascii_case(b"yes") {
+    if cli::confirm("Type \"yes\" to continue: ")? {
         return Ok(());
     }
     Err(Exit::error("nothing was changed, because the repair was not confirmed; scripts can use --yes"))

@@ -1,15 +1,14 @@
 //! The steps that fix a data directory, as commands that can be run as they are printed.
 
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
-use cli::text::date_and_time;
+use cli::remedy::{REVISION_BUMP, set_aside_suffix, timestamp};
 use etcdserver::Config;
 use etcdserver::membership::Member;
 use gotext::for_shell;
 
 use super::base::Origin;
-use super::write::DEFAULT_BUMP;
 use super::{Directory, Loss, Membership, Plan};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,12 +44,6 @@ pub(crate) fn quoted(path: &Path) -> String {
     let path = path.to_string_lossy();
     // A path that begins with a hyphen would be taken for a flag.
     for_shell(&if path.starts_with('-') { format!("./{path}") } else { path.into_owned() })
-}
-
-/// The current time, for the names of directories that are moved aside.
-pub(super) fn timestamp() -> String {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    date_and_time(now.as_secs()).replace(['-', ':'], "") + "Z"
 }
 
 fn repair_command(config: &Config, flags: &str) -> String {
@@ -133,14 +126,14 @@ fn alternatives(directory: &Directory, plan: &Plan) -> Vec<Step> {
     let cluster: Vec<String> = local.peer_urls.iter().map(|url| format!("{}={url}", local.name)).collect();
     let command = format!(
         "etcdutl snapshot restore {} --skip-hash-check --data-dir {} --name={} --initial-cluster={} \
-         --initial-advertise-peer-urls={} --initial-cluster-token=restored-{} --bump-revision {DEFAULT_BUMP} \
+         --initial-advertise-peer-urls={} --initial-cluster-token=restored-{} --bump-revision {REVISION_BUMP} \
          --mark-compacted",
         quoted(&config.db_path()),
         quoted(Path::new(&restored)),
         for_shell(&local.name),
         for_shell(&cluster.join(",")),
         for_shell(&local.peer_urls.join(",")),
-        timestamp()
+        timestamp(SystemTime::now())
     );
     let text = "Alternatively, restore the database by itself, which keeps the same keys, and start the member with the new \
          directory as its --data-dir and without --wal-dir:";
@@ -178,7 +171,7 @@ fn replacement(config: &Config, membership: &Membership, local: &Member) -> Vec<
     let etcdctl = format!("etcdctl --endpoints={}", for_shell(&urls.join(",")));
     let aside = |dir: &Path| {
         let dir = quoted(dir.components().as_path());
-        Step::Command(format!("mv {dir} {dir}.before-repair-{}", timestamp()))
+        Step::Command(format!("mv {dir} {dir}{}", set_aside_suffix(SystemTime::now())))
     };
     let learner = if local.is_learner { " --learner" } else { "" };
     let mut steps = vec![

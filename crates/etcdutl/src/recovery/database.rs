@@ -97,19 +97,9 @@ pub(super) fn describe(view: View) -> Result<Database, String> {
         revision: restored.current_revision,
         keys: count_keys(&store),
         compacted: store.compact_revision(),
-        cluster: cluster_of(&store, 0, 0).map_err(|fault| fault.to_string())?,
+        cluster: Cluster::from_store(&store, 0, 0).map_err(|fault| fault.to_string())?,
         has_auth: has_auth(&store),
         is_before_3_6: store.side(Bucket::Meta, schema::STORAGE_VERSION).is_none(),
-    })
-}
-
-pub(super) fn cluster_of(
-    store: &Store,
-    id: u64,
-    local: u64,
-) -> Result<Cluster, etcdserver::membership::Fault> {
-    Cluster::from_buckets(id, local, |bucket| {
-        store.side_iter(bucket).map(|(key, value)| (key.clone(), value.clone())).collect()
     })
 }
 

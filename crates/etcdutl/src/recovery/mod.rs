@@ -34,3 +34,6 @@ pub(crate) use directory::{Directory, Position};
 pub(crate) use loss::Loss;
 pub(crate) use plan::{Membership, Plan, PlanOptions};
 pub(crate) use write::{Destination, Identity, write};
+
+/// No store gets this far. A higher revision is corruption in a record, and a client's mistake in a compaction request.
+const REVISION_MAX: i64 = 1 << 46;

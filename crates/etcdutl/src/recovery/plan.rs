@@ -12,14 +12,12 @@ use mvcc::schema::{self, Bucket, StorageVersion};
 use prost::Message;
 use wal::salvage::End;
 
+use super::REVISION_MAX;
 use super::base::{self, Base, Origin};
 use super::database::{count_keys, has_auth};
 use super::replay::{self, ReplayOptions, Replayed, Schedule, requests};
 use super::{Diagnosis, Directory, Loss};
 use crate::database::disk;
-
-/// A compaction request for a higher revision was a client's mistake, and says nothing about the store.
-const PLAUSIBLE_REVISION_MAX: i64 = 1 << 46;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PlanOptions<'a> {
@@ -300,7 +298,6 @@ fn members_in_snap_file(directory: &Directory, after: u64) -> Option<Vec<Member>
 fn highest_revision(directory: &Directory) -> i64 {
     let compactions = requests(&directory.log, ..).filter(|(_, request)| request.field == field::COMPACTION);
     let revisions = compactions.filter_map(|(_, request)| pb::CompactionRequest::decode(request.body).ok());
-    let revisions =
-        revisions.map(|request| request.revision).filter(|revision| *revision < PLAUSIBLE_REVISION_MAX);
+    let revisions = revisions.map(|request| request.revision).filter(|revision| *revision < REVISION_MAX);
     revisions.chain(directory.database.intact().map(|database| database.revision)).max().unwrap_or(0)
 }

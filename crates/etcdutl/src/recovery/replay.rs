@@ -16,12 +16,12 @@ use etcdserver::apply::policy::field;
 use etcdserver::apply::request::{Envelope, Op, Txn};
 use etcdserver::apply::{Applier, Settings};
 use etcdserver::effect::{Committed, Outcome};
+use etcdserver::membership::Cluster;
 use etcdserver::{Config, Now};
 use mvcc::Store;
 use wal::salvage::{FoundEntry, Salvage};
 
 use super::base::{Base, scratch};
-use super::database::cluster_of;
 use super::{Directory, Loss};
 
 /// The changes of a replay stay in memory until they are written.
@@ -177,7 +177,7 @@ pub(super) fn replay(directory: &Directory, base: &Base, options: ReplayOptions)
 fn applier(directory: &Directory, base: &Base) -> Result<Applier, Exit> {
     let (store, restored) = Store::restore(base.view.clone()).map_err(Exit::error)?;
     let ids = directory.ids().unwrap_or_default();
-    let cluster = cluster_of(&store, ids.cluster_id(), ids.node_id()).map_err(Exit::error)?;
+    let cluster = Cluster::from_store(&store, ids.cluster_id(), ids.node_id()).map_err(Exit::error)?;
     // The member's --max-learners is not recorded, but it was at least the number of learners that it ever had.
     let states = directory.log.snapshots.iter().filter_map(|record| record.conf_state.as_ref());
     let mut config = Config { quota_bytes: -1, ..Config::default() };

@@ -14,6 +14,7 @@ use cli::Exit;
 use mvcc::Revision;
 use mvcc::schema::{self, Bucket};
 
+use super::REVISION_MAX;
 use super::align::{self, Puts};
 use super::base::{Base, Origin, scratch};
 use super::database::{self, Continuity, Record};
@@ -23,8 +24,6 @@ use crate::database::disk;
 
 /// The number of records that an unreadable place is assumed to have held, where revisions do not tell.
 const RECORDS_PER_HOLE: u64 = 20;
-/// No store gets this far, so a higher revision is corrupt.
-const REVISION_MAX: i64 = 1 << 46;
 
 /// `None` if nothing is readable.
 pub(super) fn readable_pages(directory: &Directory) -> Result<Option<Base>, Exit> {

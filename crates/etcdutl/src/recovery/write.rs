@@ -7,6 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use api::raftpb::HardState;
 use cli::Exit;
 use cli::progress::Busy;
+use cli::remedy::set_aside_suffix;
 use etcdserver::Config;
 use etcdserver::bootstrap::{Founding, check_founding};
 use prost::Message;
@@ -14,14 +15,11 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 use wal::{EncodedEntry, Wal};
 
-use super::advice::timestamp;
+use super::REVISION_MAX;
 use super::{Directory, Plan};
 use crate::database::disk;
 use crate::ownership::{Owner, set_owner_recursively};
 use crate::target::{Target, check_free, failed};
-
-/// What the documentation of etcd suggests for Kubernetes: more than a week of writes at 1,500 per second.
-pub(crate) const DEFAULT_BUMP: u64 = 1_000_000_000;
 
 /// Who the repaired member is.
 pub(crate) enum Identity {
@@ -39,7 +37,7 @@ impl Identity {
         bump: u64,
     ) -> Result<Identity, Exit> {
         let revision = i64::try_from(bump).ok().and_then(|bump| plan.highest_revision.checked_add(bump));
-        let Some(revision) = revision.filter(|revision| bump > 0 && *revision < 1 << 46) else {
+        let Some(revision) = revision.filter(|revision| bump > 0 && *revision < REVISION_MAX) else {
             return Err(Exit::arguments(
                 "--bump-revision must be at least 1 and keep the revision below 2^46",
             ));
@@ -68,7 +66,7 @@ pub(crate) enum Destination {
 
 impl Destination {
     pub(crate) fn in_place() -> Destination {
-        Destination::InPlace { suffix: format!(".before-repair-{}", timestamp()) }
+        Destination::InPlace { suffix: set_aside_suffix(SystemTime::now()) }
     }
 
     /// The paths at which the result is written first.

@@ -271,9 +271,7 @@ fn check_auth_state(index: u64, state: &AuthState, model: &Model) {
 pub(crate) fn check_members(applier: &Applier, model: &Model) {
     let (index, _) = applier.applied();
     let (own, expected) = (applier.cluster(), model.cluster_at(index));
-    let stored = Cluster::from_buckets(own.id(), own.local_id(), |bucket| {
-        applier.store().side_iter(bucket).map(|(key, value)| (key.clone(), value.clone())).collect()
-    });
+    let stored = Cluster::from_store(applier.store(), own.id(), own.local_id());
     ensure!(
         stored.as_ref().is_ok_and(|stored| *stored == **own),
         Membership,

@@ -3,7 +3,6 @@
 //! Keys and values can hold any bytes, so they are always printed quoted and escaped.
 
 use std::fmt::Write;
-use std::io::{BufRead, Read};
 
 use backup::restore::apply::{Applied, Rejection, apply};
 use backup::restore::deletions::{Deletion, Deletions};
@@ -13,7 +12,7 @@ use backup::restore::target::{self, Wanted};
 use backup::restore::time::precise;
 use backup::restore::{counted, replay, revisions, warn};
 use cli::table;
-use cli::{BAD_FEATURE, Exit, Invocation, Outcome, err, out};
+use cli::{BAD_FEATURE, Exit, Invocation, Outcome, out};
 use etcdutl::snapshot_db::SnapshotDb;
 use gotext::for_shell;
 use gotext::quantity;
@@ -24,8 +23,6 @@ use super::{existing, exit};
 use crate::global::{Session, block_on};
 use crate::print::Format;
 
-/// How much of standard input is read for the confirmation.
-const CONFIRMATION_BYTES: u64 = 64;
 /// Flags that a printed command does not repeat: secrets, and those that would make it act without confirmation.
 const NOT_REPEATED: [&str; 4] = ["auth-jwt-token", "list-deletions", "password", "yes"];
 
@@ -181,18 +178,9 @@ fn totals(diff: &Diff) -> String {
 }
 
 async fn confirm(question: &str) -> Outcome {
-    err(&format!("{question} Type yes to continue: "));
+    let prompt = format!("{question} Type yes to continue: ");
     // On another thread, so that the connection to the cluster stays alive.
-    let reading = tokio::task::spawn_blocking(|| {
-        let mut line = Vec::new();
-        std::io::stdin().lock().take(CONFIRMATION_BYTES).read_until(b'\n', &mut line).map(|_| line)
-    });
-    let line = reading.await.map_err(Exit::error)?;
-    let line = line.map_err(|error| Exit::error(format!("read standard input: {error}")))?;
-    if !line.ends_with(b"\n") || !std::io::IsTerminal::is_terminal(&std::io::stdin()) {
-        err("\n");
-    }
-    if line.trim_ascii().eq_ignore_ascii_case(b"yes") {
+    if tokio::task::spawn_blocking(move || cli::confirm(&prompt)).await.map_err(Exit::error)?? {
         return Ok(());
     }
     Err(Exit::error("not confirmed, so nothing was changed; type yes at the prompt, or use --yes"))
