@@ -2,9 +2,10 @@
 //!
 //! A member is identified by the ID in its responses, never by its address: several members may share one.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use api::etcdserverpb as pb;
+use cli::remedy::set_aside_suffix;
 use futures_util::future::join_all;
 
 use super::command_line::CommandLine;
@@ -75,6 +76,7 @@ pub(crate) async fn collect(Options { config, hash_timeout, flags }: Options<'_>
         is_membership_known: roster.is_complete,
         alarms,
         command_line,
+        set_aside_suffix: set_aside_suffix(SystemTime::now()),
     })
 }
 

@@ -121,6 +121,8 @@ pub(crate) struct Cluster {
     pub(crate) is_membership_known: bool,
     pub(crate) alarms: Vec<AlarmMember>,
     pub(crate) command_line: CommandLine,
+    /// What remedies append to the name of a directory that they move aside.
+    pub(crate) set_aside_suffix: String,
 }
 
 impl Observation {

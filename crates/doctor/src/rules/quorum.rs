@@ -104,6 +104,12 @@ fn missing(cluster: &Cluster) -> impl Iterator<Item = &Member> {
     cluster.members.iter().filter(|member| member.id.is_some() && cluster.responder(member).is_none())
 }
 
+/// Whether a member that did not respond accepts connections, or has a peer connection to a survivor.
+fn is_running(cluster: &Cluster, member: &Member) -> bool {
+    matches!(member.contact, Contact::Failed(Problem::Connection(Failure::Silent) | Problem::Login(_)))
+        || cluster.is_connected(member) == Some(true)
+}
+
 fn bring_back(cluster: &Cluster) -> Vec<Step> {
     let step = |member: &Member| match member.contact {
         Contact::NeverStarted => super::reach::first_start(cluster, member),
@@ -113,7 +119,16 @@ fn bring_back(cluster: &Cluster) -> Vec<Step> {
             Step::start(member, text, Vec::new())
         }
     };
-    let mut steps: Vec<Step> = missing(cluster).filter(|member| member.is_voter()).map(step).collect();
+    let (running, stopped): (Vec<&Member>, Vec<&Member>) =
+        missing(cluster).filter(|member| member.is_voter()).partition(|member| is_running(cluster, member));
+    let mut steps: Vec<Step> = stopped.into_iter().map(step).collect();
+    steps.extend(running.iter().map(|member| {
+        Step::manual(format!(
+            "{} is already running. After a start, it serves clients only once quorum is back. If quorum does not \
+             return, check the peer network, and whether its process is paused or stuck on its disk.",
+            member.name
+        ))
+    }));
     if steps.is_empty() {
         steps.push(Step::manual(
             "Start the other members on their existing data, and check the peer network.",
@@ -156,7 +171,7 @@ fn rebuild(cluster: &Cluster, survivors: &[Responder<'_>]) -> Vec<Step> {
     let mut members = vec![best];
     for other in &survivors[1..] {
         members.push(other.member);
-        steps.extend(rejoin(other.member, &members, |arguments| command_line.command(arguments)));
+        steps.extend(rejoin(cluster, other.member, &members, |arguments| command_line.command(arguments)));
     }
     steps.push(Step::manual(
         "Add new members with empty data directories to replace the lost ones. Restart clients that cache data, such \

@@ -21,7 +21,7 @@ pub(super) fn replace(cluster: &Cluster, member: &Member) -> Vec<Step> {
     // A cluster of two loses quorum when one of them stops, so there the removal comes first.
     steps.insert(if cluster.voters() > 2 { steps.len() } else { 0 }, removal);
     let members: Vec<&Member> = cluster.members.iter().filter(|member| member.id.is_some()).collect();
-    steps.extend(rejoin(member, &members, |arguments| cluster.etcdctl(Some(member), arguments)));
+    steps.extend(rejoin(cluster, member, &members, |arguments| cluster.etcdctl(Some(member), arguments)));
     steps
 }
 
@@ -36,9 +36,14 @@ pub(super) fn remove(cluster: &Cluster, member: &Member) -> Option<Step> {
 }
 
 /// Adds a stopped member that is no longer part of the cluster. `members` is the membership including it.
-pub(super) fn rejoin(member: &Member, members: &[&Member], etcdctl: impl Fn(&str) -> String) -> Vec<Step> {
+pub(super) fn rejoin(
+    cluster: &Cluster,
+    member: &Member,
+    members: &[&Member],
+    etcdctl: impl Fn(&str) -> String,
+) -> Vec<Step> {
     let name = &member.name;
-    let mut steps = vec![set_data_aside(member)];
+    let mut steps = vec![set_data_aside(member, &cluster.set_aside_suffix)];
     if members.iter().any(|member| member.peer_urls.is_empty()) {
         let text =
             format!("Add {name} as a new member, and start it with the settings that etcdctl then prints.");
@@ -61,17 +66,16 @@ pub(super) fn join_flags(members: &[&Member]) -> Vec<String> {
     vec![format!("--initial-cluster={initial_cluster}"), "--initial-cluster-state=existing".to_owned()]
 }
 
-fn set_data_aside(member: &Member) -> Step {
+fn set_data_aside(member: &Member, suffix: &str) -> Step {
     let Some(directories) = directories(member) else {
         return Step::manual(format!(
             "On {}, move the data directory aside, if there still is one.",
             member.name
         ));
     };
-    // Member IDs are not reused, so the new name is free. With -T, mv fails if it is taken all the same.
-    let id = member.id.unwrap_or_default();
+    // With -T, mv fails if the new name is taken, as it is when the command is run a second time.
     let rename =
-        |path: &str| format!("mv -T -- {} {}", for_shell(path), for_shell(&format!("{path}.old-{id}")));
+        |path: &str| format!("mv -T -- {} {}", for_shell(path), for_shell(&format!("{path}{suffix}")));
     let mut command = rename(&format!("{}/member", directories.data.trim_end_matches('/')));
     if let Some(wal) = &directories.wal {
         command = format!("{command} && {}", rename(wal.trim_end_matches('/')));

@@ -127,6 +127,29 @@ fn no_rebuild_is_printed_while_a_running_member_has_not_reported_its_log() {
 }
 
 #[test]
+fn a_restarted_survivor_that_waits_for_quorum_is_not_started_again() {
+    let mut cluster = two_survivors([[3, 20, 20], [3, 30, 19]]);
+    fail(&mut cluster, 1, Failure::Silent);
+    let findings = diagnose(&cluster);
+    let steps = &findings[0].remedies[0].steps;
+    let start = |member: &str| Action::Start { member: member.into(), flags: Vec::new() };
+    let actions: Vec<Action> = steps.iter().map(|step| step.action.clone()).collect();
+    assert_eq!(actions, [start("m3"), start("m4"), start("m5"), Action::Manual]);
+    assert!(steps[3].text.starts_with("m1 is already running"), "{}", steps[3].text);
+}
+
+#[test]
+fn old_data_is_moved_aside_under_the_name_that_etcdutl_uses() {
+    let mut cluster = two_survivors([[3, 20, 20], [3, 30, 19]]);
+    cluster.set_aside_suffix = cli::remedy::set_aside_suffix(std::time::UNIX_EPOCH);
+    let findings = diagnose(&cluster);
+    assert_eq!(
+        commands(&findings)[1],
+        "mv -T -- '/data 1/member' '/data 1/member.before-repair-19700101T000000Z'"
+    );
+}
+
+#[test]
 fn members_that_cannot_be_reached_from_here_may_be_a_majority() {
     let mut cluster = healthy(3);
     (2..=3).for_each(|id| fail(&mut cluster, id, Failure::Unreachable("i/o timeout".into())));
