@@ -150,6 +150,7 @@ impl fmt::Display for Warning {
 }
 
 /// The state of a repository.
+#[derive(Default)]
 pub struct Status {
     /// Oldest first.
     pub timelines: Vec<Timeline>,

@@ -206,3 +206,17 @@ fn names_of_files_can_be_any_bytes() {
     let saved = said(&[NOBODY, "--command-timeout=10ms", "snapshot", "save"], &Path::new(folder).join("x"));
     assert!(!saved.contains("could not open"), "{saved}");
 }
+
+/// A monitoring script that parsed the output got nothing when the backup volume was missing.
+#[test]
+fn backup_status_prints_json_for_a_wrong_path() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("file"), "").unwrap();
+    for (path, error) in [("missing", "check the path"), ("file", "is a file"), (".", "no backup here")] {
+        let output = run(OURS, &["backup", "status", path, "-w=json"], folder.path(), "");
+        let status: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert_eq!((output.status.code(), &status["ok"]), (Some(1), &false.into()), "{path}");
+        assert!(status["error"].as_str().unwrap().contains(error), "{status}");
+        assert_eq!(status["timelines"], serde_json::json!([]));
+    }
+}

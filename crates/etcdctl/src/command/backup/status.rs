@@ -82,19 +82,28 @@ fn run(invocation: &Invocation) -> Outcome {
     };
     let max_age =
         invocation.is_given("max-age").then(|| positive_duration(&invocation, "max-age")).transpose()?;
-    let store = super::existing_without_keys(&invocation)?;
     block_on(async {
-        let (status, now) = (Status::read(&store).await.map_err(super::exit)?, now());
+        let status = read(&invocation).await;
+        let now = now();
+        if is_json && let Err(failure) = &status {
+            out(format!("{}\n", as_json(&Status::default(), failure.message.as_deref(), now)))?;
+        }
+        let status = status?;
         let point = status.recovery_point().map(|(_, point)| point);
         let verdict =
             if status.timelines.is_empty() { Err(Failure::NoBackup) } else { judge(point, max_age, now) };
         if is_json {
-            out(format!("{}\n", as_json(&status, verdict.as_ref().err(), now)))?;
+            let failure = verdict.as_ref().err().map(Failure::to_string);
+            out(format!("{}\n", as_json(&status, failure.as_deref(), now)))?;
         } else if !status.timelines.is_empty() {
             out(as_text(&status, now))?;
         }
         verdict.map_err(Exit::error)
     })
+}
+
+async fn read(invocation: &Invocation) -> Result<Status, Exit> {
+    Status::read(&super::existing_without_keys(invocation)?).await.map_err(super::exit)
 }
 
 fn recipients(status: &Status) -> Vec<String> {
@@ -143,7 +152,7 @@ fn as_text(status: &Status, now: i64) -> String {
     text
 }
 
-fn as_json(status: &Status, failure: Option<&Failure>, now: i64) -> Value {
+fn as_json(status: &Status, failure: Option<&str>, now: i64) -> Value {
     let range = |range: &RestorableRange| {
         json!({
             "first_revision": range.first,
@@ -173,7 +182,7 @@ fn as_json(status: &Status, failure: Option<&Failure>, now: i64) -> Value {
         status.warnings.iter().map(|warning| json!({"id": warning.id(), "message": warning.to_string()}));
     json!({
         "ok": failure.is_none(),
-        "error": failure.map(Failure::to_string),
+        "error": failure,
         "recovery_point": recovery_point,
         "retention": status.policy.retention.map(|retention| retention.to_string()),
         "encrypted": is_encrypted(status),
