@@ -7,8 +7,8 @@
 //! stand before and after arguments, `--` ends them, unambiguous prefixes of commands are accepted, help goes
 //! to standard output with exit code 0, and a wrong flag shows the usage on standard error with exit code 1.
 //!
-//! Reading order: this file (the table), `flag.rs` (kinds of values), `parse.rs`, `help.rs`; then the output:
-//! [`json`], [`table`], [`text`], [`progress`], [`remedy`].
+//! Reading order: this file (the table), `flag.rs` (kinds of values), `parse.rs`, `help.rs`, `reference.rs`;
+//! then the output: [`json`], [`table`], [`text`], [`progress`], [`remedy`].
 
 #![allow(clippy::disallowed_methods, reason = "progress lines need a clock and a thread")]
 
@@ -19,6 +19,7 @@ mod help;
 pub mod json;
 mod parse;
 pub mod progress;
+mod reference;
 pub mod remedy;
 pub mod table;
 pub mod text;
@@ -32,6 +33,7 @@ pub use completion::print_completion;
 pub use flag::{Flag, Kind, parse_duration, parse_int, parse_uint};
 pub use help::{command_help, flag_lines, usage};
 pub use parse::{Invocation, Misuse, Parsed, Read, parse_flags, read};
+pub use reference::reference;
 
 /// One command.
 pub struct Command {

@@ -146,3 +146,17 @@ fn help_has_the_shape_of_gos() {
     }
     assert!(seen > 60, "{seen} commands were compared");
 }
+
+#[test]
+fn the_reference_page_is_current() {
+    let introduction = "# etcdctl
+
+`etcdctl` sends requests to a running cluster. This page is generated from its table of commands; `etcdctl COMMAND --help`
+prints the same. Commands that connect to a cluster also read each global flag from an environment variable (`--dial-timeout` is
+`ETCDCTL_DIAL_TIMEOUT`). Setting both a flag and its variable is an error. For the files of a stopped member, use
+[etcdutl](etcdutl.md).
+
+";
+    let page = introduction.to_owned() + &cli::reference(&TOOL);
+    expect_test::expect_file!["../../../../docs/etcdctl.md"].assert_eq(&page);
+}

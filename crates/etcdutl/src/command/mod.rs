@@ -49,3 +49,18 @@ static ROOT: Command = Command {
 };
 
 static HELP: Command = Command { name: "help", short: "Shows help for a command", ..Command::EMPTY };
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_reference_page_is_current() {
+        let introduction = "# etcdutl
+
+`etcdutl` operates on snapshots and on the files of a stopped member. This page is generated from its table of commands;
+`etcdutl COMMAND --help` prints the same. For a running cluster, use [etcdctl](etcdctl.md).
+
+";
+        let page = introduction.to_owned() + &cli::reference(&super::TOOL);
+        expect_test::expect_file!["../../../../docs/etcdutl.md"].assert_eq(&page);
+    }
+}
