@@ -21,7 +21,7 @@ pub fn check(view: &View) -> Result<Report, Vec<Violation>> {
             path: view.path().to_path_buf(),
             offset: 0,
             what: format!(
-                "the leaf directory ({} leaves) is not that of the tree ({} leaves)",
+                "the leaf directory ({} leaves) does not match the tree ({} leaves)",
                 state.directory.len(),
                 walk.places.len()
             )
@@ -61,14 +61,16 @@ pub fn check_db(db: &Db) -> Result<Report, Vec<Violation>> {
         // when the mark is lowered.
         match pending.get_mut(page as usize) {
             Some(seen) if !*seen => *seen = true,
-            _ => wrong(page, format!("page {page} waits to be free twice, or lies beyond the end")),
+            _ => {
+                wrong(page, format!("page {page} is pending release twice, or is beyond the end of the file"))
+            }
         }
     }
     for page in 0..state.meta.high_water {
         let ways = [walk.is_used(page), db.free.is_free(page), pending[page as usize]];
         if ways.iter().filter(|way| **way).count() != 1 {
             let [used, free, waiting] = ways;
-            wrong(page, format!("page {page}: reached {used}, free {free}, waiting to be free {waiting}"));
+            wrong(page, format!("page {page}: reachable {used}, free {free}, pending release {waiting}"));
         }
     }
     let page_size = u64::from(state.meta.page_size);

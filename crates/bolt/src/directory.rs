@@ -262,7 +262,7 @@ impl Directory {
             added = &[];
         }
         if removed != gone.len() || !added.is_empty() || !next.heads.is_sorted() {
-            return Err(pages.corrupt(0, "the tree of a bucket has keys out of order"));
+            return Err(pages.corrupt(0, "the keys of a bucket are out of order"));
         }
         Ok(next)
     }

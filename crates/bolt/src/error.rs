@@ -112,24 +112,26 @@ impl fmt::Display for Error {
             Error::Locked { path } => write!(f, "{} is in use by another process", path.display()),
             Error::Corrupt(corruption) => corruption.fmt(f),
             Error::NoSpace { path, needed } => {
-                write!(f, "no space on the device to grow {} to {needed} bytes", path.display())
+                write!(f, "not enough disk space to grow {} to {needed} bytes", path.display())
             }
-            Error::ReadOnly { path } => write!(f, "{} was opened for reading only", path.display()),
+            Error::ReadOnly { path } => write!(f, "{} is open read-only", path.display()),
             Error::Broken { path } => {
-                write!(f, "an earlier write to {} failed; open it again to continue", path.display())
+                write!(f, "an earlier write to {} failed; reopen the database to continue", path.display())
             }
-            Error::BucketMissing { name } => write!(f, "no bucket {:?}", String::from_utf8_lossy(name)),
+            Error::BucketMissing { name } => {
+                write!(f, "bucket {:?} does not exist", String::from_utf8_lossy(name))
+            }
             Error::IncompatibleValue { key } => {
-                write!(f, "{:?} is a bucket, not a plain key", String::from_utf8_lossy(key))
+                write!(f, "{:?} is a bucket, not a key", String::from_utf8_lossy(key))
             }
             Error::Unsorted { key } => {
-                write!(f, "{:?} does not come after the key before it", String::from_utf8_lossy(key))
+                write!(f, "key {:?} is out of order", String::from_utf8_lossy(key))
             }
             Error::KeyLength { len } => {
-                write!(f, "a key of {len} bytes (1 to {} are allowed)", crate::page::KEY_MAX)
+                write!(f, "invalid key length of {len} bytes (must be 1 to {})", crate::page::KEY_MAX)
             }
             Error::ValueLength { len } => {
-                write!(f, "a value of {len} bytes (at most {} are allowed)", crate::page::VALUE_MAX)
+                write!(f, "value of {len} bytes is too large (the limit is {})", crate::page::VALUE_MAX)
             }
         }
     }

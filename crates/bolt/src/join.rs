@@ -103,7 +103,7 @@ fn leaves_before(state: &State, end: usize, leaves_max: usize, pages_max: u64) -
     for place in places {
         let page = state.pages.page(place.page)?;
         if !page.is_leaf() {
-            let what = format!("page {} is not a leaf any more", place.page);
+            let what = format!("page {} is no longer a leaf", place.page);
             return Err(state.pages.corrupt(page.offset(), what));
         }
         leaves.push(page);
@@ -184,7 +184,7 @@ fn rewrite(state: &State, leaves: &[Page<'_>]) -> Result<Batch> {
         state.pages.mapping.advise(leaf.offset(), len, Advice::WillNeed);
         let key = leaf.key(0)?;
         if changes.last().is_some_and(|last| last.0 >= key) {
-            let what = "keys out of order in this page or its neighbour";
+            let what = "keys are out of order in this page or an adjacent one";
             return Err(state.pages.corrupt(leaf.offset(), what));
         }
         changes.push((Bytes::copy_from_slice(key), Op::Touch));

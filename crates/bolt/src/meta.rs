@@ -136,31 +136,35 @@ impl Meta {
     pub(crate) fn fits(&self, len: u64) -> std::result::Result<(), String> {
         let size = self.page_size;
         if !size.is_power_of_two() || !(PAGE_SIZE_MIN..=PAGE_SIZE_MAX).contains(&size) {
-            return Err(format!("a page size of {size} bytes"));
+            return Err(format!("invalid page size of {size} bytes"));
         }
         match self.high_water.checked_mul(u64::from(size)) {
             Some(used) if used <= len => {}
             _ => {
                 let high_water = self.high_water;
                 return Err(format!(
-                    "{high_water} pages of {size} bytes are in use, but the file has {len} bytes: it was cut short"
+                    "the file is truncated: {high_water} pages of {size} bytes are in use, but it has only \
+                     {len} bytes"
                 ));
             }
         }
         let in_use = 2..self.high_water;
         if !in_use.contains(&self.root) {
             return Err(format!(
-                "the root is page {}, and pages 2 to {} are in use",
+                "root page {} is outside the pages in use (2 to {})",
                 self.root,
                 self.high_water.saturating_sub(1)
             ));
         }
         if self.freelist != NO_FREELIST && !in_use.contains(&self.freelist) {
-            return Err(format!("the free list is page {}, of {} in use", self.freelist, self.high_water));
+            return Err(format!(
+                "freelist page {} is outside the {} pages in use",
+                self.freelist, self.high_water
+            ));
         }
         // No database gets this far by counting transactions, and the next ones need higher numbers.
         if self.txid > u64::MAX / 2 {
-            return Err(format!("transaction {}, more than there can be", self.txid));
+            return Err(format!("transaction id {} is out of range", self.txid));
         }
         Ok(())
     }
@@ -243,7 +247,7 @@ fn neither(
 ) -> Error {
     for found in [first, second] {
         if let Some(Err(NotMeta::Version(version))) = found {
-            let what = format!("database format version {version}; this program knows version {VERSION}");
+            let what = format!("unsupported database format version {version} (expected {VERSION})");
             return Error::corrupt(path, HEADER as u64, what);
         }
     }
@@ -272,7 +276,7 @@ mod tests {
             txid: 1,
         };
         let why = meta.fits(100 * 4096).unwrap_err();
-        assert_eq!(why, "the root is page 100, and pages 2 to 99 are in use");
+        assert_eq!(why, "root page 100 is outside the pages in use (2 to 99)");
         assert_eq!(Meta { root: 99, ..meta }.fits(100 * 4096), Ok(()));
     }
 }

@@ -421,7 +421,7 @@ fn search(
 ) -> Result<Option<Bytes>> {
     let page = pages.page(id)?;
     if page.is_leaf() {
-        return Err(pages.corrupt(page.offset(), format!("page {id}: leaves at different depths")));
+        return Err(pages.corrupt(page.offset(), format!("page {id}: leaves are at different depths")));
     }
     let start = from.map_or(Ok(0), |key| page.child_for(key))?;
     let before = change.changes.len();

@@ -138,14 +138,17 @@ impl Pages {
 
     #[cold]
     fn out_of_range(&self, id: u64) -> Error {
-        let what = format!("a reference to page {id}, but pages 2 to {} exist", self.high_water - 1);
+        let what = format!(
+            "reference to page {id}, which is outside the pages in use (2 to {})",
+            self.high_water - 1
+        );
         self.corrupt(self.offset(id), what)
     }
 
     #[cold]
     fn bad_header(&self, id: u64, header: Header) -> Error {
         let what = format!(
-            "page {id} calls itself {} with {} overflow pages, and the file uses {} pages",
+            "page {id} has an invalid header: id {} with {} overflow pages, in a file that uses {} pages",
             header.id, header.overflow, self.high_water
         );
         self.corrupt(self.offset(id), what)
@@ -196,10 +199,10 @@ impl<'a> RawPage<'a> {
         };
         let count = usize::from(self.header.count);
         let Some(table) = self.bytes.get(HEADER..HEADER + count * ELEMENT) else {
-            return Err(self.refuse("element table longer than the page"));
+            return Err(self.refuse("element table exceeds the page"));
         };
         if count > COUNT_MAX {
-            return Err(self.refuse("more elements than a page can have"));
+            return Err(self.refuse("too many elements for a page"));
         }
         let (elements, rest) = table.as_chunks::<ELEMENT>();
         debug_assert!(rest.is_empty());
@@ -265,7 +268,7 @@ impl<'a> Page<'a> {
 
     #[cold]
     fn bad_element(&self, index: usize) -> Error {
-        let what = format!("element {index} points out of its page of {} bytes", self.bytes.len());
+        let what = format!("element {index} points outside its page of {} bytes", self.bytes.len());
         self.pages.corrupt(self.offset + (HEADER + index * ELEMENT) as u64, what)
     }
 
@@ -400,7 +403,7 @@ impl<'a> BucketValue<'a> {
     /// Decodes the value of a bucket element that lies at `offset` of the file.
     pub(crate) fn decode(pages: &'a Pages, value: &'a [u8], offset: u64) -> Result<BucketValue<'a>> {
         let Some((head, inline)) = value.split_first_chunk::<BUCKET_HEADER>() else {
-            return Err(pages.corrupt(offset, "a bucket value shorter than its header"));
+            return Err(pages.corrupt(offset, "bucket value is shorter than its header"));
         };
         let (root, sequence) = (le64(head, 0), le64(head, 8));
         if root != 0 {
@@ -408,11 +411,11 @@ impl<'a> BucketValue<'a> {
         }
         let offset = offset + BUCKET_HEADER as u64;
         let Some(header) = inline.first_chunk() else {
-            return Err(pages.corrupt(offset, "an inline bucket shorter than a page header"));
+            return Err(pages.corrupt(offset, "inline bucket is shorter than a page header"));
         };
         let page = RawPage { pages, offset, header: Header::decode(header), bytes: inline }.check()?;
         if !page.leaf {
-            return Err(pages.corrupt(offset, "an inline bucket that is not a leaf"));
+            return Err(pages.corrupt(offset, "inline bucket is not a leaf"));
         }
         Ok(BucketValue { root: Root::Inline(page), sequence })
     }

@@ -146,7 +146,9 @@ impl<'n, 'a> Rebuild<'n, 'a> {
     fn consume(&mut self, id: u64, height: usize) -> Result<Page<'a>> {
         let page = self.old.page_to_replace(id)?;
         if page.is_leaf() != (height == 0) {
-            return Err(self.old.corrupt(page.offset(), format!("page {id}: leaves at different depths")));
+            return Err(self
+                .old
+                .corrupt(page.offset(), format!("page {id}: leaves are at different depths")));
         }
         self.at = page.offset();
         self.new.free(Extent { start: id, pages: page.span() });
@@ -238,7 +240,7 @@ impl<'n, 'a> Rebuild<'n, 'a> {
 
     #[cold]
     fn unsorted(&self) -> Error {
-        self.old.corrupt(self.at, "keys out of order in this page or its neighbour")
+        self.old.corrupt(self.at, "keys are out of order in this page or an adjacent one")
     }
 
     fn flush_leaves(&mut self, flush: Flush) -> Result<()> {
@@ -330,7 +332,7 @@ impl<'n, 'a> Rebuild<'n, 'a> {
         for end in ends {
             let children = &open[start..end];
             if children.len() < 2 {
-                return Err(self.old.corrupt(self.at, "branches here are not those of a tree"));
+                return Err(self.old.corrupt(self.at, "branch pages do not form a valid tree"));
             }
             let bytes = HEADER + children.iter().map(child_bytes).sum::<usize>();
             let pages = bytes.div_ceil(self.new.page_size()) as u64;
@@ -538,11 +540,11 @@ pub(crate) fn height(pages: &Pages, root: u64) -> Result<usize> {
             return Ok(height);
         }
         if page.count() == 0 {
-            return Err(pages.corrupt(page.offset(), format!("branch page {id} without children")));
+            return Err(pages.corrupt(page.offset(), format!("branch page {id} has no children")));
         }
         id = page.child(0)?.1;
     }
-    Err(pages.corrupt(pages.offset(root), format!("a tree of more than {HEIGHT_MAX} levels")))
+    Err(pages.corrupt(pages.offset(root), format!("tree has more than {HEIGHT_MAX} levels")))
 }
 
 /// Cuts `children` into branch pages and returns where each one ends. Every page gets at least two children,

@@ -215,7 +215,7 @@ impl View {
         let target = state.directory.settle(guess, key, &state.pages)?;
         let leaf = state.pages.page(target.page)?;
         if !leaf.is_leaf() {
-            let what = format!("page {} is not a leaf any more", target.page);
+            let what = format!("page {} is no longer a leaf", target.page);
             return Err(state.pages.corrupt(leaf.offset(), what));
         }
         let Some(index) = leaf.find_near(key, target.position(leaf.count()))? else { return Ok(None) };

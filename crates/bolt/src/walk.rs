@@ -108,7 +108,7 @@ impl<'p, 'e> Walk<'p, 'e> {
             let (header, bytes) = pages.extent(meta.freelist)?;
             if header.flags != crate::page::FLAG_FREELIST {
                 return Err(
-                    pages.corrupt(pages.offset(meta.freelist), "the free list's page is of another kind")
+                    pages.corrupt(pages.offset(meta.freelist), "the freelist page has the wrong page type")
                 );
             }
             walk.visit(Extent { start: meta.freelist, pages: (bytes.len() / pages.page_size) as u64 })?;
@@ -186,19 +186,19 @@ impl<'p, 'e> Walk<'p, 'e> {
         self.visit(Extent { start: id, pages: page.span() })?;
         if page.is_leaf() {
             if *leaf_level.get_or_insert(level) != level {
-                let what = format!("page {id}: a leaf at another depth than the leaves before it");
+                let what = format!("page {id}: leaf is not at the same depth as the preceding leaves");
                 return Err(self.pages.corrupt(page.offset(), what));
             }
             self.report.leaves += 1;
             return self.leaf(bucket, &page, level, range);
         }
         if level >= HEIGHT_MAX || page.count() == 0 {
-            let what = format!("branch page {id} on level {level} with {} children", page.count());
+            let what = format!("branch page {id} on level {level} has {} children", page.count());
             return Err(self.pages.corrupt(page.offset(), what));
         }
         self.report.branches += 1;
         if self.full && page.count() < 2 {
-            self.wrong(&page, "a branch with a single child")?;
+            self.wrong(&page, "branch has only one child")?;
         }
         self.branch(bucket, &page, level, range, leaf_level)
     }
@@ -286,7 +286,7 @@ impl<'p, 'e> Walk<'p, 'e> {
 
     fn leaf_order(&mut self, page: &Page<'p>, level: usize, range: Range<'p>) -> Result<()> {
         if page.count() == 0 && level > 0 {
-            self.wrong(page, "an empty leaf")?;
+            self.wrong(page, "leaf is empty")?;
         }
         let mut last: Option<&[u8]> = None;
         for i in 0..page.count() {
@@ -295,10 +295,10 @@ impl<'p, 'e> Walk<'p, 'e> {
                 self.wrong(page, &format!("element {i} has a key of {} bytes", key.len()))?;
             }
             if last.is_some_and(|last| key <= last) {
-                self.wrong(page, &format!("element {i} is not above the one before it"))?;
+                self.wrong(page, &format!("element {i} is out of order"))?;
             }
             if key < range.low || range.high.is_some_and(|high| key >= high) {
-                self.wrong(page, &format!("element {i} is not within its parent's keys"))?;
+                self.wrong(page, &format!("element {i} is outside the key range of its parent"))?;
             }
             last = Some(key);
         }
@@ -327,7 +327,7 @@ impl<'p, 'e> Walk<'p, 'e> {
         for i in 0..page.count() {
             let element = page.element(i)?;
             if element.bucket {
-                return Err(self.pages.corrupt(page.offset(), "an inline bucket that holds a bucket"));
+                return Err(self.pages.corrupt(page.offset(), "inline bucket contains a nested bucket"));
             }
             self.entry(directory, element.key, element.value);
         }

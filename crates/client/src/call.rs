@@ -305,7 +305,7 @@ impl Client {
             && let Some(token) = self.token()
         {
             let value = MetadataValue::try_from(token).map_err(|_| {
-                Error::Config("the auth token has characters that no header can carry".into())
+                Error::Config("the auth token contains characters that are invalid in a header".into())
             })?;
             map.insert(metadata::TOKEN, value);
         }

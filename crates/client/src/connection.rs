@@ -198,7 +198,7 @@ async fn open(endpoint: &Endpoint, dial: &Dial, until: Instant) -> Result<Connec
     match end {
         Ok(State::Closed(why)) => Err(format!("error reading server preface: {why}")),
         Err(_) => Err("error reading server preface: EOF".into()),
-        Ok(State::Leaving) => Err("the server takes no more calls".into()),
+        Ok(State::Leaving) => Err("the server is not accepting new calls".into()),
         Ok(_) => Ok(Connection {
             channel,
             state,

@@ -119,7 +119,9 @@ impl KeepAlive {
                 self.open.insert(Open { requests, answers })
             }
         };
-        next(&mut open.answers).await?.ok_or_else(|| Error::unavailable("the lease stream ended"))
+        next(&mut open.answers)
+            .await?
+            .ok_or_else(|| Error::unavailable("the lease keepalive stream was closed by the server"))
     }
 }
 

@@ -65,10 +65,8 @@ impl RawConfig {
                 raw.set(flag, judged(flag, reading)?, Source::File);
             }
         }
-        let unknown = keys
-            .unknown
-            .iter()
-            .map(|key| format!("the configuration file has an unknown key, which is ignored: {key}"));
+        let unknown =
+            keys.unknown.iter().map(|key| format!("ignoring unknown key in the configuration file: {key}"));
         raw.warnings.extend(unknown);
         raw.set(flags::known("config-file"), Reading::of(path), Source::CommandLine);
         Ok(raw)
@@ -157,7 +155,7 @@ impl<'a> Keys<'a> {
                     Value::Null => return Err("invalid peer-transport-security".into()),
                     _ => {
                         return Err(wrong(&format!(
-                            "the key {written:?} of the configuration file takes a mapping of keys to values"
+                            "the key {written:?} in the configuration file must be a mapping of keys to values"
                         )));
                     }
                 }
@@ -234,14 +232,16 @@ fn read(flag: &Flag, key: &str, value: &Value) -> Result<Option<Reading>, String
     found.map(Some).ok_or_else(|| {
         let wanted = match flag.kind {
             Kind::Bool => "true or false",
-            Kind::Uint | Kind::Uint32 => "a whole number that is not negative",
-            Kind::Int => "a whole number",
-            Kind::Duration => "a whole number of nanoseconds",
-            Kind::List | Kind::UniqueList => "a list of texts",
-            _ if matches!(value, Value::Bool(_) | Value::Number { .. }) => "a text, which needs quotes here",
-            _ => "a text",
+            Kind::Uint | Kind::Uint32 => "a non-negative integer",
+            Kind::Int => "an integer",
+            Kind::Duration => "an integer number of nanoseconds",
+            Kind::List | Kind::UniqueList => "a list of strings",
+            _ if matches!(value, Value::Bool(_) | Value::Number { .. }) => {
+                "a string; put the value in quotes"
+            }
+            _ => "a string",
         };
-        wrong(&format!("the key {key:?} of the configuration file takes {wanted}"))
+        wrong(&format!("the key {key:?} in the configuration file must be {wanted}"))
     })
 }
 
@@ -249,7 +249,7 @@ fn read(flag: &Flag, key: &str, value: &Value) -> Result<Option<Reading>, String
 fn judged(flag: &Flag, reading: Reading) -> Result<Reading, FileError> {
     let text = reading.text.as_str();
     let wrong_value = |why: String| {
-        format!("invalid value {text:?} for key {:?} of the configuration file: {why}", flag.name)
+        format!("invalid value {text:?} for key {:?} in the configuration file: {why}", flag.name)
     };
     Ok(match flag.kind {
         Kind::Urls => value::parse_urls(text)
@@ -390,7 +390,9 @@ mod tests {
         let named: Vec<&str> = raw
             .warnings
             .iter()
-            .filter_map(|line| line.rsplit_once("ignored: ").map(|(_, key)| key))
+            .filter_map(|line| {
+                line.rsplit_once("unknown key in the configuration file: ").map(|(_, key)| key)
+            })
             .collect();
         assert_eq!((named, raw.warnings.len()), (vec!["Foo", "socket-options.reuse-prot"], 4));
         assert!(of("proxy: 'on'").unwrap().no_first_start.is_some());

@@ -167,7 +167,7 @@ impl RawConfig {
             }
             Fate::Refused(harmless, why) if !harmless.contains(&text) => {
                 self.no_first_start = Some(format!("--{}: {why}", dropped.name));
-                "it has no effect on a member with data".to_string()
+                "it has no effect on a member that already has data".to_string()
             }
             // Configuration files are full of keys that have lost their effect. etcd ignores them silently.
             _ if source == Source::File => return Ok(()),
@@ -398,9 +398,9 @@ mod tests {
         let raw = RawConfig::of(&["--discovery=https://discovery.etcd.io/x"]);
         assert_eq!(
             raw.warnings,
-            ["--discovery is a flag of an older release: it has no effect on a member with data"]
+            ["--discovery is a flag of an older release: it has no effect on a member that already has data"]
         );
-        assert!(raw.no_first_start.unwrap().starts_with("--discovery: v2 discovery is gone"));
+        assert!(raw.no_first_start.unwrap().starts_with("--discovery: v2 discovery was removed"));
         assert!(RawConfig::of(&["--proxy=on"]).no_first_start.is_some());
     }
 

@@ -213,8 +213,7 @@ fn say_raised(raw: &RawConfig, early: &Logger) {
 fn read_file(path: &str, contents: &[u8], early: &Logger) -> Result<RawConfig, FileError> {
     let (usual, logger) = (std::panic::take_hook(), early.clone());
     std::panic::set_hook(Box::new(move |_| {
-        let error =
-            "error converting YAML to JSON: yaml: the file is malformed beyond what can be said of it";
+        let error = "error converting YAML to JSON: yaml: the file is malformed";
         logger.warn("failed to verify flags", &[("error", error.into())]);
         std::process::exit(1);
     }));
@@ -262,7 +261,7 @@ fn say_before_running(config: &Config, warnings: &[String], logger: &Logger) {
         logger.warn("--memory-mlock has no effect: Mainstay does not lock the database file in memory", &[]);
     }
     if config.raw.text("logger") == "capnslog" {
-        logger.warn("--logger=capnslog is removed in v3.5; lines are structured", &[]);
+        logger.warn("--logger=capnslog was removed in v3.5; using structured logging", &[]);
     }
     for warning in warnings {
         logger.warn(warning, &[]);

@@ -154,7 +154,7 @@ fn start(config: &Config, logger: &Logger, signals: &Early) -> Result<ExitCode, 
     let code = local.block_on(&runtime, serve(shared.clone(), listeners, signals));
     for thread in threads {
         if thread.join().is_err() {
-            logger.error("a thread ended with a panic", &[]);
+            logger.error("a thread panicked", &[]);
         }
     }
     if let Some(exporter) = exporter {
@@ -314,7 +314,7 @@ fn network_threads() -> usize {
 fn spawn_lanes(shared: &Arc<Shared>, lanes: Lanes) -> Vec<thread::JoinHandle<()>> {
     let spawn = |name: &str, run: Box<dyn FnOnce() + Send>| {
         let builder = thread::Builder::new().name(name.into()).stack_size(LANE_STACK_BYTES);
-        builder.spawn(run).expect("a thread can be started")
+        builder.spawn(run).expect("failed to start a thread")
     };
     let log = log::Lane::new(lanes.wal);
     let sizes = lanes.db.sizes();
@@ -358,8 +358,8 @@ async fn until_ready(shared: &Shared, terminate: &mut Signal, interrupt: &mut Si
 /// stops.
 async fn serve(shared: Arc<Shared>, listeners: Listeners, signals: &Early) -> ExitCode {
     let logger = &shared.logger;
-    let mut terminate = signal(SignalKind::terminate()).expect("signals can be awaited");
-    let mut interrupt = signal(SignalKind::interrupt()).expect("signals can be awaited");
+    let mut terminate = signal(SignalKind::terminate()).expect("failed to install the signal handlers");
+    let mut interrupt = signal(SignalKind::interrupt()).expect("failed to install the signal handlers");
     signals.end();
     let peers: Vec<String> = listeners.peer.iter().map(|listening| listening.listener.address()).collect();
     for listener in listeners.peer {
@@ -409,7 +409,7 @@ async fn serve(shared: Arc<Shared>, listeners: Listeners, signals: &Early) -> Ex
         networks.into_iter().all(|network: thread::JoinHandle<()>| network.join().is_ok())
     });
     if !joined.await.unwrap_or(false) {
-        logger.error("a network thread ended with a panic", &[]);
+        logger.error("a network thread panicked", &[]);
     }
     shared.is_stopping.store(true, Ordering::Release);
     hand_over::hand_over(&shared).await;
@@ -440,7 +440,10 @@ fn serve_clients(shared: &Arc<Shared>, listeners: Vec<ClientListener>) -> Vec<th
         for share in shares.iter_mut().skip(1) {
             match listening.duplicate() {
                 Ok(copy) => share.push(copy),
-                Err(error) => logger.warn("cannot share a listener", &[("error", error.to_string().into())]),
+                Err(error) => logger.warn(
+                    "failed to share a listener between network threads",
+                    &[("error", error.to_string().into())],
+                ),
             }
         }
         shares[0].push(listening);
@@ -450,7 +453,7 @@ fn serve_clients(shared: &Arc<Shared>, listeners: Vec<ClientListener>) -> Vec<th
         thread::Builder::new()
             .name(format!("net-{number}"))
             .spawn(move || network(number as u16, shared, share))
-            .expect("a thread can be started")
+            .expect("failed to start a thread")
     });
     let networks = networks.collect();
     notify::say_ready(logger);
@@ -473,7 +476,7 @@ fn serve_clients(shared: &Arc<Shared>, listeners: Vec<ClientListener>) -> Vec<th
 }
 
 fn network(number: u16, shared: Arc<Shared>, listeners: Vec<ClientListener>) {
-    let runtime = runtime::of_one_thread().expect("a runtime can be built");
+    let runtime = runtime::of_one_thread().expect("failed to start the runtime");
     runtime.block_on(Thread::new(number, shared).run(listeners));
     // Workers of calls that have ended may still read the file. They end by themselves.
     runtime.shutdown_background();

@@ -256,7 +256,7 @@ fn prepare_directories(disk: &dyn Disk, config: &Config) -> Result<Vec<String>, 
     let proxy = config.data_dir.join("proxy");
     if disk.metadata(&proxy)?.is_some() {
         return Err(Error::Directory(format!(
-            "{} is the data directory of a v2 proxy, which no longer exists; use another data directory",
+            "{} is the data directory of a v2 proxy, which is no longer supported; use another data directory",
             config.data_dir.display()
         )));
     }
@@ -411,7 +411,8 @@ fn finish_founding(
     if config.discovery || config.initial_cluster.is_empty() {
         // The other founders are not known, and the discovery service is not asked a second time.
         return Err(Error::Directory(format!(
-            "the first start with {} was interrupted before its log was complete; remove it and start again",
+            "the first start with data directory {} was interrupted before its WAL was complete; remove the \
+             directory and start again",
             config.data_dir.display()
         )));
     }

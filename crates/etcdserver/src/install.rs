@@ -95,7 +95,10 @@ fn saved(disk: &dyn Disk, dir: &Path, index: u64) -> Result<raftpb::Snapshot, Er
     let names = disk.read_dir(dir)?;
     let found = names.iter().filter_map(|name| wal::snap::parse_file_name(name)).find(|at| at.1 == index);
     let Some((term, _)) = found else {
-        return Err(Error::Directory(format!("{} holds no snapshot at index {index}", dir.display())));
+        return Err(Error::Directory(format!(
+            "{} does not contain a snapshot at index {index}",
+            dir.display()
+        )));
     };
     Ok(wal::snap::load(disk, &dir.join(wal::snap::file_name(term, index)))?)
 }

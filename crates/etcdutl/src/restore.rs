@@ -475,7 +475,7 @@ mod tests {
         let (copy, saved) = (Path::new("/data/member/snap/db"), Path::new("/backup/saved"));
         let told = |error: bolt::Error| about_snapshot(Exit::error(error), copy, saved).message.unwrap();
         let full = bolt::Error::NoSpace { path: copy.to_path_buf(), needed: 9 };
-        assert_eq!(told(full), "no space on the device to grow /data/member/snap/db to 9 bytes");
+        assert_eq!(told(full), "not enough disk space to grow /data/member/snap/db to 9 bytes");
         let damage = bolt::Corruption { path: copy.to_path_buf(), offset: 4096, what: "no page".into() };
         let damaged = bolt::Error::Corrupt(Box::new(damage));
         assert_eq!(told(damaged), "/backup/saved is corrupt at byte 4096: no page");

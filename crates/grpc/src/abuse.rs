@@ -60,7 +60,7 @@ impl Abuse {
 
     /// A SETTINGS frame.
     pub(crate) fn settings(&mut self, now_ms: u64) -> Result<(), Error> {
-        if self.settings.take(now_ms) { Ok(()) } else { Err(Error::Flood("too many settings")) }
+        if self.settings.take(now_ms) { Ok(()) } else { Err(Error::Flood("too many SETTINGS frames")) }
     }
 
     /// A frame without effect.
@@ -80,7 +80,7 @@ impl Abuse {
 
     /// Fails if there were too many tiny DATA frames.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        if self.crumbs_exhausted { Err(Error::Flood("windows too small to be meant")) } else { Ok(()) }
+        if self.crumbs_exhausted { Err(Error::Flood("flow-control windows are too small")) } else { Ok(()) }
     }
 }
 

@@ -18,7 +18,7 @@ impl Connection {
             return self.replies.abuse.idle_frame(self.replies.now_ms);
         }
         if !payload.len().is_multiple_of(6) {
-            return Err(Error::FrameSize("SETTINGS of a length that is no multiple of six"));
+            return Err(Error::FrameSize("SETTINGS length is not a multiple of six"));
         }
         self.replies.abuse.settings(self.replies.now_ms)?;
         let window = self.peer_stream_window;
@@ -65,7 +65,7 @@ impl Connection {
         for slot in slots {
             let s = self.replies.streams.at(slot);
             if s.send_window + (greatest - before) > WINDOW_MAX {
-                return Err(Error::FlowControl("a stream's window grew too large"));
+                return Err(Error::FlowControl("stream flow-control window overflow"));
             }
             s.send_window += last - before;
             self.replies.streams.make_ready(slot);
@@ -80,16 +80,16 @@ impl Connection {
         sink: &mut S,
     ) -> Result<(), Error> {
         if payload.len() != 4 {
-            return Err(Error::FrameSize("WINDOW_UPDATE of a wrong length"));
+            return Err(Error::FrameSize("WINDOW_UPDATE has an invalid length"));
         }
         let more = i64::from(be32(payload) & 0x7fff_ffff);
         if head.stream == 0 {
             if more == 0 {
-                return Err(Error::Protocol("WINDOW_UPDATE by zero"));
+                return Err(Error::Protocol("WINDOW_UPDATE with an increment of zero"));
             }
             self.replies.send_window += more;
             if self.replies.send_window > WINDOW_MAX {
-                return Err(Error::FlowControl("the connection's window grew too large"));
+                return Err(Error::FlowControl("connection flow-control window overflow"));
             }
             return Ok(());
         }
@@ -127,7 +127,7 @@ impl Connection {
         sink: &mut S,
     ) -> Result<(), Error> {
         if payload.len() != 4 {
-            return Err(Error::FrameSize("RST_STREAM of a wrong length"));
+            return Err(Error::FrameSize("RST_STREAM has an invalid length"));
         }
         self.check_not_idle(head.stream)?;
         let now = self.replies.now_ms;
@@ -150,10 +150,10 @@ impl Connection {
             return Err(Error::Protocol("PRIORITY without a stream"));
         }
         if payload.len() != 5 {
-            return Err(Error::FrameSize("PRIORITY of a wrong length"));
+            return Err(Error::FrameSize("PRIORITY has an invalid length"));
         }
         if be32(payload) & 0x7fff_ffff == head.stream {
-            return Err(Error::Protocol("a stream that depends on itself"));
+            return Err(Error::Protocol("stream depends on itself"));
         }
         self.replies.abuse.idle_frame(self.replies.now_ms)
     }
@@ -173,7 +173,8 @@ impl Connection {
         if head.stream != 0 {
             return Err(Error::Protocol("PING on a stream"));
         }
-        let data: &[u8; 8] = payload.try_into().map_err(|_| Error::FrameSize("PING of a wrong length"))?;
+        let data: &[u8; 8] =
+            payload.try_into().map_err(|_| Error::FrameSize("PING has an invalid length"))?;
         if head.has(flag::ACK) {
             self.ping_acknowledged(data);
             return self.replies.abuse.idle_frame(self.replies.now_ms);

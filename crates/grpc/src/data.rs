@@ -69,7 +69,7 @@ impl Connection {
     fn count_received(&mut self, n: usize) -> Result<(), Error> {
         self.recv_window -= n as i64;
         if self.recv_window < 0 {
-            return Err(Error::FlowControl("more data than the connection's window"));
+            return Err(Error::FlowControl("DATA exceeds the connection flow-control window"));
         }
         self.recv_unacked += n as u32;
         if self.recv_unacked >= self.settings.connection_window / 2 {

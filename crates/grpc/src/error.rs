@@ -90,7 +90,7 @@ impl Error {
             // grpc-go's clients look for exactly this word and slow their pings down.
             Error::TooManyPings => "too_many_pings",
             Error::KeepaliveTimeout => "keepalive ping not acknowledged in time",
-            Error::HandshakeTimeout => "no preface and settings in time",
+            Error::HandshakeTimeout => "timed out waiting for the connection preface and SETTINGS",
         }
     }
 }

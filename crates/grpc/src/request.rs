@@ -21,7 +21,7 @@ impl Connection {
         sink: &mut S,
     ) -> Result<(), Error> {
         if head.stream & 1 == 0 {
-            return Err(Error::Protocol("HEADERS on a stream id that is not the client's"));
+            return Err(Error::Protocol("HEADERS with an invalid client stream id"));
         }
         let mut block =
             frame::unpad(head, payload).ok_or(Error::Protocol("padding longer than the frame"))?;
@@ -49,7 +49,7 @@ impl Connection {
     ) -> Result<(), Error> {
         let open = match self.open_block {
             Some(open) if open.stream == head.stream => open,
-            _ => return Err(Error::Protocol("CONTINUATION without its HEADERS")),
+            _ => return Err(Error::Protocol("CONTINUATION without preceding HEADERS")),
         };
         if payload.is_empty() {
             self.replies.abuse.idle_frame(self.replies.now_ms)?;
@@ -97,7 +97,7 @@ impl Connection {
             return Err(Error::StreamClosed("HEADERS on a closed stream"));
         }
         if pseudo || !open.end_stream {
-            return Err(Error::Protocol("HEADERS that are no trailers on a closed stream"));
+            return Err(Error::Protocol("HEADERS other than trailers on a closed stream"));
         }
         self.replies.abuse.idle_frame(self.replies.now_ms)
     }

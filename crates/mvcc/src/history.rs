@@ -82,7 +82,8 @@ impl Reader {
         let Stored { revision, tombstone, value } = stored;
         self.seen += 1;
         self.last = revision.main;
-        let not_a_key = |_| Error::Corrupt(format!("revision {revision} is not an encoded key"));
+        let not_a_key =
+            |_| Error::Corrupt(format!("the record of revision {revision} is not a valid key-value pair"));
         let key = KeyValue::key_of(value).map_err(not_a_key)?;
         if !wanted(key) {
             return Ok(());

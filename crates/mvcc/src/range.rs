@@ -423,5 +423,7 @@ impl<'a, 'v> Output<'a, 'v> {
 
 /// Decodes a record. The error names its revision.
 pub(crate) fn decode(record: &[u8], revision: Revision) -> Result<KeyValue<'_>> {
-    KeyValue::decode(record).map_err(|_| Error::Corrupt(format!("revision {revision} is not an encoded key")))
+    KeyValue::decode(record).map_err(|_| {
+        Error::Corrupt(format!("the record of revision {revision} is not a valid key-value pair"))
+    })
 }

@@ -127,7 +127,7 @@ fn load_side(file: &bolt::View, bucket: Bucket, side: &mut SideBuckets) -> Resul
 
 fn check_revision(revision: i64) -> Result<()> {
     if revision > REVISION_MAX {
-        return Err(Error::Corrupt(format!("revision {revision} leaves no room for another")));
+        return Err(Error::Corrupt(format!("revision {revision} is too large")));
     }
     Ok(())
 }
@@ -135,8 +135,9 @@ fn check_revision(revision: i64) -> Result<()> {
 /// A mark that is absent counts as -1.
 fn compaction_mark(value: Option<&Bytes>) -> Result<i64> {
     let Some(value) = value else { return Ok(-1) };
-    schema::read_compact_rev(value)
-        .ok_or_else(|| Error::Corrupt(format!("a compaction mark in the meta bucket is {:02x?}", &value[..])))
+    schema::read_compact_rev(value).ok_or_else(|| {
+        Error::Corrupt(format!("invalid compaction revision in the meta bucket: {:02x?}", &value[..]))
+    })
 }
 
 /// What was read from the key bucket besides the index.

@@ -144,7 +144,7 @@ pub fn check_renewed(path: &str) -> Result<(), String> {
     if path.is_empty() || !bundle(path)?.is_empty() {
         return Ok(());
     }
-    Err(format!("read {path}: there are no certificates"))
+    Err(format!("read {path}: no certificates found"))
 }
 
 /// The certificates that the system trusts: those of the first bundle that can be read, and of all
@@ -193,7 +193,8 @@ mod tests {
         assert_eq!(refused("a.pem", "b.key"), "tls: private key does not match public key");
         assert_eq!(refused("a.pem", "p521.key"), "tls: private key does not match public key");
         assert!(
-            refused("a.pem", "secret.key").starts_with("tls: failed to parse private key: it is encrypted")
+            refused("a.pem", "secret.key")
+                .starts_with("tls: failed to parse private key: the key is encrypted")
         );
         assert_eq!(refused("no", "a.key"), format!("open {}: no such file or directory", path("no")));
         assert_eq!(refused("", "a.key"), format!("read {}: is a directory", path("")));

@@ -30,7 +30,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Arc<dyn SigningKey>, String> {
 
 /// The error for a key with a passphrase: there is nobody to enter it.
 pub(crate) fn encrypted() -> String {
-    format!("{FAILED}: it is encrypted, and only keys without a passphrase can be used")
+    format!("{FAILED}: the key is encrypted; use a key without a passphrase")
 }
 
 /// Whether these are the bytes of an encrypted PKCS#8 key.

@@ -87,7 +87,7 @@ impl Policy {
         let mut limited = (*provider()).clone();
         limited.cipher_suites.retain(|suite| suite.tls13().is_some() || chosen.contains(suite));
         if self.no_tls13 && limited.cipher_suites.iter().all(|suite| suite.tls13().is_some()) {
-            return Err(format!("none of the cipher suites {} is available", self.suites.join(",")));
+            return Err(format!("none of the cipher suites {} is supported", self.suites.join(",")));
         }
         Ok(Arc::new(limited))
     }

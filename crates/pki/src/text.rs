@@ -75,7 +75,7 @@ fn certificate(error: &CertificateError) -> String {
         // This is how `verify.rs` passes on its text.
         CertificateError::NotValidForNameContext { presented, .. } => return presented.concat(),
         CertificateError::NotValidForName => return "client certificate authentication failed".into(),
-        CertificateError::BadSignature => return "tls: invalid signature by the certificate's owner".into(),
+        CertificateError::BadSignature => return "tls: invalid signature by the peer's certificate".into(),
         CertificateError::UnknownIssuer => "certificate signed by unknown authority",
         CertificateError::Expired
         | CertificateError::ExpiredContext { .. }

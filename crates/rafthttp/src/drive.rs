@@ -117,7 +117,7 @@ impl Inner {
         self.give_turn(Turn::Nobody);
         self.member.wake();
         if thread.is_some_and(|thread| thread.join().is_err()) {
-            self.logger.error("a thread ended with a panic", &[]);
+            self.logger.error("a thread panicked", &[]);
         }
         if let Some(runtime) = self.drive.runtime.write().take() {
             // Tasks that still read or write a file end by themselves.

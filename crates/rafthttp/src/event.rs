@@ -50,7 +50,7 @@ impl fmt::Display for Rejection {
         match self {
             Self::RemovedSender => f.write_str("cannot process message from removed member"),
             Self::OtherRecipient => f.write_str("cannot process message to mismatch member"),
-            Self::NoDatabase => f.write_str("the snapshot comes without its database"),
+            Self::NoDatabase => f.write_str("the snapshot message has no database"),
         }
     }
 }

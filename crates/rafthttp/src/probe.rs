@@ -114,7 +114,8 @@ async fn probe(inner: &Inner, peer: &Peer, kept: &mut Kept) -> Result<(Duration,
     let took = start.elapsed();
     let shown: serde_json::Value =
         serde_json::from_slice(answer.body()).map_err(|error| error.to_string())?;
-    let theirs = shown.get("Now").and_then(serde_json::Value::as_str).ok_or("the answer shows no time")?;
+    let theirs =
+        shown.get("Now").and_then(serde_json::Value::as_str).ok_or("the probe response has no timestamp")?;
     let format = &time::format_description::well_known::Rfc3339;
     let theirs = time::OffsetDateTime::parse(theirs, format).map_err(|error| error.to_string())?;
     let theirs = SystemTime::from(theirs);

@@ -135,7 +135,7 @@ pub(super) async fn send(inner: Arc<Inner>, peer: Arc<Peer>, message: Message, d
         // Its receiver takes nothing from a former leader, and gets the database of the next one.
         () = inner.deposed(message.term()) => {
             is_void = true;
-            Err("this member no longer leads".to_string())
+            Err("this member is no longer the leader".to_string())
         }
         sent = say_slow(&inner.logger, size, usual_time(size), posted) => sent,
     };
@@ -318,10 +318,10 @@ async fn take(
         return Err((StatusCode::INTERNAL_SERVER_ERROR, format!("failed to process raft message ({why})\n")));
     }
     let saved = match index {
-        0 => Err("the snapshot says no index".to_string()),
+        0 => Err("the snapshot has no index".to_string()),
         _ => match inner.snapshots_in.try_acquire() {
             Ok(_permit) => save_if_it_fits(inner, place, index, rest).await,
-            Err(_) => Err("too many snapshots at a time".to_string()),
+            Err(_) => Err("too many concurrent snapshot transfers".to_string()),
         },
     };
     let bytes = match saved {
@@ -349,7 +349,7 @@ async fn save_if_it_fits(
     rest: (Body, BytesMut),
 ) -> Result<u64, String> {
     if !inner.received.begin(&place, index, &inner.logger).await {
-        return Err(format!("{RECEIVED_MAX} received databases wait to be installed"));
+        return Err(format!("{RECEIVED_MAX} received snapshots are already waiting to be installed"));
     }
     let saved = match place.too_long() {
         Some(length) => {
@@ -436,7 +436,7 @@ async fn save(
         let _gone = tell.send(Part::End).await;
     }
     drop(tell);
-    let written = writer.await.map_err(|_| "the writer ended early".to_string())?;
+    let written = writer.await.map_err(|_| "the snapshot writer stopped unexpectedly".to_string())?;
     broken.map_or(written, Err)
 }
 
@@ -470,7 +470,9 @@ fn write(
 fn check_index(disk: &dyn Disk, path: &Path, index: u64) -> Result<(), String> {
     let value = bolt::read_value(disk, path, Bucket::Meta.name(), schema::CONSISTENT_INDEX);
     match value.ok().flatten().and_then(|value| schema::read_u64(&value)) {
-        Some(at) if at != index => Err(format!("the database is at index {at}, its snapshot at {index}")),
+        Some(at) if at != index => {
+            Err(format!("the database is at index {at}, but its snapshot is at index {index}"))
+        }
         _ => Ok(()),
     }
 }

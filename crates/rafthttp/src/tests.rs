@@ -561,7 +561,10 @@ fn received_snapshots_wait_in_limited_number() {
     }
     let (status, why) = send(17, 0, true).unwrap_err();
     assert_eq!(status, StatusCode::INTERNAL_SERVER_ERROR);
-    assert_eq!(why, "failed to save KV snapshot (16 received databases wait to be installed)\n");
+    assert_eq!(
+        why,
+        "failed to save KV snapshot (16 received snapshots are already waiting to be installed)\n"
+    );
     send(16, 0, true).expect("one of them may come again");
     send(17, 1, true).expect("one of them is installed");
     one.transport.stop();
@@ -614,8 +617,8 @@ fn a_database_that_is_not_that_of_its_snapshot_is_refused() {
         one.runtime.block_on(snapshot::receive(one.transport.inner(), place, Body::new(Written(written))))
     };
     for (index, why) in [
-        (5, "failed to save KV snapshot (the database is at index 8, its snapshot at 5)\n"),
-        (9, "failed to save KV snapshot (the database is at index 8, its snapshot at 9)\n"),
+        (5, "failed to save KV snapshot (the database is at index 8, but its snapshot is at index 5)\n"),
+        (9, "failed to save KV snapshot (the database is at index 8, but its snapshot is at index 9)\n"),
     ] {
         assert_eq!(send(index).unwrap_err(), (StatusCode::INTERNAL_SERVER_ERROR, why.to_owned()));
     }

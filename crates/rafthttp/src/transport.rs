@@ -100,7 +100,7 @@ pub struct Transport {
 impl Transport {
     /// Starts the thread `peers`. There are no peers yet.
     pub fn new(local: Local) -> Transport {
-        let runtime = runtime::of_one_thread().expect("a runtime can be built");
+        let runtime = runtime::of_one_thread().expect("failed to start the runtime");
         let handle = runtime.handle().clone();
         let inner = Arc::new(Inner {
             identity: Identity::new(local.member_id, local.cluster_id, local.version, &local.peer_urls),
@@ -127,7 +127,7 @@ impl Transport {
         let thread = std::thread::Builder::new()
             .name("peers".into())
             .spawn(move || for_thread.run())
-            .expect("a thread can be started");
+            .expect("failed to start a thread");
         Transport { inner, runtime: handle, thread: Mutex::new(Some(thread)) }
     }
 

@@ -98,7 +98,7 @@ impl Decoder {
         let padding = if field >> 63 == 1 { (field >> 56) & 7 } else { 0 };
         let len = LENGTH_FIELD as u64 + record + padding;
         if len > rest {
-            return Err(self.torn(format!("a record of {record} bytes, but only {rest} bytes are left")));
+            return Err(self.torn(format!("record length is {record} bytes, but only {rest} bytes are left")));
         }
         if len > available.len() as u64 {
             return Ok(Frame::More(len));
@@ -113,14 +113,14 @@ impl Decoder {
     pub fn take<'a>(&mut self, frame: &'a [u8], record_len: usize) -> Result<Record<'a>, Fault> {
         let bytes = &frame[LENGTH_FIELD..LENGTH_FIELD + record_len];
         let Ok(raw) = RawRecord::parse(bytes) else {
-            return Err(self.damage(frame, "not a log record".to_owned()));
+            return Err(self.damage(frame, "not a valid WAL record".to_owned()));
         };
         let kind = Kind::of(raw.kind);
         let crc = if kind == Some(Kind::Crc) {
             // The chain of checksums may begin with any value, but must continue with the same one.
             if self.crc != 0 && raw.crc != self.crc {
                 return Err(Fault::Corrupt(format!(
-                    "the chain of checksums goes on with {:x} instead of {:x}",
+                    "checksum chain mismatch: found {:x}, expected {:x}",
                     raw.crc, self.crc
                 )));
             }
@@ -142,7 +142,7 @@ impl Decoder {
 
     fn damage(&self, frame: &[u8], what: String) -> Fault {
         if self.is_last && has_zero_sector(&frame[LENGTH_FIELD..], self.offset + LENGTH_FIELD as u64) {
-            return Fault::Torn(format!("{what}, and a sector of it holds only zeros"));
+            return Fault::Torn(format!("{what}, and one of its sectors contains only zeros"));
         }
         Fault::Corrupt(what)
     }

@@ -102,15 +102,19 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Error::Disk(error) => write!(f, "wal: {error}"),
-            Error::NoSpace(error) => write!(f, "wal: no room: {error}"),
-            Error::Failed => {
-                f.write_str("wal: an earlier write failed, so nothing more can be made durable; start again")
-            }
-            Error::Exists(dir) => write!(f, "wal: {} already holds a log", dir.display()),
+            Error::NoSpace(error) => write!(f, "wal: not enough disk space: {error}"),
+            Error::Failed => f.write_str(
+                "wal: an earlier write failed, so no further writes are possible; restart the member",
+            ),
+            Error::Exists(dir) => write!(f, "wal: {} already contains a WAL", dir.display()),
             Error::Foreign(path) => {
-                write!(f, "wal: {} stands where the log is to be created; remove it first", path.display())
+                write!(
+                    f,
+                    "wal: cannot create the WAL because {} is in the way; move it elsewhere",
+                    path.display()
+                )
             }
-            Error::NotFound(dir) => write!(f, "wal: no log in {}", dir.display()),
+            Error::NotFound(dir) => write!(f, "wal: no WAL found in {}", dir.display()),
             Error::NoSegment { dir, index } => {
                 write!(f, "wal: no segment in {} reaches back to index {index}", dir.display())
             }

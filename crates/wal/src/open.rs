@@ -63,7 +63,7 @@ impl Collector {
             Kind::Crc => {}
             Kind::Metadata => {
                 if self.has_metadata && self.replay.metadata != record.data {
-                    return Err("metadata differs from that of the log's beginning".to_owned());
+                    return Err("metadata differs from the metadata at the start of the WAL".to_owned());
                 }
                 self.has_metadata = true;
                 self.replay.metadata = Bytes::copy_from_slice(record.data);
@@ -76,7 +76,8 @@ impl Collector {
                 if index == self.start {
                     if term != self.start_term {
                         return Err(format!(
-                            "the snapshot at index {index} has term {term}, its file has {}",
+                            "the snapshot record at index {index} has term {term}, but the snapshot file has \
+                             term {}",
                             self.start_term
                         ));
                     }

@@ -130,7 +130,7 @@ pub fn save(disk: &dyn Disk, dir: &Path, snapshot: &raftpb::Snapshot) -> Result<
 pub fn load(disk: &dyn Disk, path: &Path) -> Result<raftpb::Snapshot> {
     let file = disk.open(path, OpenMode::Read, 0)?;
     let len = usize::try_from(file.len()?)
-        .map_err(|_| Error::corrupt(path, 0, "the snapshot file is larger than memory"))?;
+        .map_err(|_| Error::corrupt(path, 0, "the snapshot file is too large to load"))?;
     let mut bytes = vec![0; len];
     file.read_exact_at(&mut bytes, 0)?;
     decode(&Bytes::from(bytes)).map_err(|what| Error::corrupt(path, 0, what))

@@ -90,7 +90,7 @@ fn a_new_log_is_empty_and_durable() {
     let expected = Replay { metadata: METADATA.into(), snapshot_found: true, ..Replay::default() };
     assert_eq!(replay, expected);
     let again = Wal::create(&handle(&after), dir(), METADATA).unwrap_err();
-    assert_eq!(again.to_string(), "wal: /data/member/wal already holds a log");
+    assert_eq!(again.to_string(), "wal: /data/member/wal already contains a WAL");
 }
 
 /// A log without the entries that found a cluster is of no use to Go's members: they never elect a leader.
@@ -143,7 +143,7 @@ fn leftovers_of_an_interrupted_creation_are_replaced() {
     disk.create_dir_all(dir().parent().unwrap(), 0o700).unwrap();
     disk.open(dir(), OpenMode::Create, 0o600).unwrap();
     let error = Wal::create(&handle(&disk), dir(), METADATA).unwrap_err();
-    assert!(error.to_string().contains("/data/member/wal stands where the log is to be created"), "{error}");
+    assert!(error.to_string().contains("/data/member/wal is in the way"), "{error}");
 }
 
 /// Regression: a member did not start when its log had a file system of its own. The directory, a mount
@@ -257,7 +257,12 @@ fn opening_at_a_snapshot_returns_the_later_entries() {
     drop(wal);
 
     let error = open(&disk, &snapshot(15, 2)).unwrap_err();
-    assert!(error.to_string().contains("the snapshot at index 15 has term 1, its file has 2"), "{error}");
+    assert!(
+        error
+            .to_string()
+            .contains("the snapshot record at index 15 has term 1, but the snapshot file has term 2"),
+        "{error}"
+    );
     let (_, replay) = open(&disk, &snapshot(16, 1)).unwrap();
     assert!(!replay.snapshot_found, "tolerated, as Go does, but said");
 

@@ -145,7 +145,7 @@ impl Walk {
             self.records_in_segment = 0;
             expect(index <= self.highest + 1, || {
                 format!(
-                    "the segment's name begins at index {index}, the log before it ends at {}",
+                    "the segment's name has index {index}, but the preceding entries end at index {}",
                     self.highest
                 )
             })?;
@@ -157,7 +157,7 @@ impl Walk {
             _ => None,
         };
         expect(expected.is_none_or(|kind| kind == record.kind), || {
-            format!("{:?} where a segment has {expected:?}", record.kind)
+            format!("found record type {:?} where {expected:?} was expected", record.kind)
         })?;
         match record.kind {
             Kind::Crc => Ok(()),
@@ -184,7 +184,7 @@ impl Walk {
         let is_same = !self.has_metadata || self.report.metadata == data;
         self.has_metadata = true;
         self.report.metadata = Bytes::copy_from_slice(data);
-        expect(is_same, || "metadata differs from that of the log's beginning".to_owned())
+        expect(is_same, || "metadata differs from the metadata at the start of the WAL".to_owned())
     }
 
     fn take_entry(&mut self, entry: &Entry) -> Found {
@@ -193,21 +193,21 @@ impl Walk {
         let first = self.report.entries.map_or(index, |(first, _)| first.min(index));
         self.report.entries = Some((first, index));
         self.highest = self.highest.max(index);
-        expect(index > 0, || "an entry with index 0".to_owned())?;
+        expect(index > 0, || "entry has index 0".to_owned())?;
         let Some((last, last_term)) = before else { return Ok(()) };
         expect(index <= last + 1, || format!("entry {index} follows entry {last}"))?;
         expect(index != last + 1 || term >= last_term, || {
-            format!("entry {index} has term {term}, the one before it {last_term}")
+            format!("entry {index} has term {term}, but the previous entry has term {last_term}")
         })
     }
 
     fn take_state(&mut self, state: HardState) -> Found {
         let before = std::mem::replace(&mut self.report.hard_state, state);
         let (term, commit) = (state.term.unwrap_or(0), state.commit.unwrap_or(0));
-        expect(term >= before.term.unwrap_or(0), || format!("the term falls to {term}"))?;
-        expect(commit >= before.commit.unwrap_or(0), || format!("the commit index falls to {commit}"))?;
+        expect(term >= before.term.unwrap_or(0), || format!("the term decreases to {term}"))?;
+        expect(commit >= before.commit.unwrap_or(0), || format!("the commit index decreases to {commit}"))?;
         expect(commit <= self.highest || self.last.is_none(), || {
-            format!("commit index {commit}, but the log ends at {}", self.highest)
+            format!("the commit index is {commit}, but the last entry is {}", self.highest)
         })
     }
 }

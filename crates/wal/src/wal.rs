@@ -489,7 +489,7 @@ impl Wal {
         let index = snapshot.index.unwrap_or(0);
         assert!(
             index == 0 || snapshot.conf_state.is_some(),
-            "snapshot {index}: Go refuses a record without configuration"
+            "snapshot {index}: upstream etcd rejects a record without a membership"
         );
         let mut data = Vec::new();
         record::put_snapshot(snapshot, &mut data);

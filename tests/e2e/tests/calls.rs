@@ -265,7 +265,7 @@ fn clients_of_the_gateway_that_do_not_read_share_their_memory() {
     assert!(more < 200, "{more} MiB");
     // They lose their connections after half a minute. Each list that had to wait used to put that off.
     let (mut asking, since) = (Vec::new(), Instant::now());
-    while !member.log().contains("closing a connection whose client does not take its answers") {
+    while !member.log().contains("closing a connection whose client is not reading its responses") {
         assert!(since.elapsed() < Duration::from_secs(90), "nobody looks for clients that do not read");
         asking.push(post(&member, "/v3/kv/range", all));
         std::thread::sleep(Duration::from_secs(1));

@@ -161,7 +161,7 @@ fn one_full_member_of_three_costs_no_write_and_catches_up_when_there_is_room() {
             let (_, answer) = full.http(path).expect("an answer");
             assert!(answer.contains(text), "{path}: {answer}");
         }
-        assert!(full.log().contains("the other members carry on without this one"));
+        assert!(full.log().contains("the other members continue without this one"));
         let doctor = place.cluster.ctl(&["doctor"]);
         assert!(doctor.stdout.contains("error: m1: its disk is full"), "{}", doctor.stdout);
 
@@ -211,7 +211,7 @@ fn a_member_without_room_for_a_copy_says_so_until_there_is_some() {
             answer => Err(answer),
         })
         .await;
-        assert!(full.log().contains("does not fit beside the present one"));
+        assert!(full.log().contains("not enough disk space to store the leader's database"));
         let refused = count(&links[1], false).await.expect_err("it does not know the newest state");
         assert_eq!(refused.code(), Code::Unavailable, "{refused}");
         place.disks[0].leave(MEGABYTES);

@@ -291,7 +291,7 @@ fn a_crowd_leaves_the_member_its_descriptors_and_is_served_later() {
     assert!(is_ok(known.call(1, PUT, &put("before", 10))));
     let crowd: Vec<TcpStream> =
         (0..300).map(|_| TcpStream::connect(member.endpoint()).expect("the backlog takes it")).collect();
-    let told = "no file descriptor is free for further connections";
+    let told = "reached the file descriptor limit";
     let start = Instant::now();
     while !member.log().contains(told) {
         assert!(start.elapsed() < PATIENCE, "those who wait are told of: {}", member.log());

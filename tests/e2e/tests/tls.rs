@@ -376,7 +376,7 @@ fn handshakes_that_never_end_keep_nobody_out() {
     assert!(begun.elapsed() < Duration::from_secs(8), "{:?}", begun.elapsed());
     let grown = memory(server.process.pid()).saturating_sub(before);
     assert!(grown < 64 << 20, "{grown} bytes for a thousand connections");
-    server.process.wait_for("tls: too many handshakes under way", Duration::from_secs(5));
+    server.process.wait_for("tls: too many handshakes in progress", Duration::from_secs(5));
     // Those that were let in are closed when their time is up.
     let mut last = stalled.pop().expect("there were a thousand");
     last.set_read_timeout(Some(Duration::from_secs(20))).expect("a time can be set");

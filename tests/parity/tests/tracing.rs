@@ -294,6 +294,6 @@ fn an_unreachable_collector_costs_one_log_line() {
     member.stop();
     assert!(stop.elapsed() < Duration::from_secs(5), "{:?}", stop.elapsed());
     let log = member.log();
-    let said = log.lines().filter(|line| line.contains("dropped spans of distributed tracing")).count();
+    let said = log.lines().filter(|line| line.contains("dropped distributed tracing spans")).count();
     assert!((1..=2).contains(&said), "{said} lines\n{log}");
 }

@@ -231,7 +231,7 @@ fn the_error_says_why_a_file_is_not_a_database() {
     let text = open_bytes(b"this is a text file, and a rather short one");
     assert!(text.contains("corrupt at byte 0: no meta page found; this is not a database file"), "{text}");
     let text = open_bytes(&original[..original.len() - 4096]);
-    assert!(text.contains("it was cut short"), "{text}");
+    assert!(text.contains("the file is truncated"), "{text}");
     let mut later = original.clone();
     for slot in 0..2 {
         let start = slot * 4096 + 16;

@@ -70,7 +70,7 @@ impl Passwords {
         self.thread.get_or_init(|| {
             let queue = self.queue.clone();
             let thread = std::thread::Builder::new().name("passwords".into());
-            thread.spawn(move || run(&queue)).expect("a thread can be started");
+            thread.spawn(move || run(&queue)).expect("failed to start a thread");
         });
         if self.queue.waiting.fetch_add(1, Ordering::Relaxed) >= WAITING_MAX {
             self.queue.waiting.fetch_sub(1, Ordering::Relaxed);

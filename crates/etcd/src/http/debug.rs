@@ -18,8 +18,8 @@ pub(super) fn has_requests(shared: &Shared) -> bool {
 }
 
 pub(super) fn no_requests() -> Response {
-    let body = "the pages of Go's gRPC library are not available: Mainstay does not use it; \
-                --enable-distributed-tracing and the log lines \"request stats\" tell of every call\n";
+    let body = "gRPC trace pages are not available because Mainstay does not use grpc-go; use \
+         --enable-distributed-tracing or the \"request stats\" log messages instead\n";
     super::text(StatusCode::NOT_IMPLEMENTED, body)
 }
 

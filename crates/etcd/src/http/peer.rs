@@ -335,7 +335,7 @@ async fn hash_kv(shared: &Arc<Shared>, request: Request) -> Response {
     }
     let body = whole(request.into_body(), HASH_BODY_MAX).await.unwrap_or_default();
     let Some(revision) = asked_revision(&body) else {
-        let why = ("error", "it is no JSON object with a revision".into());
+        let why = ("error", "the body is not a JSON object with a revision".into());
         shared.logger.warn("failed to unmarshal request", &[why]);
         return text(StatusCode::BAD_REQUEST, "error unmarshalling request\n");
     };

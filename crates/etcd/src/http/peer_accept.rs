@@ -29,7 +29,10 @@ pub(crate) async fn accept(listening: MaybeTlsListener, shared: Arc<Shared>) {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let serve = async |socket: Socket| {
         let Ok(place) = places.clone().try_acquire_owned() else {
-            return shared.logger.warn("too many connections of peers", &[("limit", CONNECTIONS_MAX.into())]);
+            return shared.logger.warn(
+                "rejected a peer connection because too many are open",
+                &[("limit", CONNECTIONS_MAX.into())],
+            );
         };
         let (shared, remote) = (shared.clone(), Arc::from(socket.remote()));
         let stall = shared.config.raft_write_timeout;

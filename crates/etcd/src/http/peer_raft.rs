@@ -45,7 +45,7 @@ fn add_remote(shared: &Shared, headers: &HeaderMap) {
     let urls = urls.split(',').map(ToString::to_string).collect();
     if !shared.transport.add_remote(from, urls) {
         let from = Value::from(api::ids::hex(from).to_string());
-        shared.logger.warn("too many remote peers; not added", &[("remote-peer-id", from)]);
+        shared.logger.warn("ignored a remote peer because there are too many", &[("remote-peer-id", from)]);
     }
 }
 
@@ -64,7 +64,7 @@ pub(super) async fn message(shared: &Arc<Shared>, request: Request) -> Response 
     let most = longest(shared.transport.is_peer(from), has_joined, shared.config.max_request_bytes);
     let response = match whole(request.into_body(), most).await {
         None => {
-            say(shared, "failed to read Raft message", "it is too long, or broke off");
+            say(shared, "failed to read Raft message", "the message is too large or incomplete");
             text(StatusCode::BAD_REQUEST, "error reading raft message\n")
         }
         Some(body) => take(shared, &body),

@@ -162,7 +162,7 @@ pub(crate) async fn promote_here(shared: &Arc<Shared>, id: u64) -> Result<Vec<Me
         None => return Err(ErrorCode::NotLeader.into()),
     }
     if !has_room(shared.transport.dialer(), learner).await {
-        let why = ("error", "its disk is full".into());
+        let why = ("error", "the learner's disk is full".into());
         shared.logger.error("rejecting promote learner: learner is not ready", &[why]);
         return Err(ErrorCode::LearnerNotReady.into());
     }

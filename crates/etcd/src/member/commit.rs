@@ -157,7 +157,7 @@ impl Committer {
     fn install(mut self, index: u64, before: &Cluster) -> Option<Committer> {
         let start = Instant::now();
         let shared = self.shared.clone();
-        let replaced = Err("the database was replaced by a snapshot of the leader".into());
+        let replaced = Err("the database was replaced by a snapshot from the leader".into());
         self.defragments.end(&replaced, &shared.metrics.defrag_inflight);
         let options = StorageOptions::default().db;
         let mut is_told = false;
@@ -181,7 +181,7 @@ impl Committer {
         });
         let (reader, sizes) = (db.reader(), installed.sizes);
         shared.logger.info(
-            "restored from a snapshot of the leader",
+            "restored the database from the leader's snapshot",
             &[("snapshot-index", index.into()), ("took", start.elapsed().into())],
         );
         shared.member.push(MemberInput::Member(Input::Installed(Box::new(installed))));

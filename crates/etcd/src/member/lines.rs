@@ -31,8 +31,8 @@ pub(crate) fn raft_level(line: &Line) -> Level {
 pub(crate) fn fields_of_end(error: &dyn std::fmt::Display, is_no_space: bool) -> Vec<Field<'static>> {
     let mut fields = vec![("error", error.to_string().into())];
     if is_no_space {
-        let remedy = "free space on the file system of this file, or enlarge it, then start the member again: \
-                      what it has acknowledged is safe";
+        let remedy = "free space on the file system that holds this file, or enlarge it, then restart the member; no \
+             acknowledged write is lost";
         fields.push(("remedy", remedy.into()));
     }
     fields
@@ -187,16 +187,17 @@ impl Shared {
                 logger.error("no space left on the disk; raising alarm", &[("error", what.into())]);
             }
             Report::Aside(what) => {
-                let remedy = "free space on the file system, or enlarge it: the member then catches up";
+                let remedy =
+                    "free space on the file system, or enlarge it; the member then catches up automatically";
                 logger.error(
-                    "no space left on the disk; the other members carry on without this one",
+                    "no space left on the disk; the other members continue without this one",
                     &[("error", what.into()), ("remedy", remedy.into())],
                 );
                 // A member that is aside right after its start cannot publish itself. It still counts as
                 // ready, because it can answer serializable reads and requests for its status.
                 self.ready.notify_one();
             }
-            Report::Room => logger.info("there is space on the disk again", &[]),
+            Report::Room => logger.info("disk space is available again", &[]),
         }
     }
 

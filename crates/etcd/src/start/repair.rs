@@ -46,7 +46,7 @@ pub(super) fn raft_failed(error: &raft::Error, disk: &dyn Disk, config: &Config)
 pub(super) fn with_remedy(error: &dyn Display, disk: &dyn Disk, config: &Config) -> String {
     let mut text = error.to_string();
     if let Some(copy) = wal::copies(disk, &config.wal_path()).unwrap_or_default().last() {
-        text += &format!(" (a WAL segment was truncated by a start; the original is {})", copy.display());
+        text += &format!(" (a WAL segment was truncated at startup; the original is {})", copy.display());
     }
     let stop = if text.ends_with('?') { "" } else { "." };
     format!("{text}{stop} {}", data_remedy(config))

@@ -24,7 +24,7 @@ impl Early {
         if std::process::id() == 1 {
             for signal in [SIGTERM, SIGINT] {
                 signal_hook::flag::register_conditional_shutdown(signal, CODE, is_early.clone())
-                    .expect("these signals can be caught");
+                    .expect("failed to install the signal handlers");
             }
         }
         Early(is_early)

@@ -200,7 +200,7 @@ impl Thread {
         loop {
             // Connections in the kernel's backlog wait as well.
             while OPEN.load(Ordering::Relaxed) >= self.open_max {
-                acceptor.say_waiting("the others are kept for the member itself");
+                acceptor.say_waiting("the remaining file descriptors are reserved for internal use");
                 tokio::time::sleep(ROOM_WAIT).await;
             }
             let socket = acceptor.next().await;
@@ -541,7 +541,8 @@ impl Thread {
             let Connections { clients, visitors, services, .. } = &mut *self.connections.borrow_mut();
             let now = services.now_ms();
             let say = |remote: String| {
-                let text = "closing a connection whose client does not take its answers while others wait";
+                let text = "closing a connection whose client is not reading its responses while other requests are \
+                     queued";
                 services.shared.logger.warn(text, &[("remote-addr", remote.into())]);
             };
             for visitor in

@@ -65,9 +65,10 @@ impl Applier {
         index: u64,
         out: &mut Turn<'_>,
     ) -> Result<(), Failure> {
-        let version: Version = text
-            .parse()
-            .map_err(|_| Error::Entry { index, reason: format!("sets the cluster version to {text:?}") })?;
+        let version: Version = text.parse().map_err(|_| Error::Entry {
+            index,
+            reason: format!("sets the invalid cluster version {text:?}"),
+        })?;
         let before = self.cluster.version().map(Version::minor);
         let (side, lowered) = Arc::make_mut(&mut self.cluster).set_version(version);
         self.write_side(side);
@@ -97,8 +98,10 @@ impl Applier {
     /// Applies a membership change: checks it against the members, records it and passes it on to raft. Raft
     /// is told that a refused change changes nothing.
     pub(super) fn conf_change(&mut self, index: u64, data: Bytes, out: &mut Turn<'_>) -> Result<(), Error> {
-        let change = raftpb::ConfChange::decode(data)
-            .map_err(|error| Error::Entry { index, reason: format!("is no membership change: {error}") })?;
+        let change = raftpb::ConfChange::decode(data).map_err(|error| Error::Entry {
+            index,
+            reason: format!("is not a valid membership change: {error}"),
+        })?;
         let was_removed = self.cluster.is_removed(change.node_id());
         let applied = Arc::make_mut(&mut self.cluster).apply_conf_change(&change, self.settings.max_learners);
         let told = match &applied {

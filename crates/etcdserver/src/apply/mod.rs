@@ -139,7 +139,7 @@ pub enum Failure {
 impl Failure {
     pub(crate) fn malformed_record(record: &[u8]) -> Failure {
         let head: String = record.iter().take(16).map(|byte| format!("{byte:02x}")).collect();
-        Failure::Fatal(Error::Record { reason: format!("a key's record that begins with {head}") })
+        Failure::Fatal(Error::Record { reason: format!("invalid key-value record starting with {head}") })
     }
 }
 
@@ -230,7 +230,7 @@ impl<'a> Context<'a> {
     }
 
     fn unknown(self) -> Failure {
-        let reason = format!("holds a request of an unknown kind ({})", self.envelope.field);
+        let reason = format!("contains a request of unknown type ({})", self.envelope.field);
         Failure::Fatal(Error::Entry { index: self.index, reason })
     }
 }
@@ -300,7 +300,7 @@ impl Applier {
             .flat_map(|bucket| store.side_iter(bucket).map(move |(k, v)| (bucket, k.clone(), v.clone())))
             .collect();
         let (auth, first) = AuthStore::restore(pairs, settings.bcrypt_cost)
-            .map_err(|at| unreadable(at.bucket, &at.key, "not what belongs there"))?;
+            .map_err(|at| unreadable(at.bucket, &at.key, "unexpected content"))?;
         if let Some(SideChange { bucket, key, value }) = first {
             store.set_side(bucket, key, value);
         }
@@ -370,7 +370,7 @@ impl Applier {
                 self.conf_change(index, entry.data.unwrap_or_default(), out)?;
             }
             _ => {
-                let reason = format!("is of unknown type {:?}", entry.r#type);
+                let reason = format!("has unknown type {:?}", entry.r#type);
                 return Err(Error::Entry { index, reason });
             }
         }

@@ -29,7 +29,7 @@ impl Applier {
         let Some(id) = v2_member_of_attributes_path(path) else { return Ok(()) };
         let attributes: Attributes = serde_json::from_str(request.val()).map_err(|error| Error::Entry {
             index: at.index,
-            reason: format!("publishes attributes that are no JSON: {error}"),
+            reason: format!("publishes member attributes that are not valid JSON: {error}"),
         })?;
         self.set_attributes(id, &attributes.name, &attributes.client_urls.unwrap_or_default(), out);
         Ok(())

@@ -19,8 +19,8 @@ use crate::raft::encode_conf_change;
 const OWN_URL: &str = "http://localhost:2380";
 
 /// Said at each start with the flag, which counts every time: the majority may be lost again while it is still set.
-pub(super) const REMINDER: &str = "--force-new-cluster is set, and this member goes on alone; remove the flag from the \
-                                   settings, or each restart removes the members that were added since";
+pub(super) const REMINDER: &str = "--force-new-cluster is set, so this member continues as a single-member cluster; remove the flag now, \
+     or every restart will remove the members that were added since";
 
 /// Cuts off uncommitted entries, appends the removals, and returns how many entries were cut off. If the log
 /// ends before what is applied, entries were lost. Then the log is left as it is, because new entries at its
@@ -95,7 +95,8 @@ pub(super) fn set_aside(disk: &dyn Disk, config: &Config, report: &mut Report) -
     for name in wal::snap::set_aside(disk, &dir, report.consistent_index)? {
         let path = dir.join(name);
         report.warnings.push(format!(
-            "{} is from the lost cluster and was never used; it can be removed if nothing in it is missed",
+            "{} is a snapshot from the previous cluster that was never installed; remove it once you are \
+             sure that no data is missing",
             path.display()
         ));
     }

@@ -44,21 +44,23 @@ impl Log<'_> {
     ) -> Vec<SideChange> {
         let Some(mut truth) = self.base(cluster, applied, report) else {
             report.warnings.push(
-                "neither a snapshot file nor the whole log is left to check the members in the database against"
+                "cannot verify the membership in the database, because there is neither a snapshot file nor \
+                 a complete WAL"
                     .to_owned(),
             );
             return Vec::new();
         };
         if truth.has_user_content {
-            report
-                .warnings
-                .push("the v2 store holds data of v2 clients, which nobody serves any more".to_owned());
+            report.warnings.push(
+                "the v2 store contains client data, which is not served because the v2 API was removed"
+                    .to_owned(),
+            );
         }
         if truth.members.is_empty() && applied > 0 {
             // A joined member whose snapshot was made by somebody else knows at least itself.
-            report
-                .warnings
-                .push("the snapshot file knows no members; those in the database are kept".to_owned());
+            report.warnings.push(
+                "the snapshot file lists no members; keeping the membership in the database".to_owned(),
+            );
             return Vec::new();
         }
         // If the v2 store has no version, the one in the database stays.
@@ -81,7 +83,7 @@ impl Log<'_> {
                 match V2Membership::parse(snapshot.data()) {
                     Ok(base) => (base, metadata.index(), metadata.term()),
                     Err(error) => {
-                        report.warnings.push(format!("snapshot file at {}: {error}", metadata.index()));
+                        report.warnings.push(format!("snapshot file at index {}: {error}", metadata.index()));
                         return None;
                     }
                 }

@@ -408,7 +408,7 @@ fn snapshots_of_the_lost_cluster_are_set_aside() {
             "db",
         ]
     );
-    let told = alone.report.warnings.iter().filter(|warning| warning.contains("the lost cluster"));
+    let told = alone.report.warnings.iter().filter(|warning| warning.contains("previous cluster"));
     assert_eq!(told.count(), 2);
     for i in 0..20 {
         assert!(alone.put(&format!("key{i}"), "value").unwrap());

@@ -72,7 +72,7 @@ impl Error {
     /// What failed; the error itself says why.
     pub fn what(&self) -> &'static str {
         match self {
-            Error::Raft(_) => "raft cannot go on",
+            Error::Raft(_) => "fatal raft error",
             Error::Apply(_) => "failed to apply",
             Error::Compact(_) => "failed to compact",
         }

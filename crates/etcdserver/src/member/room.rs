@@ -260,7 +260,7 @@ impl Member {
     pub(super) fn no_room_for_copy(&mut self, now: Now, bytes: u64) -> Result<(), Error> {
         self.no_space(
             now,
-            format!("the leader's database of {bytes} bytes does not fit beside the present one"),
+            format!("not enough disk space to store the leader's database of {bytes} bytes next to the current one"),
         )?;
         if let Some(lack) = &mut self.room.lack {
             lack.copy = Some((now.mono_ns, bytes));
@@ -430,7 +430,9 @@ impl Member {
         let in_file = sizes.allocated.max(sizes.total).saturating_sub(sizes.in_use);
         let room = free.saturating_add(in_file);
         if room < wanted && gathered >= LOOK_AT {
-            let what = format!("{gathered} bytes wait for the database and may not find room");
+            let what = format!(
+                "there may not be enough disk space to commit {gathered} pending bytes to the database"
+            );
             return self.no_space(now, what);
         }
         let is_over = self.room.lack.as_ref().is_some_and(|lack| {

@@ -111,7 +111,7 @@ impl Cluster {
             let id = parse_id(&key).map_err(fault)?;
             let member = Member::from_json(&value).map_err(fault)?;
             if member.id != id {
-                return Err(fault(format!("the record is that of member {}", ids::hex(member.id))));
+                return Err(fault(format!("the record belongs to member {}", ids::hex(member.id))));
             }
             cluster.members.insert(id, member);
         }
@@ -421,7 +421,7 @@ fn fault(bucket: Bucket, key: &[u8], reason: String) -> Fault {
 }
 
 fn parse_id(key: &[u8]) -> Result<u64, String> {
-    let text = std::str::from_utf8(key).map_err(|_| "the key is not text".to_owned())?;
+    let text = std::str::from_utf8(key).map_err(|_| "the key is not valid UTF-8".to_owned())?;
     ids::parse_hex(text).map_err(|e| format!("the key is not a member id: {e}"))
 }
 
@@ -429,7 +429,7 @@ fn parse_version(value: &[u8]) -> Result<Option<Version>, String> {
     if value.is_empty() {
         return Ok(None);
     }
-    let text = std::str::from_utf8(value).map_err(|_| "the version is not text".to_owned())?;
+    let text = std::str::from_utf8(value).map_err(|_| "the version is not valid UTF-8".to_owned())?;
     text.parse().map(Some).map_err(|e: api::version::NotAVersion| e.to_string())
 }
 

@@ -49,16 +49,18 @@ pub enum Dropped {
 impl fmt::Display for Dropped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Dropped::Type(n) => write!(f, "message type {n} is not one that members send"),
-            Dropped::EntryType(n) => write!(f, "entry type {n} is not used"),
+            Dropped::Type(n) => write!(f, "message type {n} is not valid between members"),
+            Dropped::EntryType(n) => write!(f, "entry type {n} is not supported"),
             Dropped::From(id) => write!(f, "sender {id:x} is not a peer"),
-            Dropped::To(id) => write!(f, "it is meant for member {id:x}"),
-            Dropped::Term => f.write_str("its type and its term do not fit together"),
-            Dropped::Entries => f.write_str("its entries do not follow one another"),
-            Dropped::NoSnapshot => f.write_str("it carries no snapshot"),
-            Dropped::Members => f.write_str("the members of its snapshot are no cluster"),
-            Dropped::Number(n) => write!(f, "it has the number {n}, which leaves no room for later ones"),
-            Dropped::OutOfPlace => f.write_str("no member sends it to this one now"),
+            Dropped::To(id) => write!(f, "the message is addressed to member {id:x}"),
+            Dropped::Term => f.write_str("the term is not valid for this message type"),
+            Dropped::Entries => f.write_str("the entries are not consecutive"),
+            Dropped::NoSnapshot => f.write_str("the message contains no snapshot"),
+            Dropped::Members => f.write_str("the snapshot has an invalid membership"),
+            Dropped::Number(n) => write!(f, "the term or index {n} is too large"),
+            Dropped::OutOfPlace => {
+                f.write_str("the message is not valid in this member's current raft state")
+            }
         }
     }
 }
@@ -248,7 +250,7 @@ pub(crate) fn entry_out(entry: eraftpb::Entry) -> raftpb::Entry {
         eraftpb::EntryType::EntryNormal => (None, entry.data),
         eraftpb::EntryType::EntryConfChange => (Some(1), entry.context),
         eraftpb::EntryType::EntryConfChangeV2 => {
-            panic!("raft made a joint membership change, entry {}", entry.index)
+            panic!("raft produced an unsupported joint membership change in entry {}", entry.index)
         }
     };
     raftpb::Entry {

@@ -333,7 +333,7 @@ impl Node {
         let had_company = !self.is_alone();
         let state = match convert::conf_change_in(&applied.change) {
             Some(change) => self.raft.apply_conf_change(&change).unwrap_or_else(|error| {
-                panic!("raft refuses the membership change of entry {}: {error}", applied.index)
+                panic!("raft rejected the membership change in entry {}: {error}", applied.index)
             }),
             None => self.raft.raft.prs().conf().to_conf_state(),
         };

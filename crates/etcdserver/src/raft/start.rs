@@ -85,11 +85,12 @@ impl fmt::Display for Error {
             ),
             Error::Contradiction { index, term, committed } => write!(
                 f,
-                "entry {index} of the leader has term {term}, which contradicts what is committed here (up to \
-                 {committed}): disks of some members are back at an older state, or old members go on beside a \
-                 restored cluster. Decide whose data count. To keep those of this member, stop the others, start it \
-                 once with --force-new-cluster, and add them again with empty directories; to keep theirs, remove \
-                 this member, and add it again with an empty directory"
+                "entry {index} from the leader has term {term}, which conflicts with this member's committed \
+                 log (up to index {committed}). Either the disks of some members were rolled back, or old \
+                 members are still running next to a restored cluster. Decide which data to keep. To keep \
+                 this member's data, stop the other members, start this one once with --force-new-cluster, \
+                 and add the others again with empty data directories. To keep their data, remove this \
+                 member and add it again with an empty data directory"
             ),
             Error::AppliedOutOfRange { applied, last } => write!(
                 f,
@@ -97,7 +98,8 @@ impl fmt::Display for Error {
             ),
             Error::Gap { applied, first } => write!(
                 f,
-                "first index of committed entry[{first}] should <= applied index[{applied}] + 1: the log before it is gone"
+                "first index of committed entry[{first}] should <= applied index[{applied}] + 1: the \
+                 preceding entries are missing"
             ),
             Error::Entry { index, reason } => write!(f, "raft log entry {index}: {reason}"),
             Error::Settings(text) => f.write_str(text),

@@ -195,6 +195,6 @@ mod tests {
         let file = scratch.path().join("0.wal");
         std::fs::write(&file, [1; 64]).unwrap();
         let why = entries(std::slice::from_ref(&file), 0, 1, Output::Text).unwrap_err().message.unwrap();
-        assert!(why.starts_with(&format!("{} at byte 0: a record of ", file.display())), "{why}");
+        assert!(why.starts_with(&format!("{} at byte 0: record length is ", file.display())), "{why}");
     }
 }

@@ -47,9 +47,9 @@ fn a_file_without_a_valid_store_is_refused_with_the_place() {
     wild.encode(&mut bytes);
     assert!(complaint(&[(&revision, &bytes)], &[]).contains("revision 2_0"));
     let last = Revision::new(i64::MAX, 0).key();
-    assert!(complaint(&[(&last, b"\x0a\x01k")], &[]).contains("no room"));
-    assert!(complaint(&[], &[(schema::SCHEDULED_COMPACT_REV, b"x")]).contains("compaction mark"));
-    assert!(complaint(&[], &[(schema::FINISHED_COMPACT_REV, &last)]).contains("no room"));
+    assert!(complaint(&[(&last, b"\x0a\x01k")], &[]).contains("too large"));
+    assert!(complaint(&[], &[(schema::SCHEDULED_COMPACT_REV, b"x")]).contains("invalid compaction revision"));
+    assert!(complaint(&[], &[(schema::FINISHED_COMPACT_REV, &last)]).contains("too large"));
 }
 
 fn bytes() -> impl Strategy<Value = Vec<u8>> {

@@ -74,7 +74,7 @@ async fn renew(caller: &Caller, inbox: &Inbox, asked: &mut Asked) -> Result<bool
     for id in asked.keys() {
         requests
             .try_send(LeaseKeepAliveRequest { id: *id })
-            .map_err(|_| Status::unknown("too many renewals"))?;
+            .map_err(|_| Status::unknown("too many pending keepalives"))?;
     }
     let context = Context { require_leader: caller.context.require_leader, ..Context::none() };
     let mut answers: Streaming<_> =

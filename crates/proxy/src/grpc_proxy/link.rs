@@ -373,7 +373,11 @@ impl Sink for Incoming<'_> {
         drop(calls);
         let waiting = self.0.waiting.get() + weight(message);
         if waiting > WAITING_MAX_BYTES {
-            replies.finish(call, Code::ResourceExhausted as i32, "too many requests wait on this connection");
+            replies.finish(
+                call,
+                Code::ResourceExhausted as i32,
+                "too many pending requests on this connection",
+            );
             return self.on_cancelled(replies, call);
         }
         self.0.waiting.set(waiting);

@@ -40,7 +40,10 @@ pub(super) async fn serve(caller: Caller, inbox: Rc<Inbox>) {
         Method::Watch => watch::serve(caller, &inbox).await,
         Method::LeaseKeepAlive => lease::keep_alive(&caller, &inbox).await,
         method => {
-            caller.finish(Err(Status::new(Code::Unimplemented, format!("{} has no streams", method.path()))));
+            caller.finish(Err(Status::new(
+                Code::Unimplemented,
+                format!("{} is not a streaming method", method.path()),
+            )));
         }
     }
 }
@@ -49,7 +52,7 @@ macro_rules! passed {
     ($caller:ident, $message:ident, $($method:ident: $request:ty,)*) => {
         match $caller.method {
             $(Method::$method => pass::<$request>($caller, $message).await,)*
-            method => Err(Status::new(Code::Unimplemented, format!("{} is not passed on", method.path()))),
+            method => Err(Status::new(Code::Unimplemented, format!("{} is not supported by the proxy", method.path()))),
         }
     };
 }

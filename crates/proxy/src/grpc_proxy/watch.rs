@@ -266,7 +266,7 @@ impl Outlet {
         if self.over.borrow().is_none() && self.caller.send(pieces) > BEHIND_MAX_BYTES {
             let text = "failed to put a watch response on the watcher's proxy stream channel,err is timeout";
             self.caller.proxy().logger.error(text, &[]);
-            self.end(Status::new(Code::Unavailable, "the client does not take what it watches"));
+            self.end(Status::new(Code::Unavailable, "the client is not reading its watch responses"));
         }
     }
 

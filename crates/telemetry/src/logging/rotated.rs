@@ -67,7 +67,7 @@ impl Rotated {
                 && !self.is_stuck
             {
                 let path = self.old.path.display();
-                complain(&format!("{path} is full, but no new file can be begun: {error}\n"));
+                complain(&format!("failed to rotate log file {path}: {error}\n"));
             }
             self.is_stuck = begun.is_err();
         }
@@ -128,7 +128,10 @@ impl OldFiles {
         let work = move || {
             for () in woken {
                 if let Err(error) = self.tidy(OffsetDateTime::now_utc()) {
-                    complain(&format!("old files of {}: {error}\n", self.path.display()));
+                    complain(&format!(
+                        "failed to compress or remove the rotated files of {}: {error}\n",
+                        self.path.display()
+                    ));
                 }
             }
         };

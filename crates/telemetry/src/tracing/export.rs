@@ -147,7 +147,7 @@ impl Exporter {
         // This fails if the thread has ended already.
         let _heard = self.stop.send(());
         if self.thread.join().is_err() {
-            logger.error("a thread ended with a panic", &[]);
+            logger.error("a thread panicked", &[]);
         }
     }
 }
@@ -180,7 +180,7 @@ impl Lost {
     fn say_last(&mut self, more: u64) {
         self.dropped.fetch_add(more, Ordering::Relaxed);
         self.said = None;
-        self.say("the collector did not take them before the end");
+        self.say("the collector did not accept them before shutdown");
     }
 
     /// Logs the dropped spans, unless there was such a line a moment ago: then the next line includes them.
@@ -192,10 +192,8 @@ impl Lost {
         }
         self.said = Some(Instant::now());
         let dropped = self.dropped.swap(0, Ordering::Relaxed);
-        self.logger.warn(
-            "dropped spans of distributed tracing",
-            &[("count", dropped.into()), ("error", why.into())],
-        );
+        self.logger
+            .warn("dropped distributed tracing spans", &[("count", dropped.into()), ("error", why.into())]);
     }
 }
 

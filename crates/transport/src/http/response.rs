@@ -114,7 +114,8 @@ pub fn verdict(logger: &Logger, reason: Option<String>) -> Response {
 
 /// The response of `/debug/pprof`.
 pub fn no_profiles() -> Response {
-    let body = "profiles of the Go runtime are not available: Mainstay does not run on it; use perf(1) on the process\n";
+    let body = "Go runtime profiles are not available because Mainstay is not written in Go; use perf(1) on the \
+         process instead\n";
     text(StatusCode::NOT_IMPLEMENTED, body)
 }
 

@@ -84,6 +84,6 @@ impl Acceptor {
         let fields: [(&str, Value); 3] =
             [("address", (&self.address).into()), ("limit", self.limit.into()), ("error", why.into())];
         self.logger
-            .warn("no file descriptor is free for further connections; they wait until others end", &fields);
+            .warn("reached the file descriptor limit; new connections wait until others are closed", &fields);
     }
 }

@@ -132,7 +132,7 @@ impl ServerTls {
         let result = tokio::select! {
             result = self.shake(&socket, received, &mut seen) => result,
             () = tokio::time::sleep(HANDSHAKE_TIMEOUT) => Err(format!("read {}: i/o timeout", socket.name()).into()),
-            () = pass.must_give_way() => Err("tls: too many handshakes under way".to_string().into()),
+            () = pass.must_give_way() => Err("tls: too many handshakes in progress".to_string().into()),
         };
         match result {
             Ok(session) => Some(Stream::secure(socket, session)),

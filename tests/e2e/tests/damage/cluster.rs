@@ -56,7 +56,7 @@ fn replace_a_member(tally: &Tally) {
     cluster.launch();
     let late = cluster.join(&ours(), false);
     cluster.member_mut(late).wait_until_ready();
-    assert!(cluster.member(late).log().contains("restored from a snapshot of the leader"));
+    assert!(cluster.member(late).log().contains("restored the database from the leader's snapshot"));
     let dir = cluster.member(late).data_dir().to_owned();
     for (round, lost, flags) in [(1, DB, &[][..]), (2, "wal", &["--name=m2"])] {
         write_round(&cluster, &mut history, round);

@@ -195,7 +195,7 @@ fn unreadable_records_are_named_in_the_error() {
     };
     assert!(read((Bucket::Members, "zz", "{}")).starts_with("bucket members, key \"zz\""));
     assert!(read((Bucket::Members, "a", "{")).contains("key \"a\""));
-    assert!(read((Bucket::Members, "a", r#"{"id":11}"#)).contains("that of member b"));
+    assert!(read((Bucket::Members, "a", r#"{"id":11}"#)).contains("belongs to member b"));
     assert!(read((Bucket::MembersRemoved, "-", "removed")).contains("members_removed"));
     assert!(read((Bucket::Cluster, "clusterVersion", "x")).contains("not a version"));
     assert!(read((Bucket::Cluster, "downgrade", "x")).contains("downgrade"));

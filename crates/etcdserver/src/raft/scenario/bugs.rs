@@ -304,7 +304,10 @@ fn a_database_and_a_log_that_do_not_fit_together_are_refused() {
     );
     assert!(error(Start { applied: 9, ..base.clone() }).contains("[11] should <= applied index[9] + 1"));
     let entry = api::raftpb::Entry { index: Some(11), term: Some(2), r#type: Some(2), data: None };
-    assert_eq!(error(Start { entries: vec![entry], ..base }), "raft log entry 11: entry type 2 is not used");
+    assert_eq!(
+        error(Start { entries: vec![entry], ..base }),
+        "raft log entry 11: entry type 2 is not supported"
+    );
 }
 
 /// A disk that stands still does not stop the heartbeats of the leader, so that no other member would

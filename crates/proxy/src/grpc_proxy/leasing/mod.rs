@@ -148,7 +148,7 @@ fn pairs(response: ResponseOp) -> Vec<KeyValue> {
 }
 
 fn other_answer() -> Error {
-    Error::Config("the cluster has answered another question".into())
+    Error::Config("the cluster returned a response of an unexpected type".into())
 }
 
 /// The ranges whose leasing keys matter to a write: those that it writes, or one around them all if there are
@@ -515,7 +515,7 @@ pub(super) async fn keep(proxy: Rc<Proxy>) {
             Err(error) => error,
         };
         let fields = [("error", error.to_string().into())];
-        proxy.logger.warn("lost the lease of the keys that are read without the cluster", &fields);
+        proxy.logger.warn("lost the session lease of the leasing cache", &fields);
         // Every attempt is a write. Without the rights for it, for one, none of them succeeds.
         wait = if asked.elapsed() > TTL { RETRY_WAIT } else { (2 * wait).min(TTL) };
         sleep(wait).await;
