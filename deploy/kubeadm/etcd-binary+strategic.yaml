@@ -1,5 +1,5 @@
 # A patch for `kubeadm --patches DIR`: runs Mainstay's binary from the host in the official etcd image.
-# Pass --patches to every kubeadm init, join and upgrade, because kubeadm does not remember it. See docs/moving.md.
+# Pass --patches to every kubeadm init, join and upgrade, because kubeadm does not remember it. See docs/kubernetes.md.
 spec:
   containers:
     - name: etcd

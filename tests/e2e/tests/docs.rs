@@ -20,19 +20,26 @@ for job in $jobs; do
 done
 [ -z "$late" ] || { echo "SIGTERM did not end these:$late"; exit 1; }"#;
 
-/// All blocks of commands, joined. Those marked `sh norun` need another machine, and say so.
+/// The blocks and hidden commands of a page as one script, or nothing if it has none. CONTRIBUTING.md lists the markers.
 fn script(page: &str) -> String {
     let mut script = String::new();
-    let mut is_inside = false;
-    for line in page.lines() {
-        match line {
-            "```sh" => is_inside = true,
-            "```" => is_inside = false,
-            line if is_inside => script += &format!("{line}\n"),
-            _ => {}
+    let mut lines = page.lines();
+    while let Some(line) = lines.next() {
+        if let Some(hidden) = line.strip_prefix("<!-- test: ").and_then(|rest| rest.strip_suffix(" -->")) {
+            script += &format!("{hidden}\n");
+        } else if let Some(marker) = line.strip_prefix("```sh") {
+            let block = lines.by_ref().take_while(|line| *line != "```").collect::<Vec<_>>().join("\n");
+            script += &match marker.trim() {
+                "" => format!("{block}\n"),
+                "background" => format!("{block} >> background.log 2>&1 &\n"),
+                "fails" => format!("if {{\n{block}\n}} > failed.log 2>&1; then cat failed.log; exit 1; fi\n"),
+                "retry" => format!("until\n{block}\ndo sleep 0.5; done\n"),
+                "norun" => continue,
+                _ => panic!("unknown kind of block: {line}"),
+            };
         }
     }
-    script
+    if script.is_empty() { script } else { format!("{}{script}", include_str!("docs.sh")) }
 }
 
 /// Runs a script on a network of its own; `None` where that is not allowed.
