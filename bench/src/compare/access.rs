@@ -22,10 +22,10 @@ const fn access(title: &'static str, tls: bool, users: bool) -> Access {
 
 /// The plain one comes first, because the others are compared with it.
 static KINDS: &[Access] = &[
-    access("plain", false, false),
+    access("plaintext", false, false),
     access("TLS", true, false),
-    access("users", false, true),
-    access("TLS, users", true, true),
+    access("authentication", false, true),
+    access("TLS and authentication", true, true),
 ];
 
 /// Everything that was measured about access.

@@ -8,15 +8,11 @@ use super::server::{Kind, Measured, Result};
 use super::store::Store;
 use super::{Options, Pair};
 
-/// The head of a table of rows; `wanted` names what the ratios are compared with.
-fn head(wanted: &str) -> String {
-    format!(
-        "| workload | CPU Go | CPU Mainstay | ratio | spread | {wanted} | ops/s Go / Mainstay | p50 ms | p99 ms |\n\
-         |---|---|---|---|---|---|---|---|---|\n"
-    )
-}
-
-const FIRST_VERSION: &str = "target";
+const HEAD: &str = "\
+     | Workload | Upstream CPU (µs) | Mainstay CPU (µs) | Ratio | Spread | Operations/s | p50 (ms) | p99 (ms) |\n\
+     |---|---|---|---|---|---|---|---|\n";
+/// The two sides of every measurement, in their order.
+const SERVERS: [&str; 2] = ["Upstream etcd", "Mainstay"];
 
 pub(super) fn write(
     options: &Options,
@@ -26,18 +22,21 @@ pub(super) fn write(
     cluster_pairs: &[Pair],
     leaderless: &[Vec<f64>],
 ) -> String {
-    let mut text = String::from("# Measured beside Go etcd 3.7.5\n\n");
-    let _ = writeln!(
-        text,
-        "Written by `cargo xtask bench`. Both servers with fsync on the same disk, each started afresh, in turn, by the \
-         same load generator on the same cores; {} rounds of {} s per row, medians. CPU is the server's, user and system, \
-         in microseconds per operation; the ratio is Go's over ours, and the spread runs from the lowest ratio of a round to \
-         the highest. Machine: {machine}.\n",
+    let mut text = format!(
+        "# Benchmarks\n\n`cargo xtask bench` writes this page. It compares the release build of Mainstay \
+         with upstream etcd 3.7.5. The two servers take turns on the same disk and cores, which they share \
+         with the load generator. Each starts with an empty data directory and has fsync enabled. Each \
+         figure is the median of {} rounds of {} s.\n\n\
+         Machine: {machine}.\n\n- *CPU* is the server's user and system time per operation.\n\
+         - *Ratio* is upstream's CPU time divided by Mainstay's, and *spread* is the range of that ratio \
+         over the rounds.\n- A cell with two figures shows upstream etcd first and Mainstay second.\n\
+         - Puts and gets use values of 256 bytes.\n",
         options.rounds, options.seconds
     );
     if !pairs.is_empty() {
-        text.push_str(&head(FIRST_VERSION));
-        pairs.iter().for_each(|pair| row(&mut text, pair.row.title, pair, pair.row.target));
+        text.push_str("\n## One member\n\n");
+        text.push_str(HEAD);
+        pairs.iter().for_each(|pair| row(&mut text, pair.row.title, pair));
         pairs.iter().filter(|pair| pair.row.name == "mixed").for_each(|pair| kinds(&mut text, pair));
         crowd(&mut text, pairs);
     }
@@ -52,85 +51,89 @@ pub(super) fn write(
 
 fn cluster(text: &mut String, pairs: &[Pair], leaderless: &[Vec<f64>]) {
     text.push_str(
-        "\n## Three members\n\nAll on this machine, clients spread over all of them; the CPU is that of the three together.\n",
+        "\n## Three members\n\nAll members run on the same machine, and the clients are spread over them. \
+         CPU time is the sum of the three.\n",
     );
     if !pairs.is_empty() {
         text.push('\n');
-        text.push_str(&head(FIRST_VERSION));
-        pairs.iter().for_each(|pair| row(text, pair.row.title, pair, pair.row.target));
-        text.push_str("\nHow often threads went to sleep and had to be woken, per operation, all members (Go / Mainstay): ");
-        let counts = pairs.iter().map(|pair| {
-            format!(
-                "{} {:.2} / {:.2}",
-                pair.row.title,
-                pair.median(0, |m| m.sleeps),
-                pair.median(1, |m| m.sleeps)
-            )
-        });
-        let _ = writeln!(text, "{}.", counts.collect::<Vec<_>>().join("; "));
-    }
-    if let [go, ours] = leaderless {
-        let _ = writeln!(
-            text,
-            "\nThe leader is killed {} times (kill -9) and started again. From the kill to the first write taken by the \
-             others, in milliseconds: Go median {:.0}, longest {:.0}; Mainstay median {:.0}, longest {:.0}.",
-            go.len(),
-            median(go),
-            longest(go),
-            median(ours),
-            longest(ours)
+        text.push_str(HEAD);
+        pairs.iter().for_each(|pair| row(text, pair.row.title, pair));
+        text.push_str(
+            "\nThis table shows how often a thread of any member slept and was woken, per operation:\n\n\
+             | Workload | Upstream etcd | Mainstay |\n\
+             |---|---|---|\n",
         );
+        for pair in pairs {
+            let [go, ours] = [0, 1].map(|side| pair.median(side, |m| m.sleeps));
+            let _ = writeln!(text, "| {} | {go:.2} | {ours:.2} |", pair.row.title);
+        }
+    }
+    if let [go, _] = leaderless {
+        let _ = write!(
+            text,
+            "\n### Failover\n\nThe leader is killed with `kill -9` and restarted, {} times. The time is \
+             measured from the kill to the first write that the other members accept.\n\n\
+             | Server | Median (ms) | Maximum (ms) |\n\
+             |---|---|---|\n",
+            go.len()
+        );
+        for (name, times) in SERVERS.iter().zip(leaderless) {
+            let _ = writeln!(text, "| {name} | {:.0} | {:.0} |", median(times), longest(times));
+        }
     }
 }
 
-const ACCESS: &str = "## With TLS, users, the JSON gateway and proxies\n";
-/// The share of the plain ratio that must remain where clients show certificates or tokens.
-const SHARE: f64 = 0.75;
+const ACCESS: &str = "## TLS, authentication, the JSON API and proxies\n";
 
 /// The section about how clients get at a server.
 pub(super) fn access(options: &Options, machine: &str, measured: &Measurements) -> String {
     let mut text = format!("\n{ACCESS}\n");
-    let _ = writeln!(
+    let _ = write!(
         text,
-        "Written by `cargo xtask bench --access`: {} rounds of {} s per row, medians, otherwise as above. Machine: {machine}.",
+        "`cargo xtask bench --access` writes this section, using the same method with {} rounds of {} \
+         s.\n\nMachine: {machine}.\n",
         options.rounds, options.seconds
     );
     if measured.kinds.iter().any(|(_, pairs)| !pairs.is_empty()) {
         text.push_str(
-            "\nTLS: clients show a certificate that the server asks for (`--client-cert-auth`). Users: authentication is on, \
-             and every call carries the token of a user whose role covers the keys. Wanted are three quarters of the plain \
-             ratio.\n\n",
+            "\n### TLS and authentication\n\n\
+             With TLS, the server requires client certificates (`--client-cert-auth`). With \
+             authentication, every request carries the token of a user whose role covers the keys.\n\n",
         );
-        text.push_str(&head("wanted"));
-        let plain = &measured.kinds[0].1;
-        for at in 0..plain.len() {
-            for (number, (kind, pairs)) in measured.kinds.iter().enumerate() {
-                let pair = &pairs[at];
-                let target = (plain[at].ratio() * SHARE * 10.0).round() / 10.0;
-                let target = (number > 0).then_some(target);
-                row(&mut text, &format!("{}: {}", pair.row.title, kind.title), pair, target);
+        text.push_str(HEAD);
+        for at in 0..measured.kinds[0].1.len() {
+            for (kind, pairs) in &measured.kinds {
+                row(&mut text, &format!("{}: {}", pairs[at].row.title, kind.title), &pairs[at]);
             }
         }
     }
     if measured.logins.iter().all(|rounds| !rounds.is_empty()) {
         text.push_str(
-            "\n2,000 gets a second, alone and while the passwords of 1,000 clients wait to be checked, each another one. Wanted \
-             is a p99 of at most 1.2 times that without them.\n\n| | p99 ms alone | beside logins | ratio |\n|---|---|---|---|\n",
+            "\n### Reads during logins\n\n\
+             Clients send 2,000 gets per second, first alone and then while 1,000 other clients wait for \
+             their passwords to be verified. Each login uses a different password.\n\n\
+             | Server | p99 alone (ms) | p99 during logins (ms) | Ratio |\n\
+             |---|---|---|---|\n",
         );
-        for (name, rounds) in ["Go", "Mainstay"].iter().zip(&measured.logins) {
+        for (name, rounds) in SERVERS.iter().zip(&measured.logins) {
             let p99 = |at: usize| median(&rounds.iter().map(|round| round[at].p99).collect::<Vec<_>>());
             let _ = writeln!(text, "| {name} | {:.2} | {:.2} | {:.1} |", p99(0), p99(1), p99(1) / p99(0));
         }
     }
     if !measured.json.is_empty() {
-        text.push_str("\nThe JSON gateway, 256 clients, each with a keep-alive connection of HTTP/1.1.\n\n");
-        text.push_str(&head("wanted"));
-        measured.json.iter().for_each(|pair| row(&mut text, pair.row.title, pair, pair.row.target));
+        text.push_str(
+            "\n### JSON API\n\nEach of 256 clients uses its own persistent HTTP/1.1 connection.\n\n",
+        );
+        text.push_str(HEAD);
+        measured.json.iter().for_each(|pair| row(&mut text, pair.row.title, pair));
     }
     if !measured.proxies.is_empty() {
-        text.push_str("\nProxies, Go's and ours in turn in front of one Mainstay server. The CPU is the proxy's alone.\n\n");
-        text.push_str(&head("wanted"));
-        measured.proxies.iter().for_each(|pair| row(&mut text, pair.row.title, pair, pair.row.target));
+        text.push_str(
+            "\n### Proxies\n\nUpstream's proxies and Mainstay's take turns in front of the same Mainstay \
+             server. CPU time is that of the proxy only.\n\n",
+        );
+        text.push_str(HEAD);
+        measured.proxies.iter().for_each(|pair| row(&mut text, pair.row.title, pair));
     }
     text
 }
@@ -196,24 +199,15 @@ impl Pair {
     }
 }
 
-fn row(text: &mut String, title: &str, pair: &Pair, target: Option<f64>) {
+fn row(text: &mut String, title: &str, pair: &Pair) {
     let both = |of: fn(&Measured) -> f64| (pair.median(0, of), pair.median(1, of));
     let (cpu, ops) = (both(|m| m.cpu), both(|m| m.throughput));
     let (p50, p99) = (both(|m| m.p50), both(|m| m.p99));
     let (ratio, (lowest, highest)) = (pair.ratio(), pair.spread());
     let _ = writeln!(
         text,
-        "| {} | {:.2} | {:.2} | {ratio:.1} | {lowest:.1}-{highest:.1} | {} | {:.0} / {:.0} | {:.2} / {:.2} | {:.1} / {:.1} |",
-        title,
-        cpu.0,
-        cpu.1,
-        verdict(target.map(|target| (target, ratio >= target)), "x"),
-        ops.0,
-        ops.1,
-        p50.0,
-        p50.1,
-        p99.0,
-        p99.1
+        "| {} | {:.2} | {:.2} | {ratio:.1} | {lowest:.1}-{highest:.1} | {:.0} / {:.0} | {:.2} / {:.2} | {:.1} / {:.1} |",
+        title, cpu.0, cpu.1, ops.0, ops.1, p50.0, p50.1, p99.0, p99.1
     );
 }
 
@@ -222,18 +216,22 @@ fn crowd(text: &mut String, pairs: &[Pair]) {
     let of = |name: &str| pairs.iter().find(|pair| pair.row.name == name);
     let (Some(few), Some(many)) = (of("put-each-1000"), of("put-each-16000")) else { return };
     let kept = [0, 1].map(|side| many.median(side, |m| m.throughput) / few.median(side, |m| m.throughput));
-    let _ = writeln!(
+    let _ = write!(
         text,
-        "\nPuts per second with 16,000 connections over those with 1,000: Go {:.2}, Mainstay {:.2}. Go answers some of the 16,000 \
-         clients with `too many requests`.",
+        "\nDividing the put throughput with 16,000 connections by that with 1,000 gives {:.2} for upstream \
+         etcd and {:.2} for Mainstay. With 16,000 connections, upstream etcd rejects some requests with \
+         `too many requests`.\n",
         kept[0], kept[1]
     );
 }
 
 /// Each kind of call in a mixed load.
 fn kinds(text: &mut String, pair: &Pair) {
-    let _ = writeln!(text, "\nThe kinds of calls in the {}:\n", pair.row.title);
-    text.push_str("| call | p50 ms Go / Mainstay | p99 ms Go / Mainstay |\n|---|---|---|\n");
+    text.push_str(
+        "\nThe mixed Kubernetes load consists of these requests:\n\n\
+         | Request | p50 (ms) | p99 (ms) |\n\
+         |---|---|---|\n",
+    );
     let Some(first) = pair.sides.iter().flatten().next() else { return };
     for (at, kind) in first.kinds.iter().enumerate() {
         let of = |side: usize, value: fn(&Kind) -> f64| {
@@ -246,64 +244,46 @@ fn kinds(text: &mut String, pair: &Pair) {
     }
 }
 
-fn verdict(target: Option<(f64, bool)>, unit: &str) -> String {
-    match target {
-        None => "-".into(),
-        Some((target, true)) => format!("{target}{unit}: yes"),
-        Some((target, false)) => format!("{target}{unit}: **no**"),
-    }
-}
-
 fn store(text: &mut String, options: &Options, go: &Store, ours: &Store) {
     let keys = options.keys;
-    let _ = writeln!(
+    let _ = write!(
         text,
-        "\nA store of {keys} keys of 32 B with values of 256 B, one run each. Anonymous memory is RssAnon {} s after the \
-         last write; the mapped database counts as page cache. The compaction drops 90 % of {} revisions beside puts of \
-         64 clients; the defragmentation, after a second compaction, runs beside 200 puts and 200 gets per second, \
-         each due at its time.\n",
+        "\n## Memory and maintenance\n\n\
+         The store has {keys} keys of 32 bytes. Each figure is from a single run.\n\n\
+         - Anonymous memory is `RssAnon`, {} s after the last write. The mapped database file is page \
+         cache and is not included.\n\
+         - The compaction removes 90% of {} revisions while 64 clients send puts. The speed of the disk \
+         varies from minute to minute, so the throughput during the compaction can exceed the baseline.\n\
+         - The defragmentation follows a second compaction, and runs during 200 puts and 200 gets per \
+         second.\n\n| Measurement | Upstream etcd | Mainstay |\n\
+         |---|---|---|\n",
         options.settle,
         keys * 6,
     );
-    text.push_str("| | Go | Mainstay | target |\n|---|---|---|---|\n");
-    let mut line =
-        |what: &str, of: fn(&Store) -> f64, unit: &str, must: &dyn Fn(f64, f64) -> (String, bool)| {
-            let (go, ours) = (of(go), of(ours));
-            let (target, is_met) = must(go, ours);
-            let met = if target == "-" {
-                ""
-            } else if is_met {
-                ": yes"
-            } else {
-                ": **no**"
-            };
-            let _ = writeln!(text, "| {what} | {go:.1} {unit} | {ours:.1} {unit} | {target}{met} |");
-        };
-    let free = |_: f64, _: f64| ("-".to_string(), true);
-    let below = |limit: f64| move |_: f64, ours: f64| (format!("{limit}"), ours <= limit);
-    let half = |go: f64, ours: f64| ("half".to_string(), ours <= go / 2.0);
-    line("resident memory, fresh member", |s| s.fresh_rss, "MiB", &below(11.0));
-    line("anonymous memory, fresh member", |s| s.fresh, "MiB", &below(11.0));
-    line("anonymous memory, a tenth of the keys", |s| s.tenth, "MiB", &half);
-    line("anonymous memory, all keys", |s| s.full, "MiB", &half);
-    line("anonymous memory per key (all keys over a tenth)", |s| s.bytes_per_key, "B", &below(100.0));
-    line("stop to first linearizable read (start alone)", |s| s.start, "s", &half);
-    line("snapshot save", |s| s.snapshot, "MB/s", &|_, ours| ("300".into(), ours >= 300.0));
-    line("compaction, until physically done", |s| s.compaction, "s", &free);
-    line("puts alone, before and after the compaction", |s| s.puts_alone, "/s", &free);
-    line("puts during the compaction", |s| s.puts_during, "/s", &free);
+    let mut line = |what: &str, of: fn(&Store) -> f64, unit: &str| {
+        let _ = writeln!(text, "| {what} | {:.1} {unit} | {:.1} {unit} |", of(go), of(ours));
+    };
+    line("resident memory, empty store", |s| s.fresh_rss, "MiB");
+    line("anonymous memory, empty store", |s| s.fresh, "MiB");
+    line("anonymous memory, a tenth of the keys", |s| s.tenth, "MiB");
+    line("anonymous memory, all keys", |s| s.full, "MiB");
+    line("anonymous memory per additional key", |s| s.bytes_per_key, "B");
+    line("startup, until the first linearizable read", |s| s.start, "s");
+    line("snapshot save", |s| s.snapshot, "MB/s");
+    line("compaction, until all records are deleted", |s| s.compaction, "s");
+    line("puts before and after the compaction (baseline)", |s| s.puts_alone, "/s");
+    line("puts during the compaction", |s| s.puts_during, "/s");
     line(
-        "throughput kept during the compaction",
+        "puts during the compaction, relative to the baseline",
         |s| 100.0 * s.puts_during / s.puts_alone,
         "%",
-        &|_, ours| ("85".into(), ours >= 85.0),
     );
-    line("puts' p99 at 2,000 a second", |s| s.p99_alone, "ms", &free);
-    line("the same beside a watcher that is 500,000 revisions behind", |s| s.p99_beside, "ms", &free);
-    line("how much longer that is", |s| 100.0 * (s.p99_beside / s.p99_alone - 1.0), "%", &below(20.0));
-    line("defragmentation", |s| s.defragment, "s", &free);
-    line("space freed by it", |s| s.freed, "MiB", &free);
-    line("longest wait of any request beside it", |s| s.pause, "ms", &below(50.0));
+    line("p99 of 2,000 puts per second", |s| s.p99_alone, "ms");
+    line("the same while a watcher catches up on 500,000 revisions", |s| s.p99_beside, "ms");
+    line("increase of the p99 caused by that watcher", |s| 100.0 * (s.p99_beside / s.p99_alone - 1.0), "%");
+    line("defragmentation", |s| s.defragment, "s");
+    line("space freed by the defragmentation", |s| s.freed, "MiB");
+    line("slowest request during the defragmentation", |s| s.pause, "ms");
 }
 
 /// Cores, memory and kernel, and the share of the processor time that the host of a virtual machine took. Work that
@@ -316,7 +296,7 @@ pub(super) fn machine(stolen: f64) -> String {
     let kernel = read("/proc/sys/kernel/osrelease");
     let kernel: Vec<&str> = kernel.trim().splitn(3, '.').collect();
     format!(
-        "{cores} cores, {} GiB, Linux {}; during the run its host took {:.1} % of the processor time for others",
+        "{cores} cores, {} GiB, Linux {}, with {:.1}% of CPU time stolen by the hypervisor during the run",
         memory >> 20,
         kernel[..kernel.len().min(2)].join("."),
         100.0 * stolen
@@ -341,8 +321,8 @@ mod tests {
         };
         let sides = [[100.0, 120.0, 90.0], [10.0, 8.0, 12.0]].map(|rounds| rounds.map(round).to_vec());
         let mut text = String::new();
-        row(&mut text, "put", &Pair { row: &ROWS[0], sides }, None);
-        assert!(text.starts_with("| put | 100.00 | 10.00 | 10.0 | 7.5-15.0 | - |"), "{text}");
+        row(&mut text, "put", &Pair { row: &ROWS[0], sides });
+        assert!(text.starts_with("| put | 100.00 | 10.00 | 10.0 | 7.5-15.0 | 1 / 1 |"), "{text}");
     }
 
     #[test]
