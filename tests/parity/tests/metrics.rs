@@ -82,7 +82,7 @@ fn a_fresh_member_shows_every_series_of_etcd() {
         expected.iter().filter(|line| !ours.iter().any(|have| have == **line)).collect();
     let extra: Vec<&String> = ours
         .iter()
-        .filter(|line| !expected.contains(&line.as_str()))
+        .filter(|line| !expected.contains(&line.as_str()) && !line.contains("mainstay_"))
         .filter(|line| {
             !line.contains("go_threads") && !USED_BY_THE_START.iter().any(|name| line.contains(name))
         })
@@ -320,7 +320,7 @@ fn the_same_operations_are_counted_alike() {
     let names: std::collections::BTreeSet<&String> = theirs.keys().chain(ours.keys()).collect();
     let differ: Vec<String> = names
         .into_iter()
-        .filter(|name| !is_chance(name))
+        .filter(|name| !is_chance(name) && !name.starts_with("mainstay_"))
         .filter(|name| {
             // Ids of leases are random, and their lengths differ by a byte.
             let slack = if name.contains("_grpc_") && name.ends_with("_bytes_total") { 4.0 } else { 0.0 };

@@ -32,6 +32,11 @@ impl Page {
             matches!(value, Value::Histogram(_)) == (family.kind == Kind::Histogram),
             "{name} takes another kind of value"
         );
+        debug_assert!(
+            labels.iter().map(|(label, _)| label).eq(family.labels),
+            "{name} has other labels in the table: {:?}",
+            family.labels
+        );
         let labels = labels.iter().map(|(label, value)| (*label, (*value).to_string())).collect();
         self.0.entry(family.name).or_default().push(Metric { labels, value });
     }
