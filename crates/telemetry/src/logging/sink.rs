@@ -148,7 +148,7 @@ mod tests {
             fields: &fields,
         };
         let record = journal_record(&line, "{\"msg\":\"x\"}\n");
-        assert!(record.starts_with("PRIORITY=4\nPACKAGE=member\nSYSLOG_IDENTIFIER=etcd"), "{record}");
+        assert!(record.starts_with("PRIORITY=4\nPACKAGE=member\nSYSLOG_IDENTIFIER=telemetry"), "{record}");
         assert!(record.ends_with("\nMESSAGE={\"msg\":\"x\"}\n"), "{record}");
     }
 
