@@ -190,6 +190,11 @@ const GENERAL: &[Flag] = &[
 #[rustfmt::skip]
 pub(super) const OWN: &[Flag] = &[
     Flag { name: "emulated-version", yaml: Some("emulated-version"), kind: Kind::Choice(&["3.5", "3.6", "3.7"]), default: "3.7", shown: "'3.7'", help: "The etcd release to emulate in protocols, reported version and storage format, so that you can roll back to its binaries on the same data directory. Also takes effect with --config-file." },
+    Flag { name: "autopilot", yaml: Some("autopilot"), kind: Kind::Bool, default: "false", shown: "'false'", help: "Let the cluster manage itself: admit members that join, replace members that have lost their data, and compact history near the quota. Do not use it if kubeadm or an operator manages the members." },
+    Flag { name: "autopilot-allow-insecure", yaml: Some("autopilot-allow-insecure"), kind: Kind::Bool, default: "false", shown: "'false'", help: "Accept joins and replacements without a verified peer client certificate. Anybody who reaches the peer port can then join and read all data." },
+    Flag { name: "autopilot-promote-after", yaml: Some("autopilot-promote-after"), kind: Kind::Duration, default: "10s", shown: "'10s'", help: "Time for which a member that has joined by itself must keep up with the leader before it becomes a voter." },
+    Flag { name: "autopilot-replacements-per-hour", yaml: Some("autopilot-replacements-per-hour"), kind: Kind::Uint, default: "3", shown: "'3'", help: "Maximum number of members that are replaced within an hour in the whole cluster (0 disables replacement)." },
+    Flag { name: "join", yaml: Some("join"), kind: Kind::Urls, default: "", shown: "''", help: "Peer URLs of a cluster with --autopilot that this member joins. Ignored once the member has data." },
 ];
 
 #[rustfmt::skip]

@@ -16,7 +16,7 @@ pub const USAGE: &str = "Usage:
 
   etcd --config-file
     Read all settings from a file. Flags and environment variables are then ignored, except
-    for --emulated-version and ETCD_EMULATED_VERSION, which apply unless the file has that key.
+    for those in the section Mainstay, which apply unless the file has their key.
     Durations in the file, such as watch-progress-notify-interval, are integers in nanoseconds
     (600000000000 for ten minutes); forms such as \"10m\" are for the command line.
     heartbeat-interval and election-timeout are in milliseconds.
@@ -63,8 +63,8 @@ mod tests {
 
 This page is generated from the server's table of flags; `etcd --help` prints the same. Each flag has an environment variable
 (`--listen-client-urls` is `ETCD_LISTEN_CLIENT_URLS`) and a key in the file given by `--config-file`. Setting both a flag and its
-environment variable is an error. With `--config-file`, both are ignored. The exception is `--emulated-version`: its flag or
-variable applies unless the file has that key. Flags of older etcd releases still work; see [Differences from etcd](differences.md#configuration).
+environment variable is an error. With `--config-file`, both are ignored. The exceptions are [Mainstay's own](#mainstay): their
+flag or variable applies unless the file has that key. Flags of older etcd releases still work; see [Differences from etcd](differences.md#configuration).
 "
         .to_owned();
         for (section, flags) in SECTIONS {

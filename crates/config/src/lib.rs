@@ -11,6 +11,7 @@
 
 #![allow(missing_docs, reason = "most fields are named after their flag")]
 
+mod autopilot;
 pub mod discovery;
 mod error;
 pub mod file;
@@ -32,6 +33,7 @@ use std::time::Duration;
 use discovery::Discovery;
 pub use error::{ConfigError, ValueError};
 use raw::{RawConfig, Source};
+pub use autopilot::Autopilot;
 use special::Special;
 use value::Address;
 
@@ -115,6 +117,7 @@ pub struct Config {
     /// Minor version that is shown and stored: 5, 6 or 7.
     pub emulated_minor: u64,
     pub special: Special,
+    pub autopilot: Autopilot,
     /// Everything as given, for the settings that are only shown.
     pub raw: RawConfig,
 }
@@ -187,6 +190,7 @@ impl Config {
             gates_given: gates_given(raw.text("feature-gates")).map_err(ConfigError::Setting)?,
             emulated_minor: release.trim_start_matches("3.").parse().expect("one of the choices"),
             special: Special::of(&raw),
+            autopilot: Autopilot::of(&raw),
             name,
             raw,
         })
