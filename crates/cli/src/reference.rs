@@ -10,7 +10,9 @@ use super::{Command, Flag, Kind, Tool};
 pub fn reference(tool: &Tool) -> String {
     let mut page = String::from("## Commands\n\n| Command | Description |\n|---|---|\n");
     for command in listed(tool.root) {
-        let _ = writeln!(page, "| [`{0}`](#{0}) | {1} |", command.name, cell(command.short));
+        // The link replaces a pointer to the command's own help.
+        let summary = command.short.split_once(". See `").map_or(command.short, |(summary, _)| summary);
+        let _ = writeln!(page, "| [`{0}`](#{0}) | {1} |", command.name, cell(summary));
     }
     page += "\n## Global flags\n";
     page += &flag_table(tool.root);
@@ -36,8 +38,13 @@ fn section(page: &mut String, path: &[&'static Command]) {
         let _ = writeln!(page, "\n`{}`", usage.trim_end());
     }
     let description = if command.long.is_empty() { command.short } else { command.long };
-    for paragraph in description.trim().split("\n\n") {
-        *page += &block(paragraph);
+    // A help text encloses a transcript in lines of dashes.
+    for (nth, part) in description.split("\n---\n").enumerate() {
+        *page += &if nth % 2 == 1 {
+            preformatted(part.trim())
+        } else {
+            part.trim().split("\n\n").map(block).collect()
+        };
     }
     *page += &flag_table(command);
     if !command.examples.is_empty() {
@@ -48,9 +55,9 @@ fn section(page: &mut String, path: &[&'static Command]) {
     }
 }
 
-/// A paragraph of a help text. One with an indented line depends on its layout.
+/// A paragraph of a help text. One with an indented line or a shell command depends on its layout.
 fn block(paragraph: &str) -> String {
-    if paragraph.lines().any(|line| line.starts_with([' ', '\t', '#'])) {
+    if paragraph.lines().any(|line| line.starts_with([' ', '\t', '#', '$'])) {
         return preformatted(paragraph);
     }
     let stop = if paragraph.ends_with(char::is_alphanumeric) { "." } else { "" };
