@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use self::release::Release;
 use crate::shell::{Cmd, Doing, Failure, Result, root, target_dir};
 
-const PROGRAMS: [&str; 3] = ["etcd", "etcdctl", "etcdutl"];
+pub(crate) const PROGRAMS: [&str; 3] = ["etcd", "etcdctl", "etcdutl"];
 
 /// Links everything statically. `getrandom_backend` is needed because the crate `getrandom` would otherwise
 /// look for the function of that name in the libraries that are loaded, and then need a `/dev/urandom`. The

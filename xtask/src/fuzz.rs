@@ -166,6 +166,6 @@ mod tests {
         let names = |names: &[&str]| names.iter().map(ToString::to_string).collect::<Vec<_>>();
         assert_eq!(chosen("log\nsnap\n", &names(&["snap"])).unwrap(), ["snap"]);
         assert_eq!(chosen("log\nsnap\n", &[]).unwrap(), ["log", "snap"]);
-        assert_eq!(chosen("log\nsnap\n", &names(&["x"])).unwrap_err().text(), "x: there are log, snap");
+        assert_eq!(chosen("log\nsnap\n", &names(&["x"])).unwrap_err().to_string(), "x: there are log, snap");
     }
 }

@@ -20,7 +20,12 @@ use shell::{Cmd, Result};
 const USAGE: &str = "\
 usage: cargo xtask VERB
 
-  test [NAME...]   build everything and run all tests, or only the named test binaries
+  test             run the quick set: unit tests, a short simulation and end-to-end tests; needs only Rust and a C compiler
+  test --all       run all tests; those that lack root, upstream etcd or another tool are reported as skipped
+  test --rest      run the tests that are not in the quick set
+  test NAME...     build and run only a crate (bolt), a suite (faults, e2e/tls), or the tests of either
+                   whose names contain a text (cluster::snapshot)
+  test --list      list the crates and their suites
   tidy [--record]  check the project's rules for crate dependencies, file headers, sizes and wording;
                    --record lowers the recorded sizes
   codegen          generate crates/api/src/gen from crates/api/proto
@@ -42,8 +47,7 @@ fn main() -> ExitCode {
     let verb = arguments.next().unwrap_or_default();
     let rest: Vec<String> = arguments.collect();
     let done = match (verb.as_str(), rest.as_slice()) {
-        ("test", []) => test::run(),
-        ("test", names) => test::run_named(names),
+        ("test", arguments) => test::run(arguments),
         ("tidy", []) => tidy::run(false),
         ("tidy", [flag]) if flag == "--record" => tidy::run(true),
         ("codegen", []) => Cmd::cargo(["run", "--package", "codegen"]).run(),

@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::shell::{Cmd, Doing, Failure, Result};
+use crate::shell::{Cmd, Doing, Failure, Result, in_ci};
 
 /// A release and the bbolt that comes with it.
 struct Peer {
@@ -70,8 +70,11 @@ pub(crate) fn for_tests() -> Result<()> {
     if missing.is_empty() {
         return Ok(());
     }
-    let text = format!("SKIPPED: not compared with Go etcd: {}", missing.join(", "));
-    if std::env::var_os("CI").is_some_and(|ci| ci == "true") {
+    let text = format!(
+        "these upstream releases are missing, so the tests that use them cannot run: {}",
+        missing.join(", ")
+    );
+    if in_ci() {
         return Err(Failure::new(text));
     }
     eprintln!("\n*** {text}\n");

@@ -2,8 +2,11 @@
 
 use std::ffi::OsStr;
 use std::fmt;
+use std::fs::File;
+use std::io::{Read, Seek};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// A chore either works or says why not, in one line.
 pub(crate) type Result<T> = std::result::Result<T, Failure>;
@@ -15,10 +18,6 @@ pub(crate) struct Failure(String);
 impl Failure {
     pub(crate) fn new(text: impl Into<String>) -> Failure {
         Failure(text.into())
-    }
-
-    pub(crate) fn text(&self) -> &str {
-        &self.0
     }
 }
 
@@ -47,6 +46,11 @@ pub(crate) fn root() -> PathBuf {
 /// Where cargo puts what it builds.
 pub(crate) fn target_dir() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), |dir| root().join(dir))
+}
+
+/// Whether this runs in CI, where a missing tool is a failure.
+pub(crate) fn in_ci() -> bool {
+    std::env::var_os("CI").is_some_and(|ci| ci == "true")
 }
 
 /// A program with its arguments, run from the root unless said otherwise.
@@ -134,5 +138,63 @@ impl Cmd {
         let output = self.command.output().doing(&self.line)?;
         let said = [output.stderr, output.stdout].concat();
         Ok((output.status.success(), String::from_utf8_lossy(&said).trim_end().to_owned()))
+    }
+
+    /// Like [`Cmd::output`], but its standard error is shown as it is written.
+    pub(crate) fn output_with_progress(mut self) -> Result<String> {
+        self.command.stderr(Stdio::inherit());
+        self.output()
+    }
+
+    /// Starts it without input. Its output goes to files: a pipe would stay open for as long as any process that it has
+    /// left behind.
+    pub(crate) fn spawn(mut self) -> Result<Background> {
+        let (stdout, stderr) = (unnamed_file()?, unnamed_file()?);
+        self.command
+            .stdout(stdout.try_clone().doing(&self.line)?)
+            .stderr(stderr.try_clone().doing(&self.line)?);
+        let child = self.command.stdin(Stdio::null()).spawn().doing(self.command.get_program().display())?;
+        Ok(Background { child, stdout, stderr })
+    }
+}
+
+fn unnamed_file() -> Result<File> {
+    static NEXT: AtomicUsize = AtomicUsize::new(0);
+    let name = format!("xtask-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+    let path = std::env::temp_dir().join(name);
+    let file = File::options().read(true).append(true).create_new(true).open(&path).doing(path.display())?;
+    std::fs::remove_file(&path).doing(path.display())?;
+    Ok(file)
+}
+
+/// A process that runs while xtask continues.
+pub(crate) struct Background {
+    child: Child,
+    stdout: File,
+    stderr: File,
+}
+
+/// The result of a [`Background`] process.
+#[derive(Default)]
+pub(crate) struct Finished {
+    pub(crate) stdout: String,
+    pub(crate) stderr: String,
+    /// Why it did not succeed.
+    pub(crate) failure: Option<String>,
+}
+
+impl Background {
+    /// `None` while the process is running.
+    pub(crate) fn poll(&mut self) -> Result<Option<Finished>> {
+        let Some(status) = self.child.try_wait().doing("waiting for a process")? else { return Ok(None) };
+        let read = |mut file: &File| {
+            let mut bytes = Vec::new();
+            file.rewind()
+                .and_then(|()| file.read_to_end(&mut bytes))
+                .doing("reading the output of a process")?;
+            Ok(String::from_utf8_lossy(&bytes).into_owned())
+        };
+        let failure = (!status.success()).then(|| status.to_string());
+        Ok(Some(Finished { stdout: read(&self.stdout)?, stderr: read(&self.stderr)?, failure }))
     }
 }

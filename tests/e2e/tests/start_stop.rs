@@ -31,7 +31,8 @@ fn after(script: &str, flags: &[String], log: &Path) -> Process {
 }
 
 fn signal(name: &str, process: u32) {
-    run(Path::new("kill"), &[&format!("-{name}"), &process.to_string()]).ok();
+    // The shell has `kill` built in; minimal systems lack the binary.
+    run(Path::new("sh"), &["-c", &format!("kill -{name} {process}")]).ok();
 }
 
 fn put(endpoint: &str, key: &str) {

@@ -125,7 +125,7 @@ pub(super) fn normalize_modes(tree: &Path) -> Result<()> {
 /// Whether a program is installed. Without it a format is left out, except in CI, which tests them all.
 fn has(program: &str, package: &str) -> Result<bool> {
     let is_there = Cmd::new(program).args(["--version"]).output().is_ok();
-    if !is_there && std::env::var_os("CI").is_some_and(|ci| ci == "true") {
+    if !is_there && crate::shell::in_ci() {
         return Err(Failure::new(format!("{program} is missing; Debian has it in the package {package}")));
     }
     if !is_there {

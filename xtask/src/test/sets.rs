@@ -1,0 +1,113 @@
+//! What the runner knows about particular suites. Entries are patterns, as on the command line.
+//!
+//! A new suite needs no entry: unit tests join the quick set, and everything else runs with `--all`.
+
+/// What `cargo xtask test` runs, except for [`NOT_QUICK`]. These tests need nothing but a Rust toolchain, and take about two
+/// minutes on two cores.
+pub(super) const QUICK: &[&str] = &[
+    "unit",
+    "api/tables",
+    "grpc/h2_client",
+    "wal/vectors",
+    "etcdctl/without_a_server",
+    "sim/seeds::fixed_seeds_are_clean",
+    "e2e/cluster",
+    "e2e/cluster_guards",
+    "e2e/faults",
+    "e2e/leader_ends",
+    "e2e/start_stop",
+    "e2e/tls",
+];
+
+/// These run only with `--all` and `--rest`.
+pub(super) const NOT_QUICK: &[&str] = &[
+    // Unit tests of development tools, which the quick set need not compile.
+    "bench",
+    "codegen",
+    "e2e/unit",
+    "harness",
+    "parity",
+    "xtask",
+    // Need upstream etcd.
+    "bolt/unit::ping_pong",
+    "wal/vectors::go_reads",
+    "e2e/cluster_guards::a_cluster_goes_down_to_3_6",
+    // Need namespaces.
+    "e2e/start_stop::process_1",
+    "e2e/start_stop::a_file_system_of_its_own",
+    // Need curl.
+    "e2e/tls::http_and_metrics_have_listeners",
+    "e2e/tls::revoked_certificates",
+    "e2e/tls::a_socket_file",
+];
+
+/// The suites that start `etcd`, `etcdctl` or `etcdutl` through `harness::ours`, except for [`IN_PROCESS`].
+pub(super) const NEEDS_BINARIES: &[&str] = &["e2e", "parity"];
+pub(super) const IN_PROCESS: &[&str] = &["unit", "e2e/faults"];
+
+/// The suites that test the output of `cargo xtask dist`.
+pub(super) const NEEDS_RELEASE: &[&str] = &["e2e/packages", "e2e/tarball"];
+
+/// Some unit tests have short timeouts, so nothing runs beside them.
+pub(super) const EXCLUSIVE: &[&str] = &["unit"];
+
+/// Suites that mostly wait for timeouts. Two of them run in place of one other suite.
+pub(super) const MOSTLY_IDLE: &[&str] = &[
+    "e2e/cluster_old",
+    "e2e/h2spec",
+    "e2e/locks",
+    "e2e/minority",
+    "e2e/monitoring",
+    "parity/discovery",
+    "parity/discovery_srv",
+    "parity/every_row",
+    "parity/golden",
+    "parity/lease",
+    "parity/peers",
+];
+
+/// Approximate run times, which only determine the order: the longest suite starts first.
+pub(super) const SECONDS: &[(&str, u32)] = &[
+    ("e2e/clients", 160),
+    ("e2e/damage", 100),
+    ("parity/golden", 100),
+    ("parity/maintenance", 90),
+    ("e2e/packages", 85),
+    ("e2e/full_disk", 75),
+    ("e2e/partitions", 75),
+    ("e2e/doctor", 65),
+    ("parity/config", 65),
+    ("parity/every_row", 65),
+    ("e2e/cluster_mixed", 60),
+    ("e2e/company", 60),
+    ("parity/proxy", 60),
+    ("etcdctl/side_by_side", 55),
+    ("e2e/backup", 50),
+    ("parity/auth", 50),
+    ("e2e/calls", 45),
+    ("parity/peers", 45),
+    ("e2e/cluster", 40),
+    ("e2e/connections", 40),
+    ("e2e/docs", 40),
+    ("e2e/tls", 40),
+    ("sim/seeds", 30),
+    ("e2e/cluster_guards", 25),
+];
+/// The assumed run time of every other suite.
+pub(super) const DEFAULT_SECONDS: u32 = 20;
+
+#[cfg(test)]
+mod tests {
+    use super::super::catalog::Catalog;
+    use super::super::select::Pattern;
+    use super::*;
+
+    #[test]
+    fn every_entry_names_an_existing_suite() {
+        let catalog = Catalog::load().unwrap();
+        let lists = [QUICK, NOT_QUICK, NEEDS_BINARIES, IN_PROCESS, NEEDS_RELEASE, EXCLUSIVE, MOSTLY_IDLE];
+        for entry in lists.into_iter().flatten().chain(SECONDS.iter().map(|(entry, _)| entry)) {
+            assert!(catalog.suites().any(|suite| Pattern(entry).names(suite)), "{entry}");
+        }
+    }
+}
