@@ -2,8 +2,6 @@
 //! be the same. Commands that change nothing run on one server and are compared byte by byte. The others run
 //! on two servers with the same history, with ids and times masked.
 
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
 use std::path::Path;
 
 use harness::{Binaries, Member, Options, Output, go_release, run_with_input};

@@ -1,12 +1,7 @@
 //! Compares Go's etcdctl with ours beyond plain connections: TLS, socket files, dead endpoints, the
 //! environment, and wrong command lines.
 
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
-#[path = "side_by_side/certificates.rs"]
 mod certificates;
-mod terminal;
-#[path = "side_by_side/wrong.rs"]
 mod wrong;
 
 use std::io::{BufRead, BufReader, Write};
@@ -14,8 +9,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use crate::terminal::{Terminal, wait_for};
 use harness::{Killed, Member, Options, PATIENCE, go_release, output, output_with_input};
-use terminal::{Terminal, wait_for};
 
 const OURS: &str = env!("CARGO_BIN_EXE_etcdctl");
 

@@ -1,9 +1,5 @@
 //! What etcdctl does where no server answers: prompts, signals and exit codes.
 
-#![allow(clippy::disallowed_methods, reason = "processes are waited for")]
-
-mod terminal;
-
 use std::ffi::OsStr;
 use std::io::Write;
 use std::net::TcpListener;
@@ -11,8 +7,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
+use crate::terminal::{Terminal, wait_for};
 use harness::{Killed, PATIENCE, output_with_input};
-use terminal::{Terminal, wait_for};
 
 const OURS: &str = env!("CARGO_BIN_EXE_etcdctl");
 /// There is no such socket file.
@@ -33,8 +29,9 @@ fn run(program: &str, arguments: &[&str], folder: &Path, input: &str) -> Output 
 }
 
 fn signal(name: &str, process: u32) {
-    let sent = Command::new("kill").args([&format!("-{name}"), &process.to_string()]).status();
-    assert!(sent.expect("kill is there").success(), "{name}");
+    // The shell has `kill` built in; minimal systems lack the binary.
+    let sent = Command::new("sh").args(["-c", &format!("kill -{name} {process}")]).status();
+    assert!(sent.expect("sh is there").success(), "{name}");
 }
 
 /// What was typed afterwards stayed invisible.

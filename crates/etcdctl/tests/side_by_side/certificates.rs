@@ -42,11 +42,7 @@ fn make(folder: &Path) -> bool {
         .stderr(Stdio::null());
     let made = command.status().is_ok_and(|status| status.success());
     if !made {
-        assert!(
-            std::env::var_os("CI").is_none_or(|ci| ci != "true"),
-            "certificates cannot be made: is openssl there?"
-        );
-        eprintln!("SKIPPED: certificates cannot be made: is openssl there?");
+        harness::skip("certificates cannot be created; is openssl installed?");
     }
     made
 }
