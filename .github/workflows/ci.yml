@@ -13,6 +13,15 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
+  # The README's command, as an ordinary user and with nothing installed by .ci/run.
+  quick:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup default 1.95
+      - run: cargo xtask test
+
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
