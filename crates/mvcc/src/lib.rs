@@ -9,7 +9,8 @@
 //! Reading order: `revision.rs` and `kv.rs` (the bytes of a record), `schema.rs` (all that the file holds),
 //! `key_index/` (which revisions each key has), `write_buf.rs` (what is not in the file yet), `records.rs` (file
 //! and buffers as one), `store.rs` and `write_txn.rs` (the writer), `view.rs` and `range.rs` (the readers),
-//! `event.rs` and `history.rs` (what watchers see), `watch/` (the hub), `compaction.rs`, `hash.rs`, `restore.rs`.
+//! `event.rs` and `history.rs` (what watchers see), `watch/` (the hub), `compaction.rs`, `hash.rs`, `restore.rs`,
+//! `reclaimable.rs` (what a compaction would free).
 
 mod compaction;
 mod error;
@@ -20,6 +21,7 @@ mod history;
 pub mod key_index;
 pub mod kv;
 mod range;
+mod reclaimable;
 mod records;
 mod restore;
 pub mod revision;
@@ -42,6 +44,7 @@ pub use history::History;
 pub use key_index::{KeyState, RangeEnd};
 pub use kv::KeyValue;
 pub use range::{RangeQuery, RangeSummary, SortOrder, SortTarget, Visit};
+pub use reclaimable::{Reclaimable, Survey};
 pub use restore::{KeyReader, Restored};
 pub use revision::Revision;
 pub use store::{Counts, Store};

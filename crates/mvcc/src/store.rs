@@ -185,11 +185,15 @@ impl Store {
     /// need for all that is applied, if that is more. A commit can take long on a busy disk, and meanwhile
     /// nothing may slip past the quota.
     pub fn size_for_quota(&self) -> u64 {
-        let sizes = self.file.sizes();
+        self.file.sizes().total.max(self.size_in_use())
+    }
+
+    /// The part of [`Store::size_for_quota`] that holds data.
+    pub fn size_in_use(&self) -> u64 {
         let frozen = self.frozen.as_ref().map_or(0, |frozen| frozen.records_bytes);
         // Deletes do not count, and neither do pages that only wait for their readers: a compaction must not
         // look like growth.
-        sizes.total.max(sizes.live + (frozen + self.active.records_bytes()) as u64)
+        self.file.sizes().live + (frozen + self.active.records_bytes()) as u64
     }
 
     /// Takes what has been applied as a batch for the file. `None` if there are no changes, or if the last

@@ -174,6 +174,11 @@ impl View {
         Ok(None)
     }
 
+    /// Continues a survey with about `budget` bytes of records.
+    pub fn survey(&self, survey: &mut crate::Survey, budget: u64) -> Result<()> {
+        survey.advance(&self.0, budget)
+    }
+
     /// The file as this view sees it: what was committed when the view was made.
     pub fn file(&self) -> &bolt::View {
         &self.0.file

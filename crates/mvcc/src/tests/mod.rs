@@ -5,6 +5,7 @@ mod concurrent;
 mod hostile;
 mod model;
 mod property;
+mod reclaimable;
 mod regressions;
 mod script;
 mod txn;
