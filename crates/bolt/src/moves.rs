@@ -143,6 +143,12 @@ impl Db {
     /// Does the next bounded piece of a defragmentation, and begins one if none is under way. Call it until
     /// it says that it is done; other commits may come in between.
     pub fn defragment_step(&mut self) -> Result<Progress> {
+        self.defragment_step_below(u64::MAX)
+    }
+
+    /// Like [`Db::defragment_step`], but leaves the gaps between large values if clearing them could temporarily make
+    /// the file `size_limit` bytes long.
+    pub fn defragment_step_below(&mut self, size_limit: u64) -> Result<Progress> {
         self.check_writable()?;
         let mut moves = match self.moves.take() {
             Some(moves) => moves,
@@ -151,7 +157,7 @@ impl Db {
         // While set, every commit lowers the high-water mark as far as it can.
         self.lowering = true;
         self.rest = None;
-        let progress = self.advance(&mut moves);
+        let progress = self.advance(&mut moves, size_limit);
         match &progress {
             Ok(progress) if progress.done => {
                 self.rest = (self.has_gaps() && self.is_held_back())
@@ -194,7 +200,7 @@ impl Db {
         live + live / 64 + 16
     }
 
-    fn advance(&mut self, moves: &mut Moves) -> Result<Progress> {
+    fn advance(&mut self, moves: &mut Moves, size_limit: u64) -> Result<Progress> {
         let mut progress = Progress { done: false, moved_pages: 0 };
         match &mut moves.phase {
             Phase::Join(joins) => {
@@ -209,7 +215,7 @@ impl Db {
                 self.commit(&Batch { reserve: Reserve::All, ..Batch::default() })?;
                 *left -= 1;
                 if *left == 0 {
-                    *moves = self.after_round(moves)?;
+                    *moves = self.after_round(moves, size_limit)?;
                 }
             }
             Phase::Cut => progress.done = !self.cut_excess()?,
@@ -286,7 +292,7 @@ impl Db {
 
     /// Says what follows once the pages that a round has freed can be reused: another round, the next window,
     /// or the end.
-    fn after_round(&mut self, moves: &Moves) -> Result<Moves> {
+    fn after_round(&mut self, moves: &Moves, size_limit: u64) -> Result<Moves> {
         let (target, is_long) = (self.move_target(), self.has_gaps());
         if is_long && (moves.moved > 0 || moves.left) && moves.round < ROUNDS_MAX {
             return Ok(Moves::round(moves.round + 1, target, moves.cleared));
@@ -294,8 +300,9 @@ impl Db {
         // Pages that were freed and still cannot be reused are held by a view. A window would stay full of
         // them.
         let is_held = self.pending_pages > WINDOW_PAGES / GAPS_ONE_IN;
+        let fits = (self.state.meta.high_water + WINDOW_PAGES) * u64::from(self.page_size()) < size_limit;
         match self.next_window(moves.cleared) {
-            Some(pages) if is_long && !is_held => Ok(Moves::window(pages)),
+            Some(pages) if is_long && !is_held && fits => Ok(Moves::window(pages)),
             _ => self.last_phase(moves),
         }
     }
