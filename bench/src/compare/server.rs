@@ -66,7 +66,9 @@ impl Server {
         more: impl FnOnce(&Path, &str) -> Vec<String>,
     ) -> Result<Server> {
         let dir = empty_directory(data, binaries)?;
-        let mut member = Member::place(binaries, &dir.join("member"), harness::Options::default());
+        // Defragmentation is measured, so it must not have happened before.
+        let options = harness::Options::default().with_manual_space();
+        let mut member = Member::place(binaries, &dir.join("member"), options);
         let mut flags = FLAGS.map(String::from).to_vec();
         flags.extend(more(&dir, &member.client_url()));
         member.set_flags(flags);

@@ -195,6 +195,10 @@ pub(super) const OWN: &[Flag] = &[
     Flag { name: "autopilot-promote-after", yaml: Some("autopilot-promote-after"), kind: Kind::Duration, default: "10s", shown: "'10s'", help: "Time for which a member that has joined by itself must keep up with the leader before it becomes a voter." },
     Flag { name: "autopilot-replacements-per-hour", yaml: Some("autopilot-replacements-per-hour"), kind: Kind::Uint, default: "3", shown: "'3'", help: "Maximum number of members that are replaced within an hour in the whole cluster (0 disables replacement)." },
     Flag { name: "join", yaml: Some("join"), kind: Kind::Urls, default: "", shown: "''", help: "Peer URLs of a cluster with --autopilot that this member joins. Ignored once the member has data." },
+    Flag { name: "auto-defrag", yaml: Some("auto-defrag"), kind: Kind::Bool, default: "true", shown: "'true'", help: "Defragment the database online when much of it is free space, and before it reaches the quota." },
+    Flag { name: "auto-disarm", yaml: Some("auto-disarm"), kind: Kind::Bool, default: "true", shown: "'true'", help: "Clear a NOSPACE alarm that this member raised for its quota, once the database is well below the quota." },
+    Flag { name: "autopilot-compaction", yaml: Some("autopilot-compaction"), kind: Kind::Bool, default: "true", shown: "'true'", help: "With --autopilot, compact the oldest history when the database nears the quota." },
+    Flag { name: "autopilot-min-history", yaml: Some("autopilot-min-history"), kind: Kind::Duration, default: "0s", shown: "'0s'", help: "History younger than this is never compacted by --autopilot, even if writes are then rejected." },
 ];
 
 #[rustfmt::skip]

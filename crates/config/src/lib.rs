@@ -21,6 +21,7 @@ pub mod raw;
 pub mod secrets;
 pub mod security;
 pub mod show;
+pub mod space;
 mod special;
 pub mod value;
 pub mod yaml;
@@ -30,10 +31,10 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub use autopilot::Autopilot;
 use discovery::Discovery;
 pub use error::{ConfigError, ValueError};
 use raw::{RawConfig, Source};
-pub use autopilot::Autopilot;
 use special::Special;
 use value::Address;
 

@@ -375,6 +375,8 @@ pub struct Outcome {
     pub tokens: Vec<TokenChange>,
     /// What this member must propose as a consequence (an alarm when the quota is exceeded).
     pub proposals: Vec<Proposal>,
+    /// Requests that raised or cleared this member's NOSPACE alarm, in order.
+    pub alarms: Vec<crate::apply::alarm::AlarmEvent>,
     /// A compaction was scheduled: the maintenance work can start.
     pub compaction_scheduled: bool,
     /// Members, cluster version or alarms changed. Whatever was derived from them must be renewed.

@@ -11,7 +11,7 @@
 //! `raft/` (the raft lane, the only place that uses the raft crate), `membership/` (members, versions,
 //! downgrade), `bootstrap.rs`, `snapshot.rs` and `install.rs` (from a directory to lanes and back), `member/`
 //! (joins the lanes), `version.rs`; `apply/` (what a committed entry does), `lease.rs`, `auth/`, `side.rs`,
-//! `read.rs` (what a network thread reads).
+//! `read.rs` (what a network thread reads); `space/` (staying below the quota).
 
 pub mod apply;
 pub mod auth;
@@ -30,6 +30,7 @@ pub mod remedy;
 pub mod repair;
 pub mod side;
 pub mod snapshot;
+pub mod space;
 pub mod version;
 
 pub use config::Config;

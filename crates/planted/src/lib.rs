@@ -80,6 +80,24 @@ faults! {
     LoneComplainer = "lone-complainer",
     /// One member with a full disk stops the writes of the whole cluster.
     FullDiskStopsAll = "full-disk-stops-all",
+    /// A member takes a NOSPACE alarm that an operator raised for its own, and clears it.
+    OperatorAlarmCleared = "operator-alarm-cleared",
+    /// A member takes a NOSPACE alarm that it finds in its database for its own, and clears it.
+    FoundAlarmCleared = "found-alarm-cleared",
+    /// A leader appends a member's request to clear its alarm after an operator has raised that alarm.
+    StaleDisarmAppended = "stale-disarm-appended",
+    /// A member never clears its own quota alarm.
+    OwnAlarmStays = "own-alarm-stays",
+    /// Compaction under pressure stops during a NOSPACE alarm, as kube-apiserver's does.
+    AlarmStopsCompaction = "alarm-stops-compaction",
+    /// Compaction under pressure ignores the minimum history.
+    MinHistoryIgnored = "min-history-ignored",
+    /// Compaction under pressure discards history although that cannot free enough.
+    FutileCompaction = "futile-compaction",
+    /// Compaction under pressure discards all history instead of the oldest part.
+    GreedyCompaction = "greedy-compaction",
+    /// Compaction under pressure runs although it is not enabled.
+    CompactionUnasked = "compaction-unasked",
     /// The consistent index is not written in the same batch as the data that it describes.
     IndexApart = "index-apart",
     /// Defragmentation forgets that the consistent index has changed.

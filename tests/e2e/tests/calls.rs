@@ -364,7 +364,10 @@ fn whoever_is_refused_for_the_quota_finds_the_alarm() {
         for binaries in servers() {
             let scratch = scratch();
             let flag = format!("--quota-backend-bytes={quota}");
-            let cluster = Cluster::start(&[&binaries, &binaries, &binaries], scratch.path(), &[&flag]);
+            // The file stays small, so ours would clear the alarm after a second.
+            let flags = [flag.as_str(), "--auto-disarm=false"];
+            let flags = if binaries.etcd == ours().etcd { &flags[..] } else { &flags[..1] };
+            let cluster = Cluster::start(&[&binaries, &binaries, &binaries], scratch.path(), flags);
             let url = cluster.member((cluster.leader() + 1) % 3).client_url();
             let write_until_refused = |link: Link| async move {
                 for _ in 0..100 {

@@ -34,6 +34,7 @@ mod minority;
 mod monitoring;
 mod packages;
 mod partitions;
+mod space;
 mod stalled_disk;
 mod start_stop;
 mod tarball;

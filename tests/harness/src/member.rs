@@ -18,6 +18,16 @@ pub struct Options {
     pub environment: Vec<(String, String)>,
 }
 
+impl Options {
+    /// Mainstay leaves defragmentation and the quota alarm to the test. Upstream etcd ignores these variables.
+    #[must_use]
+    pub fn with_manual_space(mut self) -> Options {
+        let variables = ["ETCD_AUTO_DEFRAG", "ETCD_AUTO_DISARM"];
+        self.environment.extend(variables.map(|name| (name.to_owned(), "false".to_owned())));
+        self
+    }
+}
+
 /// A running server of one member. It is killed when dropped.
 pub struct Member {
     child: Option<Child>,

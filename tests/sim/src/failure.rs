@@ -32,11 +32,13 @@ pub enum Checker {
     Floor,
     /// A full disk stops only its own member, while a quorum has room.
     Room,
+    /// Members free space by themselves, but clear no operator's alarm and compact no more than they may.
+    Space,
 }
 
 impl Checker {
     /// All of them.
-    pub const ALL: [Checker; 13] = [
+    pub const ALL: [Checker; 14] = [
         Checker::Agreement,
         Checker::Hash,
         Checker::Linearizability,
@@ -50,6 +52,7 @@ impl Checker {
         Checker::Product,
         Checker::Floor,
         Checker::Room,
+        Checker::Space,
     ];
 
     /// The exit code of the process if this checker found something.
@@ -74,6 +77,7 @@ impl fmt::Display for Checker {
             Checker::Product => "product",
             Checker::Floor => "floor",
             Checker::Room => "room",
+            Checker::Space => "space",
         })
     }
 }

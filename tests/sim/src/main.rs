@@ -92,6 +92,8 @@ fn many(from: u64, to: u64) -> ExitCode {
         sum.member_changes,
         sum.denied,
         sum.full_disks,
+        sum.space_compactions,
+        sum.space_disarms,
         sum.calm,
     ]
     .iter()

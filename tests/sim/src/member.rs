@@ -23,7 +23,7 @@ use etcdserver::membership::Cluster;
 use etcdserver::now::MILLISECOND;
 use etcdserver::read::Published;
 use etcdserver::snapshot::LocalSnapshot;
-use etcdserver::{Config, Now, member};
+use etcdserver::{Config, Now, member, space};
 use mvcc::EventBatch;
 use mvcc::watch::Hub;
 
@@ -91,6 +91,10 @@ pub(crate) enum Out {
     Events(Vec<Arc<EventBatch>>),
     /// The store was replaced.
     Replaced,
+    /// An action of automatic space management, and the member's compact revision.
+    Space(space::Report, i64),
+    /// Defragmentation has work.
+    Defragment,
     /// A counter of the run.
     Count(Counted),
     /// A note for the trace.
@@ -123,6 +127,7 @@ pub(crate) struct Tuning {
     pub(crate) member: Settings,
     /// Whether its disk may be full.
     pub(crate) may_be_full: bool,
+    pub(crate) space: space::Settings,
 }
 
 /// A process.
@@ -149,6 +154,8 @@ pub(crate) struct Running {
     log_now: Vec<LogJob>,
     /// Jobs of the commit thread. The first one is under way.
     file_jobs: VecDeque<commit::Job>,
+    /// The size limit of the defragmentation that the member has asked for, while that runs.
+    defragment_limit: Option<u64>,
     pub(crate) promise: Promise,
     effects: Vec<Effect>,
     /// The membership in the database file.

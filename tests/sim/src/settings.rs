@@ -3,6 +3,8 @@
 use std::fmt;
 
 use etcdserver::limits::Buffers;
+use etcdserver::now::MILLISECOND;
+use etcdserver::space;
 
 use crate::random::Random;
 
@@ -85,6 +87,8 @@ pub struct Settings {
     pub has_large_values: bool,
     /// Whether some leases last for so long that the log records how much time they have left.
     pub has_long_leases: bool,
+    /// What members do about the quota by themselves.
+    pub space: space::Settings,
 }
 
 impl Settings {
@@ -133,9 +137,25 @@ impl Settings {
             is_short_of_memory: false,
             has_large_values: false,
             has_long_leases: false,
+            space: space::Settings::default(),
         };
         settings.add_hardship(&mut Random::new(seed, 8));
+        settings.add_space_management(&mut Random::new(seed, 20));
         settings
+    }
+
+    /// In one run of six, members manage their space, under a quota that holds the keys but not their history.
+    fn add_space_management(&mut self, r: &mut Random) {
+        if r.below(6) == 0 && !self.has_large_values {
+            self.quota_bytes = r.pick(&[384 << 10, 512 << 10]);
+            let min_history_ns = r.pick(&[0, 100, 300]) * self.heartbeat_ms * MILLISECOND;
+            self.space = space::Settings {
+                defragments: true,
+                disarms: true,
+                compacts: r.per_mille(700),
+                min_history_ns,
+            };
+        }
     }
 
     /// In half of the runs, one thing is hard all the time.

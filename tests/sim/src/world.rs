@@ -17,6 +17,7 @@ mod network;
 mod requests;
 mod rights;
 mod run;
+mod space;
 mod watchers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -119,6 +120,10 @@ pub struct Counts {
     pub denied: u64,
     /// Disks that were filled by something else.
     pub full_disks: u64,
+    /// Compactions that members proposed near the quota.
+    pub space_compactions: u64,
+    /// Quota alarms that members cleared themselves.
+    pub space_disarms: u64,
     /// Requests of clients while nothing was wrong. None of them may get lost.
     pub calm: u64,
     /// A hash over everything that happened.
@@ -147,6 +152,8 @@ impl Counts {
             auth_changes: self.auth_changes + other.auth_changes,
             denied: self.denied + other.denied,
             full_disks: self.full_disks + other.full_disks,
+            space_compactions: self.space_compactions + other.space_compactions,
+            space_disarms: self.space_disarms + other.space_disarms,
             calm: self.calm + other.calm,
             trace: self.trace.rotate_left(1) ^ other.trace,
             notes: self.notes + other.notes,
@@ -166,6 +173,7 @@ pub(crate) struct World {
     pub(crate) history: History,
     clients: Clients,
     rights: Rights,
+    space: space::Space,
     watchers: Watchers,
     /// Connections that are cut, as (from, to).
     cut: BTreeSet<(usize, usize)>,

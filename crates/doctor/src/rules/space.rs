@@ -87,12 +87,13 @@ fn history_bytes(seen: &Observation) -> i64 {
     (seen.status.db_size_in_use as f64 * (1.0 - keys as f64 / values).max(0.0)) as i64
 }
 
-/// Whether auto-compaction is on, or a client such as kube-apiserver compacts repeatedly.
+/// Whether auto-compaction or autopilot is on, or a client such as kube-apiserver compacts repeatedly.
 fn is_compacted_regularly(cluster: &Cluster) -> bool {
     cluster.responders().any(|Responder { seen, .. }| {
         let setting = seen.pages.setting(Setting::Compaction);
         let metrics = seen.metrics();
         setting.is_some_and(|value| value != Value::Compaction(AutoCompaction::Off))
+            || metrics.compacts_near_quota
             || (metrics.compactions > Some(1)
                 && metrics.seconds_since_compaction.is_some_and(|age| age < HOUR))
     })
@@ -123,7 +124,8 @@ fn no_space(cluster: &Cluster) -> Option<Finding> {
         "a database has reached its quota".to_owned()
     } else {
         let cause = "every responding member is well below its quota, so only the alarm is left";
-        return Some(error(cause.into()).remedy([disarm]));
+        let condition = "Unless somebody raised the alarm to make the cluster read-only:";
+        return Some(error(cause.into()).remedy_if(condition, [disarm]));
     };
     Some(with_space_remedies(error(cause), cluster, Some(&disarm)))
 }
@@ -181,7 +183,7 @@ fn defragment<'a>(cluster: &Cluster, members: impl Iterator<Item = Responder<'a>
     let endpoints: Vec<String> = voters.map(|one| one.member.endpoint.clone()).collect();
     let command =
         cluster.command_line.at(&endpoints).with("command-timeout", DEFRAG_TIMEOUT).command("defrag");
-    Step::run("Release the free space in the database files. Each member pauses in turn:", command)
+    Step::run("Release the free space in the database files. Upstream members pause in turn:", command)
 }
 
 fn raise_quota(cluster: &Cluster) -> Vec<Step> {

@@ -204,3 +204,16 @@ fn the_text_report_has_each_command_on_a_line_of_its_own() {
     }
     assert!(!text.contains('\x1b'), "{text}");
 }
+
+#[test]
+fn history_that_autopilot_will_compact_is_not_reported() {
+    let mut cluster = healthy(3);
+    for id in 1..=3 {
+        let seen = seen(&mut cluster, id);
+        (seen.status.db_size, seen.status.db_size_in_use) = (1 << 30, 1 << 30);
+        seen.pages.metrics.keys = Some(1);
+    }
+    assert!(kinds(&cluster).contains(&Kind::History));
+    seen(&mut cluster, 2).pages.metrics.compacts_near_quota = true;
+    assert_eq!(kinds(&cluster), []);
+}

@@ -55,6 +55,10 @@ fn identity(page: &mut Page, shared: &Shared, state: &State) {
     if state.standing != Standing::Room {
         page.value("mainstay_disk_full", 1.0);
     }
+    if config::space::Space::of(&shared.config.raw).compacts {
+        page.value("mainstay_auto_compaction_enabled", 1.0);
+    }
+    shared.metrics.space.put(page);
     for alarm in state.store.alarms.list(alarm::NONE) {
         let kind = match alarm.alarm {
             alarm::NOSPACE => "NOSPACE",

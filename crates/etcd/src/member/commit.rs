@@ -10,6 +10,7 @@ use etcdserver::bootstrap::{self, StorageOptions};
 use etcdserver::install;
 use etcdserver::member::{Commit, FileState, Input};
 use etcdserver::membership::Cluster;
+use etcdserver::space::{self, AlarmRecord, DefragError};
 use telemetry::metrics::Gauge;
 use tokio::sync::oneshot;
 
@@ -23,6 +24,10 @@ pub(crate) enum Job {
     Commit(Commit),
     /// Move pages until the file is as small as it can be.
     Defragment(oneshot::Sender<Result<(), String>>),
+    /// Defragment because the member has decided to, keeping the file below this size.
+    AutoDefragment { size_limit: u64 },
+    /// Update the record of the quota alarm.
+    StoreAlarmRecord(Option<AlarmRecord>),
     /// Replace the database with the one received with a snapshot.
     Install {
         /// Index of the snapshot.
@@ -71,11 +76,19 @@ impl Waiting {
     }
 }
 
+/// A defragmentation that the member has decided on.
+#[derive(Clone, Copy)]
+struct Automatic {
+    size_limit: u64,
+    has_begun: bool,
+}
+
 struct Committer {
     shared: Arc<Shared>,
     db: bolt::Db,
     reader: bolt::Reader,
     defragments: Waiting,
+    automatic: Option<Automatic>,
     defragment_start: Instant,
     /// Sizes of the file when the defragmentation began.
     before: bolt::Sizes,
@@ -98,6 +111,7 @@ pub(crate) fn run(shared: &Arc<Shared>, db: bolt::Db) {
         db,
         reader,
         defragments: Waiting::default(),
+        automatic: None,
         defragment_start: Instant::now(),
         before,
         handed_over: Instant::now(),
@@ -111,7 +125,7 @@ pub(crate) fn run(shared: &Arc<Shared>, db: bolt::Db) {
             shared.commit.take_until(Instant::now() + REST_POLL, &mut jobs);
             // Before the next commit, because readers need a moment to move on to the view after it.
             committer.defragment_rest();
-        } else if committer.defragments.is_empty() {
+        } else if !committer.is_defragmenting() {
             shared.commit.take_any(&mut jobs);
         } else {
             shared.commit.take(&mut jobs);
@@ -136,18 +150,43 @@ impl Committer {
         match job {
             Job::Commit(commit) => self.commit(&commit),
             Job::Defragment(done) => {
-                if self.defragments.is_empty() {
-                    self.defragment_start = Instant::now();
-                    // Readers may not have moved on to the view after the last commit yet.
-                    self.handed_over = Instant::now();
-                    self.in_vain = 0;
-                    (self.is_unfinished, self.is_second) = (false, false);
-                    self.before = self.db.sizes();
-                    say_defragmenting(&self.shared.logger, &self.shared.core.db_path(), self.before);
-                }
+                self.begin_defragmentation();
                 self.defragments.add(done, &self.shared.metrics.defrag_inflight);
             }
+            Job::AutoDefragment { size_limit } => {
+                self.begin_defragmentation();
+                self.automatic = Some(Automatic { size_limit, has_begun: false });
+                self.shared.metrics.defrag_inflight.set(1);
+            }
+            Job::StoreAlarmRecord(record) => super::space::store_record(&self.shared, record),
             Job::Install { .. } | Job::Close => unreachable!("they take the file away"),
+        }
+    }
+
+    fn is_defragmenting(&self) -> bool {
+        !self.defragments.is_empty() || self.automatic.is_some()
+    }
+
+    /// Begins a defragmentation, unless one is under way.
+    fn begin_defragmentation(&mut self) {
+        if self.is_defragmenting() {
+            return;
+        }
+        self.defragment_start = Instant::now();
+        // Readers may not have moved on to the view after the last commit yet.
+        self.handed_over = Instant::now();
+        self.in_vain = 0;
+        (self.is_unfinished, self.is_second) = (false, false);
+        self.before = self.db.sizes();
+        say_defragmenting(&self.shared.logger, &self.shared.core.db_path(), self.before);
+    }
+
+    /// Tells everybody who waits for the defragmentation its result.
+    fn end_defragmentation(&mut self, result: Result<(), DefragError>) {
+        let text = result.as_ref().copied().map_err(ToString::to_string);
+        self.defragments.end(&text, &self.shared.metrics.defrag_inflight);
+        if self.automatic.take().is_some() {
+            super::space::deliver(&self.shared, space::Input::Defragmented(result));
         }
     }
 
@@ -157,8 +196,8 @@ impl Committer {
     fn install(mut self, index: u64, before: &Cluster) -> Option<Committer> {
         let start = Instant::now();
         let shared = self.shared.clone();
-        let replaced = Err("the database was replaced by a snapshot from the leader".into());
-        self.defragments.end(&replaced, &shared.metrics.defrag_inflight);
+        let replaced = "the database was replaced by a snapshot from the leader";
+        self.end_defragmentation(Err(DefragError::Interrupted(replaced.into())));
         let options = StorageOptions::default().db;
         let mut is_told = false;
         let wait = || {
@@ -224,33 +263,45 @@ impl Committer {
     /// snapshot is sent) is waited for only briefly. [`Committer::defragment_rest`] gives back the space that
     /// it holds back.
     fn defragment_step(&mut self) {
-        if self.defragments.is_empty() {
+        if !self.is_defragmenting() {
             return;
         }
+        // A client's request lifts the limits of an automatic run.
+        let automatic = self.automatic.filter(|_| self.defragments.is_empty());
         if self.db.is_held_back() {
             let patience = if self.in_vain < HAND_OVERS_IN_VAIN { HAND_OVER } else { HAND_OVER_SHORT };
             if self.handed_over.elapsed() < patience {
                 std::thread::sleep(HAND_OVER_POLL);
                 return;
             }
+            if automatic.is_some_and(|run| !run.has_begun) {
+                return self.end_defragmentation(Err(DefragError::PagesHeld));
+            }
             self.in_vain += 1;
         }
-        let result = match self.db.defragment_step() {
+        if let Some(run) = &mut self.automatic {
+            run.has_begun = true;
+        }
+        let result = match self.db.defragment_step_below(automatic.map_or(u64::MAX, |run| run.size_limit)) {
             Ok(progress) if progress.done => Ok(()),
             Ok(_) => {
                 self.handed_over = Instant::now();
                 return self.tell(Input::Moved);
             }
-            Err(error @ bolt::Error::NoSpace { .. }) => Err(error.to_string()),
+            Err(error @ bolt::Error::NoSpace { .. }) => Err(DefragError::Interrupted(error.to_string())),
+            // Nothing was written, and work that nobody asked for must not stop the member.
+            Err(error @ bolt::Error::Corrupt(_)) if automatic.is_some() => {
+                Err(DefragError::Interrupted(error.to_string()))
+            }
             Err(error) => self.fail("failed to defragment backend", &error),
         };
-        self.is_unfinished = self.in_vain > 0 && !self.is_second && self.db.has_gaps();
+        self.is_unfinished = automatic.is_none() && self.in_vain > 0 && !self.is_second && self.db.has_gaps();
         let took = self.defragment_start.elapsed();
         self.shared.metrics.backend_defrag.observe(took);
         let (path, after) = (self.shared.core.db_path(), self.db.sizes());
         say_defragmented(&self.shared.logger, &path, self.before, after, took);
         self.tell(Input::Moved);
-        self.defragments.end(&result, &self.shared.metrics.defrag_inflight);
+        self.end_defragmentation(result);
     }
 
     /// Begins the second defragmentation once nobody holds an older view. Without it the space would come back only

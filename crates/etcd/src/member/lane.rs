@@ -92,8 +92,9 @@ impl Lane {
                 Pause::WhenBusy(sleep)
             },
         };
-        let member = Member::new(settings, node, applier, sizes, snapshot_index, shared.now())
+        let mut member = Member::new(settings, node, applier, sizes, snapshot_index, shared.now())
             .unwrap_or_else(|error| end(&shared, &error));
+        super::space::enable(&shared, &mut member);
         Lane {
             outgoing: shared.networks.iter().map(|_| Outgoing::default()).collect(),
             meter: Meter::new(&shared),

@@ -183,6 +183,7 @@ impl Shared {
             Report::Compacting(revision) => {
                 logger.info("compact tree index", &[("revision", (*revision).into())]);
             }
+            Report::Space(report) => super::space::report(self, report),
             Report::NoSpace(what) => {
                 logger.error("no space left on the disk; raising alarm", &[("error", what.into())]);
             }

@@ -13,7 +13,8 @@
 //! long requests take), `lines.rs` (log lines), `ask.rs` and `waiting.rs` (tasks that wait for the member
 //! thread), `caller.rs` (who may do what), `inside.rs` (calls that start in this process), `forward.rs` and `peer_calls.rs` (lease requests
 //! that only the leader can answer, on both sides), `change.rs` (membership changes), `versions.rs` and
-//! `corruption.rs` (what a leader compares between members), `room.rs` (disk space of the other members).
+//! `corruption.rs` (what a leader compares between members), `room.rs` (disk space of the other members),
+//! `space.rs` (automatic space management).
 
 pub(crate) mod ask;
 pub(crate) mod caller;
@@ -30,5 +31,6 @@ pub(crate) mod log;
 pub(crate) mod meter;
 pub(crate) mod peer_calls;
 pub(crate) mod room;
+mod space;
 pub(crate) mod versions;
 pub(crate) mod waiting;

@@ -5,15 +5,17 @@ use std::sync::Arc;
 
 use api::error::ErrorCode;
 use api::etcdserverpb as pb;
-use api::etcdserverpb::alarm_request::AlarmAction;
+pub use api::etcdserverpb::alarm_request::AlarmAction;
 use bytes::Bytes;
 use mvcc::schema::Bucket;
 use prost::Message;
 
 use super::policy::{Under, field, policy_of};
 use super::reply::Reply;
+use super::request::Envelope;
 use super::{Applier, Context, Failure, Turn, decode};
-use crate::effect::Proposal;
+use crate::auth::Caller;
+use crate::effect::{Identity, Proposal};
 use crate::side::SideChange;
 
 /// No alarm type. In a question it means all types; it cannot be raised.
@@ -60,6 +62,86 @@ impl Alarms {
     }
 }
 
+/// Who made a request about a NOSPACE alarm.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Proposer {
+    /// A client. Upstream members and older releases cannot be told from one.
+    Api,
+    /// The member itself, because of its quota.
+    Quota,
+    /// The member itself, because of its disk.
+    Disk,
+}
+
+/// The origin of a request about a NOSPACE alarm.
+///
+/// A member marks its own requests with a user name such as `mainstay/quota/1234` and no auth revision. The mark has no
+/// effect on apply, here or upstream, because permission for alarms is checked before the proposal. A client cannot
+/// imitate it, because an authenticated user always has an auth revision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// Who made the request.
+    pub proposer: Proposer,
+    /// In a member's request to clear its alarm, the index that it had applied; otherwise 0.
+    pub applied: u64,
+}
+
+const MARKS: [(Proposer, &str); 2] =
+    [(Proposer::Quota, "mainstay/quota/"), (Proposer::Disk, "mainstay/disk/")];
+
+impl Origin {
+    /// The origin of an unmarked request.
+    pub const API: Origin = Origin { proposer: Proposer::Api, applied: 0 };
+
+    fn of(caller: Caller<'_>) -> Origin {
+        let marked = |(proposer, mark): (Proposer, &str)| {
+            Some(Origin { proposer, applied: caller.name.strip_prefix(mark)?.parse().ok()? })
+        };
+        MARKS.into_iter().find_map(marked).filter(|_| caller.revision == 0).unwrap_or(Origin::API)
+    }
+
+    fn identity(self) -> Option<Arc<Identity>> {
+        let (_, mark) = MARKS.into_iter().find(|(proposer, _)| *proposer == self.proposer)?;
+        Some(Arc::new(Identity { username: format!("{mark}{}", self.applied), auth_revision: 0 }))
+    }
+}
+
+/// A request in the raft log that raises or clears a NOSPACE alarm.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NoSpaceRequest {
+    /// Whether it raises or clears the alarm.
+    pub action: AlarmAction,
+    /// The member whose alarm it is.
+    pub member_id: u64,
+    /// Who made the request.
+    pub origin: Origin,
+}
+
+impl NoSpaceRequest {
+    /// Reads the data of a normal entry; `None` if it holds anything else.
+    pub fn parse(data: &[u8]) -> Option<NoSpaceRequest> {
+        let envelope = Envelope::parse(data).ok().filter(|envelope| envelope.field == field::ALARM)?;
+        NoSpaceRequest::new(&pb::AlarmRequest::decode(envelope.body).ok()?, envelope.caller)
+    }
+
+    fn new(request: &pb::AlarmRequest, caller: Caller<'_>) -> Option<NoSpaceRequest> {
+        let action = AlarmAction::try_from(request.action).ok()?;
+        let is_change = request.alarm == NOSPACE && action != AlarmAction::Get;
+        is_change.then(|| NoSpaceRequest { action, member_id: request.member_id, origin: Origin::of(caller) })
+    }
+}
+
+/// An applied request about this member's own NOSPACE alarm, whether or not it changed anything.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AlarmEvent {
+    /// Index of its entry.
+    pub index: u64,
+    /// Whether it raised or cleared the alarm.
+    pub action: AlarmAction,
+    /// Who made the request.
+    pub origin: Origin,
+}
+
 fn bucket_key(alarm: pb::AlarmMember) -> Bytes {
     Bytes::from(alarm.encode_to_vec())
 }
@@ -87,6 +169,11 @@ impl Applier {
         self.gate(field::ALARM, || 0)?;
         let alarm = pb::AlarmMember { member_id: request.member_id, alarm: request.alarm };
         let entry = (request.alarm, request.member_id);
+        if let Some(NoSpaceRequest { action, member_id, origin }) = NoSpaceRequest::new(&request, at.caller())
+            && member_id == self.cluster.local_id()
+        {
+            out.alarms.push(AlarmEvent { index: at.index, action, origin });
+        }
         let alarms = match AlarmAction::try_from(request.action) {
             Ok(AlarmAction::Get) => self.alarms.list(request.alarm),
             Ok(AlarmAction::Activate) if request.alarm == NONE => Vec::new(),
@@ -123,9 +210,9 @@ impl Applier {
 }
 
 /// The proposal with which a member raises its NOSPACE alarm. It is made when a request exceeds the quota,
-/// before it is proposed or when it is applied, and when the member's disk is full.
+/// before it is proposed or when it is applied.
 pub fn no_space_proposal(member_id: u64) -> Proposal {
-    proposal(AlarmAction::Activate, member_id)
+    proposal(AlarmAction::Activate, member_id, Origin { proposer: Proposer::Quota, applied: 0 })
 }
 
 /// Whether a proposal raises the NOSPACE alarm of this member.
@@ -133,16 +220,12 @@ pub(crate) fn is_no_space_proposal(proposal: &Proposal, member_id: u64) -> bool 
     proposal.field == field::ALARM && proposal.body == no_space_proposal(member_id).body
 }
 
-/// The proposal with which a member disarms its NOSPACE alarm.
-pub(crate) fn space_proposal(member_id: u64) -> Proposal {
-    proposal(AlarmAction::Deactivate, member_id)
-}
-
-fn proposal(action: AlarmAction, member_id: u64) -> Proposal {
+/// A proposal with which a member raises or clears its NOSPACE alarm.
+pub(crate) fn proposal(action: AlarmAction, member_id: u64, origin: Origin) -> Proposal {
     let request = pb::AlarmRequest { action: action.into(), member_id, alarm: NOSPACE };
     Proposal {
         reply_to: None,
-        identity: None,
+        identity: origin.identity(),
         field: field::ALARM,
         body: Bytes::from(request.encode_to_vec()),
     }

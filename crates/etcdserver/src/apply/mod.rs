@@ -518,6 +518,11 @@ impl Applier {
         &self.alarms
     }
 
+    /// This member's space quota.
+    pub fn quota(&self) -> Quota {
+        self.settings.quota
+    }
+
     /// The store, for freezing, committing and compaction steps between two calls of [`Applier::apply`].
     pub fn store(&self) -> &Store {
         &self.store

@@ -69,6 +69,7 @@ impl Member {
             }
         }
         self.outbox.events.append(&mut outcome.events);
+        self.alarms_applied(now, &mut outcome.alarms)?;
         if !outcome.proposals.is_empty() {
             self.notice_alarm(&outcome.proposals);
             self.node.step(now, RaftInput::Propose(std::mem::take(&mut outcome.proposals)))?;

@@ -53,6 +53,8 @@ pub enum Input {
     Room(BTreeMap<u64, Standing>),
     /// The answer to [`Effect::LookForRoom`]: free bytes in the file system.
     Free(u64),
+    /// The result of [`Effect::Space`].
+    Space(crate::space::Input),
     /// The answer to [`Effect::ReadAhead`]: what the compaction reads next is in memory, up to this record
     /// or, with `None`, to the end.
     ReadAhead(Option<Revision>),
@@ -147,6 +149,8 @@ pub enum Effect {
     ReadAhead(ReadAhead),
     /// Look up how much space the file system has left, and report it with [`Input::Free`].
     LookForRoom,
+    /// Work for automatic space management.
+    Space(crate::space::Effect),
     /// Ask the other members whether their disks have space, and report it with [`Input::Room`]. A member
     /// that does not know the question counts as having space: Go's members end when they have none.
     AskRoom,
@@ -256,6 +260,8 @@ pub enum Report {
     },
     /// A compaction begins at this revision.
     Compacting(i64),
+    /// An action of automatic space management.
+    Space(crate::space::Report),
     /// There is no disk space, and this member raises the alarm. Says what failed.
     NoSpace(String),
     /// There is no disk space, and the others carry on without this member. Says what failed.

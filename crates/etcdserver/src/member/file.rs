@@ -223,6 +223,7 @@ impl Member {
             compacted: self.compaction.ended.take_if(|_| is_whole),
         });
         self.is_dirty = true;
+        self.store_alarm_record();
         self.effects.push(Effect::Commit(commit));
     }
 

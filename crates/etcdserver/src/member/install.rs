@@ -40,6 +40,7 @@ impl Member {
             self.file.snapshot = snapshot;
         }
         self.room.restart();
+        self.forget_alarm_cause();
         self.compaction = Compaction::new(self.applier.store());
         // Watchers will read the events that were not sent yet from the history of the new store.
         self.outbox.events.clear();

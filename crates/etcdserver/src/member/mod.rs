@@ -12,7 +12,7 @@
 //!
 //! Reading order: `effect.rs` (inputs and outputs), this file (raft's side), `apply.rs`, `file.rs` (batches,
 //! snapshots, compaction), `room.rs` (a full disk), `install.rs` (a database from the leader), `pulse.rs`
-//! (work that cannot wait for the end of a long apply), `reads.rs`, `versions.rs`.
+//! (work that cannot wait for the end of a long apply), `reads.rs`, `versions.rs`, `space.rs` (the quota).
 
 mod apply;
 mod effect;
@@ -21,6 +21,7 @@ mod install;
 mod pulse;
 mod reads;
 mod room;
+mod space;
 #[cfg(test)]
 mod tests;
 mod versions;
@@ -120,6 +121,7 @@ pub struct Member {
     file: file::File,
     compaction: file::Compaction,
     room: room::Room,
+    space: space::Space,
     effects: Vec<Effect>,
     outbox: Outbox,
     is_dirty: bool,
@@ -157,6 +159,7 @@ impl Member {
             file: file::File::new(applier.applied(), sizes, snapshot_index),
             compaction: file::Compaction::new(applier.store()),
             room: room::Room::default(),
+            space: space::Space::default(),
             effects: vec![Effect::Members(cluster)],
             outbox: Outbox::default(),
             is_dirty: true,
@@ -199,7 +202,11 @@ impl Member {
             Input::DiskFull(what) => self.no_space(now, what)?,
             Input::NoRoomForCopy(bytes) => self.no_room_for_copy(now, bytes)?,
             Input::Room(others) => self.others_stand(now, &others)?,
-            Input::Free(bytes) => self.room_is(now, bytes)?,
+            Input::Free(bytes) => {
+                self.room_is(now, bytes)?;
+                self.defragment_if_due(now, bytes);
+            }
+            Input::Space(input) => self.space_input(now, input)?,
             Input::ReadAhead(to) => self.read_ahead(now, to),
             Input::LowestServer(version) => {
                 self.versions.lowest_server = Some(version);
@@ -223,9 +230,10 @@ impl Member {
         Ok(self.node.step(now, RaftInput::Propose(batch))?)
     }
 
-    /// Makes client requests wait while the database file is so far behind that the buffers are full.
+    /// Makes client requests wait while the database file is so far behind that the buffers are full, or while
+    /// a compaction frees space just below the quota.
     fn hold_back(&mut self, now: Now) -> Result<(), Error> {
-        let is_behind = self.is_behind();
+        let is_behind = self.waits_for_space(now) || self.is_behind();
         if is_behind != self.node.holds_back() {
             self.node.step(now, RaftInput::HoldBack(is_behind))?;
         }
@@ -242,6 +250,7 @@ impl Member {
         if std::mem::replace(&mut self.looked_before_ns, next_ns) != next_ns {
             self.look_after_room(now);
             self.take_alarm_back(now)?;
+            self.check_space(now)?;
             self.refuse_late_reads(now);
             self.hold_back(now)?;
             // Operators see by these numbers that requests wait, or that applying lags behind. So they must not stand

@@ -28,7 +28,7 @@ use bolt::Reserve;
 
 use super::file::SnapshotStep;
 use super::{Effect, Error, Member, Report};
-use crate::apply::alarm;
+use crate::apply::alarm::{self, AlarmAction, Origin, Proposer};
 use crate::effect::{Proposal, RaftInput};
 use crate::limits::ROOM_BYTES;
 use crate::now::{MILLISECOND, Now, SECOND};
@@ -152,6 +152,11 @@ impl Room {
     pub(super) fn restart(&mut self) {
         let lack = self.lack.take().map(|lack| Lack { copy: None, ..lack });
         *self = Room { lack, is_raised: self.is_raised, ..Room::default() };
+    }
+
+    /// An operator has raised this member's alarm, so it stays when the disk has space again.
+    pub(super) fn leave_alarm(&mut self) {
+        self.is_raised = false;
     }
 
     pub(super) fn standing(&self) -> Standing {
@@ -348,7 +353,7 @@ impl Member {
             self.room.is_raised = true;
             let what = self.room.lack.as_ref().map(|lack| lack.what.clone()).unwrap_or_default();
             self.report(Report::NoSpace(what));
-            self.node.step(now, RaftInput::Propose(vec![alarm::no_space_proposal(self.id)]))?;
+            self.propose_disk_alarm(now, AlarmAction::Activate, 0)?;
         }
         Ok(())
     }
@@ -373,13 +378,18 @@ impl Member {
             && self.room.taken_back.is_none_or(|at| now.mono_ns >= at + again_ns)
         {
             self.room.taken_back = Some(now.mono_ns);
-            self.node.step(now, RaftInput::Propose(vec![alarm::space_proposal(self.id)]))?;
+            self.propose_disk_alarm(now, AlarmAction::Deactivate, self.applier.applied().0)?;
         }
         Ok(())
     }
 
+    fn propose_disk_alarm(&mut self, now: Now, action: AlarmAction, applied: u64) -> Result<(), Error> {
+        let proposal = alarm::proposal(action, self.id, Origin { proposer: Proposer::Disk, applied });
+        Ok(self.node.step(now, RaftInput::Propose(vec![proposal]))?)
+    }
+
     /// Looks for proposals that raise this member's alarm for another reason than its disk: the quota is
-    /// exceeded, or a client wants it. Such an alarm stays until somebody disarms it.
+    /// exceeded, or a client wants it. Such an alarm is not disarmed here.
     pub(super) fn notice_alarm(&mut self, proposals: &[Proposal]) {
         let is_other = |proposal: &Proposal| alarm::is_no_space_proposal(proposal, self.id);
         self.room.is_raised = self.room.is_raised && !proposals.iter().any(is_other);

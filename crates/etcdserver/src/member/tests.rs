@@ -585,3 +585,24 @@ fn the_cluster_version_rises_after_a_downgrade_only_once_the_servers_were_asked_
     });
     assert_eq!(versions, [6, 7]);
 }
+
+/// An operator raised the alarm through another member, and it was cleared along with that of the disk.
+#[test]
+fn an_operators_alarm_stays_when_the_disk_has_space_again() {
+    use crate::apply::alarm::AlarmAction;
+    let mut follower = Follower::start();
+    follower.fill_disk();
+    follower.others_are(Standing::Full);
+    follower.append_proposed();
+    let alarm = pb::AlarmRequest {
+        action: AlarmAction::Activate.into(),
+        member_id: follower.member.id,
+        alarm: NOSPACE,
+    };
+    let request = pb::InternalRaftRequest { id: 1, alarm: Some(alarm), ..Default::default() };
+    follower.append(vec![request.encode_to_vec().into()]);
+    follower.pass(2);
+    follower.say(Input::Free(1 << 40));
+    assert_eq!((follower.member.standing(), follower.proposed.len()), (Standing::Room, 0));
+    assert_eq!(follower.pass(60), 0);
+}

@@ -254,6 +254,9 @@ impl Node {
             // Their senders notice by their time-out.
             return;
         }
+        if !self.drop_stale_disarms(&mut message) {
+            return;
+        }
         let is_own_end = leads && message.entries.iter().any(|entry| self.removes_itself(entry));
         // The leader may be the member that it came from, which takes nothing that seems to be its own.
         message.from = self.id;

@@ -6,8 +6,9 @@
 //! their way into the log), `leases.rs` and `announce.rs` (what the member proposes itself), `early.rs` (an
 //! election as soon as the leader's process has ended); `log.rs`, `convert.rs`, `timeouts.rs` (the boundary to
 //! the raft crate); `reads.rs`, `waiting.rs`, `lease_clock.rs` (small state machines of their own); `lines.rs`
-//! (the crate's log lines in etcd's words).
+//! (the crate's log lines in etcd's words); `alarms.rs` (requests that a leader drops).
 
+mod alarms;
 mod announce;
 mod convert;
 mod early;

@@ -376,7 +376,9 @@ impl Node {
         let mut message = eraftpb::Message { from: self.id, ..eraftpb::Message::default() };
         message.set_msg_type(eraftpb::MessageType::MsgPropose);
         message.set_entries(entries.into());
-        self.raft_step(message);
+        if self.drop_stale_disarms(&mut message) {
+            self.raft_step(message);
+        }
     }
 
     /// Answers requests whose entry was not applied in time. If a request has waited for a leader all the

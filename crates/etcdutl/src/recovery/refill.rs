@@ -120,7 +120,9 @@ pub(super) struct Salvaged<'a> {
 pub(super) fn lost_writes(log: &Salvage, salvaged: &Salvaged<'_>) -> BTreeSet<u64> {
     let (mut last_writes, mut saw_auth) = (LastWrites::default(), false);
     for (index, request) in requests(log, ..) {
-        saw_auth |= !request.caller.name.is_empty();
+        // A member marks its own alarm requests with a name, also while authentication is disabled.
+        let is_marked = request.field == field::ALARM && request.caller.revision == 0;
+        saw_auth |= !request.caller.name.is_empty() && !is_marked;
         last_writes.take(index, request);
     }
     let newest: BTreeMap<&[u8], &Record<'_>> =

@@ -14,6 +14,7 @@ mod peers;
 mod process;
 mod protobuf;
 pub mod scrape;
+mod space;
 mod value;
 
 use std::collections::BTreeMap;
@@ -29,6 +30,7 @@ use parking_lot::Mutex;
 pub use page::{Labels, Page};
 pub use peers::{Peer, Peers};
 pub use process::{Process, file_limit, open_files};
+pub use space::Space;
 pub use value::{CallTimes, Counter, Gauge, Histogram, Snapshot};
 
 /// gRPC's status codes, by number.
@@ -363,6 +365,7 @@ pub struct Metrics {
     pub lane: Lane,
     pub http: Http,
     pub promotions: Promotions,
+    pub space: Space,
     pub wal_fsync: Histogram,
     pub wal_write: Histogram,
     pub wal_write_bytes: Counter,
@@ -389,6 +392,7 @@ impl Metrics {
             lane: Lane::new(),
             http: Http::new(),
             promotions: Promotions::default(),
+            space: Space::default(),
             wal_fsync: Histogram::millis(),
             wal_write: Histogram::millis(),
             wal_write_bytes: Counter::default(),

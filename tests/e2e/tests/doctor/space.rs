@@ -7,6 +7,9 @@ use super::fixture::{Fixture, eventually};
 use super::skip;
 
 pub(crate) const QUOTA: &str = "--quota-backend-bytes=8000000";
+/// Without these, members would fix some of the problems before `doctor` sees them.
+const NO_DEFRAG: &str = "--auto-defrag=false";
+const NO_DISARM: &str = "--auto-disarm=false";
 const VALUE_BYTES: usize = 100_000;
 
 /// Overwrites one key until the database file has this size.
@@ -28,7 +31,7 @@ pub(crate) fn exhaust_quota(fixture: &Fixture, key: impl Fn(usize) -> usize + Co
 
 /// `doctor` is given one endpoint, and all three members need to be defragmented.
 pub(crate) fn quota_filled_with_history() {
-    let mut fixture = Fixture::start(3, &[QUOTA]);
+    let mut fixture = Fixture::start(3, &[QUOTA, NO_DEFRAG, NO_DISARM]);
     exhaust_quota(&fixture, |_| 0);
     let finding = fixture.only(&["no-space"]).says("Discard the history");
     fixture.resolve(&finding, 0);
@@ -45,7 +48,7 @@ pub(crate) fn quota_filled_with_history() {
 }
 
 pub(crate) fn quota_filled_with_current_data() {
-    let mut fixture = Fixture::start(1, &[QUOTA]);
+    let mut fixture = Fixture::start(1, &[QUOTA, NO_DEFRAG, NO_DISARM]);
     exhaust_quota(&fixture, |key| key);
     let finding = fixture.only(&["no-space", "alone"]).says("Raise the quota");
     fixture.resolve(&finding, 0);
@@ -60,7 +63,7 @@ pub(crate) fn quota_filled_with_current_data() {
 
 /// The status of etcd 3.5 has no quota.
 pub(crate) fn uncompacted_history() {
-    let mut fixture = Fixture::start(1, &[QUOTA, "--emulated-version=3.5"]);
+    let mut fixture = Fixture::start(1, &[QUOTA, NO_DEFRAG, "--emulated-version=3.5"]);
     grow_history(&fixture, 6_500_000);
     let finding = fixture.only(&["quota", "alone"]);
     fixture.resolve(&finding, 0);
@@ -71,7 +74,7 @@ pub(crate) fn uncompacted_history() {
 }
 
 pub(crate) fn fragmentation_and_growth() {
-    let mut fixture = Fixture::start(1, &[]);
+    let mut fixture = Fixture::start(1, &[NO_DEFRAG]);
     assert!(fixture.fill(0, [0; 115], 1_000_000));
     fixture.ctl(0, &format!("compact --physical {}", fixture.status(0)["header"]["revision"]));
     let finding = fixture.finding("fragmented");

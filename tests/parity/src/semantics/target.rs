@@ -107,7 +107,11 @@ impl Target {
     /// Starts a fresh member with these flags beside the harness's own, and connects to it.
     pub async fn start(side: Side, binaries: &Arc<Binaries>, flags: &[String]) -> Target {
         let scratch = tempfile::tempdir().expect("scratch is writable");
-        let options = Options { flags: flags.to_vec(), ..Options::default() };
+        let mut options = Options { flags: flags.to_vec(), ..Options::default() };
+        // Cases about the quota compare what an operator has to do, which ours would otherwise do first.
+        if flags.iter().any(|flag| flag.starts_with("--quota-backend-bytes")) {
+            options = options.with_manual_space();
+        }
         let member = GATE.pass(|| Member::start(binaries, &scratch.path().join("member"), options));
         let channel = connect(&member.client_url()).await;
         Target {

@@ -11,6 +11,7 @@ use etcdserver::auth::{AuthState, AuthStore};
 use etcdserver::membership::{Cluster, V2Membership};
 use etcdserver::raft::{Node, Start};
 use etcdserver::read::Published;
+use etcdserver::space::AlarmRecord;
 use etcdserver::{Config, bootstrap, member};
 use mvcc::schema::Bucket;
 use mvcc::watch::Hub;
@@ -58,8 +59,9 @@ impl Machine {
         let node = Node::new(&self.config, recovered.start, now)?;
         let (published, cluster) = (applier.publish(), applier.cluster().clone());
         let sizes = recovered.db.sizes();
+        let alarm_record = AlarmRecord::load(&*disk, &self.config)?;
         let snapshot_index = recovered.report.snapshot_index;
-        let run = Running {
+        let mut run = Running {
             hub: Hub::new(&published.view),
             member: member::Member::new(self.tuning.member, node, applier, sizes, snapshot_index, now)?,
             published,
@@ -76,6 +78,7 @@ impl Machine {
             postponed: None,
             log_now: Vec::new(),
             file_jobs: std::collections::VecDeque::new(),
+            defragment_limit: None,
             promise,
             effects: Vec::new(),
             durable_cluster: cluster.clone(),
@@ -86,6 +89,7 @@ impl Machine {
             checked_auth: None,
             is_removed: false,
         };
+        run.member.manage_space(self.tuning.space, alarm_record);
         self.promise = promise;
         self.run = Some(Box::new(run));
         Ok(())

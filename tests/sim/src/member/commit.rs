@@ -6,6 +6,7 @@ use std::sync::Arc;
 use etcdserver::install;
 use etcdserver::member::{Commit, FileState, Input as MemberInput};
 use etcdserver::membership::Cluster;
+use etcdserver::space::{self, DefragError};
 
 use super::{Counted, Died, Input, Out, Running};
 
@@ -82,14 +83,27 @@ impl Running {
             return Ok(true);
         }
         let Some(db) = self.db.as_mut() else { return Ok(false) };
-        let progress = match db.defragment_step() {
+        let progress = match db.defragment_step_below(self.defragment_limit.unwrap_or(u64::MAX)) {
             Ok(progress) => progress,
-            Err(error) if error.is_no_space() => return Ok(false),
+            Err(error) if error.is_no_space() => {
+                self.defragmented(Err(DefragError::Interrupted(error.to_string())));
+                return Ok(false);
+            }
             Err(error) => return Err(error.into()),
         };
         let moved = MemberInput::Moved(state_of(db));
         self.inbox.push_back(Input::Member(moved));
+        if progress.done {
+            self.defragmented(Ok(()));
+        }
         Ok(!progress.done)
+    }
+
+    /// Tells the member, if it has asked for the defragmentation.
+    fn defragmented(&mut self, result: Result<(), DefragError>) {
+        if self.defragment_limit.take().is_some() {
+            self.inbox.push_back(Input::Member(MemberInput::Space(space::Input::Defragmented(result))));
+        }
     }
 }
 

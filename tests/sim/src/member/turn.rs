@@ -8,6 +8,7 @@ use etcdserver::apply::reply::HeaderIds;
 use etcdserver::effect::{Append, ConfApplied, RaftInput, Renewal, ReplyTo, RoleChange};
 use etcdserver::limits::LEARNER_READY;
 use etcdserver::member::{self, Effect, Report};
+use etcdserver::space::{self, AlarmRecord};
 
 use super::beside::Beside;
 use super::{Counted, Died, Input, LogJob, Out, Running, Told, Turn, boot, commit};
@@ -113,6 +114,10 @@ impl Running {
                 let free = disk.free_bytes(&self.config.snap_dir())?;
                 self.say(turn, member::Input::Free(free))?;
             }
+            Effect::Space(effect) => self.space_effect(&**disk, effect, turn)?,
+            Effect::Report(Report::Space(report)) => {
+                turn.out.push(Out::Space(report, self.member.applier().store().compact_revision()));
+            }
             Effect::AskRoom => turn.out.push(Out::AskRoom),
             Effect::Renewed(renewed) => {
                 let tell = |(row, ttl): (Renewal, i64)| Out::Tell(row.reply_to, Told::Renewed(ttl));
@@ -147,6 +152,28 @@ impl Running {
             | Effect::Published
             | Effect::Tokens(_)
             | Effect::Report(_) => {}
+        }
+        Ok(())
+    }
+
+    fn space_effect(
+        &mut self,
+        disk: &dyn disk::Disk,
+        effect: space::Effect,
+        turn: &mut Turn<'_>,
+    ) -> Result<(), Died> {
+        match effect {
+            space::Effect::Defragment { size_limit } => {
+                self.defragment_limit = Some(size_limit);
+                turn.out.push(Out::Defragment);
+            }
+            space::Effect::Survey(piece) => {
+                self.inbox.push_back(Input::Member(member::Input::Space(piece.run())))
+            }
+            space::Effect::StoreRecord(record) => match AlarmRecord::store(record, disk, &self.config) {
+                Err(error) if error.is_no_space() => turn.out.push(Out::Note("no room: alarm record", 0, 0)),
+                stored => stored?,
+            },
         }
         Ok(())
     }

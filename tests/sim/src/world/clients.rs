@@ -96,7 +96,9 @@ fn read(request: pb::RangeRequest) -> Option<Request> {
 impl World {
     /// Some client's next request, at some member.
     pub(super) fn client(&mut self) {
-        if self.clients.lull > 0 || self.clients.random.per_mille(2) {
+        // A lull compacts, which would hide that members do not.
+        let may_lull = !(self.is_healed && self.settings.space.compacts);
+        if self.clients.lull > 0 || (may_lull && self.clients.random.per_mille(2)) {
             let delay = self.lull();
             return self.after(delay, Event::Client);
         }
@@ -110,6 +112,7 @@ impl World {
                 self.request(member, request);
             }
             self.auth_client(member);
+            self.space_client(member);
             if self.clients.random.per_mille(3) {
                 self.burst(member);
             }
@@ -337,6 +340,10 @@ impl World {
     }
 
     fn make_compaction(&mut self) -> Option<Request> {
+        // Otherwise members would hardly ever have to compact.
+        if self.settings.space.compacts {
+            return None;
+        }
         let (compact, revision) = (self.model.compact.max(1), self.model.keys.revision);
         let r = &mut self.clients.random;
         let at = match r.below(6) {
@@ -392,7 +399,7 @@ impl World {
     }
 
     fn make_disarm(&mut self) -> Option<Request> {
-        let member_id = self.model.no_space_alarms().first().copied()?;
+        let member_id = self.alarm_to_disarm()?;
         write(10, &pb::AlarmRequest { action: 2, member_id, alarm: 1 })
     }
 

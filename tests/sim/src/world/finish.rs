@@ -101,6 +101,26 @@ impl World {
         }
     }
 
+    /// The checker for space: after the quota was exhausted, writes resume without anybody defragmenting or disarming.
+    fn recover_from_full_quota(&mut self) {
+        if !self.settings.space.disarms {
+            return;
+        }
+        let writable = |world: &World| {
+            (!world.has_rest()).then(|| "an alarm is active, or there is no leader".to_owned())
+        };
+        self.wait("healing, before the quota is exhausted", writable);
+        let Some(leader) = self.leader() else { return };
+        self.exhaust_quota(leader);
+        self.run_until(self.now + LOOK_TICKS * self.tick_ns());
+        let goal = self.model.keys.revision + 20;
+        self.wait("the quota was exhausted", |world| {
+            let revision = world.model.keys.revision;
+            writable(world)
+                .or_else(|| (revision < goal).then(|| format!("revision {revision}, {goal} is wanted")))
+        });
+    }
+
     fn voters(&self) -> Vec<usize> {
         let voters = self.model.cluster.members().filter(|record| !record.is_learner);
         voters.filter_map(|record| self.by_id.get(&record.id).copied()).collect()
@@ -162,6 +182,7 @@ impl World {
             let no_space = !world.model.no_space_alarms().is_empty();
             (revision < goal && !no_space).then(|| format!("revision {revision}, {goal} is wanted"))
         });
+        self.recover_from_full_quota();
         self.await_calm();
         let least = 5_000 * self.tick_ns();
         if self.now < least {

@@ -53,6 +53,7 @@ impl World {
                 compaction_pause: member::Pause::Always(MILLISECOND),
             },
             may_be_full: settings.fills_disks,
+            space: settings.space,
         };
         let disk = MemDisk::new();
         Machine {
@@ -132,6 +133,7 @@ impl World {
             // What was sent before the process ended stays sent.
             Err(Died(text)) => return self.died(member, &text),
         };
+        self.check_alarms();
         self.carry_out(member, out);
         if is_leaving {
             let boot = self.members[member].boot;

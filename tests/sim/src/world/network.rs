@@ -35,6 +35,8 @@ impl World {
                 Out::AskRoom => self.ask_room(member),
                 Out::Events(events) => self.events(member, Some(events)),
                 Out::Replaced => self.events(member, None),
+                Out::Space(report, compacted) => self.check_space_report(member, &report, compacted),
+                Out::Defragment => self.after(1_000, Event::Defragment { member, boot }),
                 Out::Count(counted) => self.count(member, counted),
                 Out::Note(what, a, b) => self.trace.note(self.now, member, what, a, b),
             }
@@ -51,6 +53,7 @@ impl World {
             Counted::SnapshotSaved => self.counts.snapshots += 1,
             Counted::SnapshotInstalled => {
                 self.counts.installs += 1;
+                self.excuse_alarm(member);
                 // Whoever waits there for an entry that the snapshot covers gets no answer.
                 self.upset_at = self.now;
             }
@@ -65,6 +68,7 @@ impl World {
 
     fn send(&mut self, from: usize, message: raftpb::Message) {
         let Some(&to) = self.by_id.get(&message.to()) else { return };
+        self.race_with_disarm(to, &message);
         let kind = message.r#type();
         if self.members[to].is_gone || self.members[to].run.is_none() || self.is_cut(from, to) {
             // Sometimes the sender notices that a connection is refused or stuck.

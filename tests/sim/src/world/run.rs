@@ -30,6 +30,7 @@ impl World {
             history: History::default(),
             clients: Clients::new(seed),
             rights: Rights::new(seed),
+            space: super::space::Space::new(seed),
             watchers: Watchers::new(seed),
             cut: BTreeSet::new(),
             network: Random::new(seed, 2),

@@ -12,7 +12,7 @@ use super::{Lane, Outgoing};
 use crate::mail::{Mail, MemberInput};
 use crate::member::forward::Forward;
 use crate::member::handle::Shared;
-use crate::member::{commit, log};
+use crate::member::{commit, log, space};
 
 /// Entries of a batch that takes much less time to apply than to write.
 const SHORT_BATCH: usize = 8;
@@ -35,6 +35,7 @@ impl Lane {
                     self.say(Input::Free(free));
                 }
             }
+            Effect::Space(effect) => space::carry_out(&self.shared, effect),
             Effect::AskRoom => self.shared.room_wanted.notify_one(),
             Effect::Renewed(renewed) => self.member.outbox().renewed.extend(renewed),
             Effect::RenewElsewhere { renewals, .. } => self.shared.renew_elsewhere(renewals),

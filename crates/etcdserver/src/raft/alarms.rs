@@ -1,0 +1,57 @@
+//! A leader drops a member's request to clear its own NOSPACE alarm if an operator has raised that alarm in the meantime.
+//!
+//! The member decided from its applied state. Only the leader knows the entries between that state and the request, and
+//! apply cannot reject the request, because upstream members would carry it out.
+
+use planted::Fault;
+use raft::{GetEntriesContext, StateRole, eraftpb};
+
+use super::node::Node;
+use crate::apply::alarm::{AlarmAction, NoSpaceRequest, Proposer};
+
+/// A member's own request about its alarm is shorter than this, so longer entries need not be parsed.
+const OWN_REQUEST_BYTES_MAX: usize = 96;
+
+fn request_of(entry: &eraftpb::Entry) -> Option<NoSpaceRequest> {
+    let is_normal = entry.get_entry_type() == eraftpb::EntryType::EntryNormal;
+    is_normal.then(|| NoSpaceRequest::parse(&entry.data)).flatten()
+}
+
+impl Node {
+    /// Removes such requests from a proposal. Returns whether any entries are left.
+    pub(super) fn drop_stale_disarms(&self, proposal: &mut eraftpb::Message) -> bool {
+        if self.raft.raft.state == StateRole::Leader && !Fault::StaleDisarmAppended.is_on() {
+            for at in (0..proposal.entries.len()).rev() {
+                let entries = proposal.get_entries();
+                if self.is_stale_disarm(&entries[at], &entries[..at]) {
+                    proposal.entries.remove(at);
+                }
+            }
+        }
+        !proposal.entries.is_empty()
+    }
+
+    fn is_stale_disarm(&self, entry: &eraftpb::Entry, ahead: &[eraftpb::Entry]) -> bool {
+        let request =
+            Some(entry).filter(|entry| entry.data.len() <= OWN_REQUEST_BYTES_MAX).and_then(request_of);
+        let Some(NoSpaceRequest { action: AlarmAction::Deactivate, member_id, origin }) = request else {
+            return false;
+        };
+        if origin.proposer == Proposer::Api {
+            return false;
+        }
+        let (log, from) = (&self.raft.raft.raft_log, origin.applied.saturating_add(1));
+        // The member asks again when it has caught up, unless its disk is full and it stays behind.
+        if from < log.first_index() && origin.proposer == Proposer::Quota {
+            return true;
+        }
+        let Ok(unseen) = log.entries(from.max(log.first_index()), None, GetEntriesContext::empty(false))
+        else {
+            return true;
+        };
+        unseen.iter().chain(ahead).filter_map(request_of).any(|other| {
+            (other.action, other.member_id, other.origin.proposer)
+                == (AlarmAction::Activate, member_id, Proposer::Api)
+        })
+    }
+}

@@ -1,0 +1,151 @@
+//! The decisions about defragmentation and the alarm. The simulator checks compaction against its model.
+
+use disk::mem::MemDisk;
+use disk::{Disk, OpenMode};
+
+use super::alarm::OwnAlarm;
+use super::defrag::{Conditions, Defrag};
+use super::{AlarmRecord, DefragError, Usage};
+use crate::Config;
+use crate::apply::alarm::AlarmAction::{Activate, Deactivate};
+use crate::apply::alarm::Proposer::{Api, Disk as FullDisk, Quota};
+use crate::apply::alarm::{AlarmAction, AlarmEvent, Origin, Proposer};
+use crate::now::SECOND;
+
+const MIB: u64 = 1 << 20;
+const ID: u64 = 7;
+
+/// Sizes in MiB, under a quota of 1,000 MiB.
+fn usage(total: u64, in_use: u64) -> Usage {
+    Usage { total: total * MIB, in_use: in_use * MIB, quota: Some(1_000 * MIB) }
+}
+
+fn quiet(usage: Usage) -> Conditions {
+    Conditions { usage, has_alarm: false, is_compacting: false }
+}
+
+/// The second, up to `limit`, at which a run is due.
+fn due_at(defrag: &mut Defrag, from: u64, limit: u64, conditions: Conditions) -> Option<u64> {
+    (from..=limit).find(|second| defrag.is_due(second * SECOND, conditions))
+}
+
+#[test]
+fn defragmentation_is_due_when_it_pays_and_at_once_near_the_quota() {
+    for (conditions, expected) in [
+        (quiet(usage(90, 1)), None),
+        (quiet(usage(700, 400)), None),
+        (quiet(usage(700, 380)), Some(5)),
+        (quiet(Usage { quota: None, ..usage(700, 380) }), Some(5)),
+        (quiet(usage(810, 700)), Some(5)),
+        (quiet(usage(950, 890)), Some(0)),
+        (quiet(usage(999, 970)), None),
+        (quiet(usage(870, 840)), None),
+        (Conditions { has_alarm: true, ..quiet(usage(870, 840)) }, Some(0)),
+        (Conditions { is_compacting: true, ..quiet(usage(950, 100)) }, Some(5)),
+        (Conditions { is_compacting: true, ..quiet(usage(700, 100)) }, None),
+    ] {
+        assert_eq!(due_at(&mut Defrag::default(), 0, 60, conditions), expected, "{conditions:?}");
+    }
+}
+
+#[test]
+fn only_an_urgent_run_follows_another_at_once() {
+    let mut defrag = Defrag::default();
+    defrag.begin(usage(700, 100), u64::MAX).unwrap();
+    assert!(!defrag.is_due(0, quiet(usage(950, 100))), "one is running");
+    defrag.finished(0, usage(100, 100));
+    assert_eq!(due_at(&mut defrag, 0, 1_000, quiet(usage(950, 100))), Some(0));
+    assert_eq!(due_at(&mut defrag, 0, 1_000, quiet(usage(700, 100))), Some(600));
+}
+
+#[test]
+fn runs_that_release_nothing_become_rare_until_more_is_free() {
+    let (mut defrag, stuck) = (Defrag::default(), usage(950, 850));
+    let (mut runs, mut now) = (0, 0);
+    while let Some(second) = due_at(&mut defrag, now, 3_600, quiet(stuck)) {
+        defrag.begin(stuck, u64::MAX).unwrap();
+        defrag.finished(second * SECOND, stuck);
+        (runs, now) = (runs + 1, second);
+    }
+    assert_eq!(runs, 11);
+    assert!(defrag.is_due(3_600 * SECOND, quiet(usage(950, 700))));
+}
+
+#[test]
+fn without_disk_space_for_a_copy_nothing_begins_and_attempts_back_off() {
+    let (mut defrag, full) = (Defrag::default(), usage(950, 500));
+    let refused = defrag.begin(full, 500 * MIB);
+    assert_eq!(refused, Err(DefragError::DiskSpace { free: 500 * MIB, needed: 516 * MIB }));
+    let delays: Vec<u64> = (0..11).map(|_| defrag.failed(0) / SECOND).collect();
+    assert_eq!(delays, [2, 4, 8, 16, 32, 64, 128, 256, 512, 600, 600]);
+    assert_eq!(due_at(&mut defrag, 0, 1_000, quiet(usage(950, 1))), Some(600));
+}
+
+/// The state after these requests at indexes 1, 2, ... A member's own requests have seen index 1.
+fn after(requests: &[(AlarmAction, Proposer)]) -> OwnAlarm {
+    let mut alarm = OwnAlarm::default();
+    for (index, &(action, proposer)) in (1..).zip(requests) {
+        alarm.applied(0, AlarmEvent { index, action, origin: Origin { proposer, applied: 1 } });
+    }
+    alarm
+}
+
+#[test]
+fn only_an_alarm_that_nobody_else_has_raised_is_cleared() {
+    for (requests, is_cleared) in [
+        (&[(Activate, Quota)][..], true),
+        (&[(Activate, FullDisk), (Activate, Quota)], true),
+        (&[(Activate, Api), (Deactivate, Api), (Activate, Quota)], true),
+        (&[(Activate, FullDisk)], false),
+        (&[(Activate, Api)], false),
+        (&[(Activate, Quota), (Activate, Api)], false),
+        (&[(Activate, Api), (Activate, Quota)], false),
+        (&[(Activate, Quota), (Deactivate, Api)], false),
+    ] {
+        assert_eq!(after(requests).may_disarm(SECOND, usage(850, 1)), is_cleared, "{requests:?}");
+    }
+    assert!(!after(&[(Activate, Quota)]).may_disarm(SECOND, usage(851, 1)), "the file is too large");
+    assert!(!after(&[(Activate, Quota)]).may_disarm(SECOND - 1, usage(1, 1)), "it was only just raised");
+}
+
+#[test]
+fn an_operators_alarm_that_was_cleared_by_a_late_request_is_raised_again() {
+    let race = [(Activate, Quota), (Activate, Api), (Deactivate, Quota)];
+    assert!(after(&race).must_rearm(0));
+    for settled in [(Activate, Api), (Deactivate, Api)] {
+        assert!(!after(&[&race[..], &[settled]].concat()).must_rearm(0));
+    }
+    assert!(!after(&[(Activate, Quota), (Deactivate, Quota)]).must_rearm(0));
+}
+
+#[test]
+fn the_record_is_valid_only_for_its_member_and_the_indexes_that_it_covers() {
+    let mut alarm = after(&[(Deactivate, Api), (Activate, Quota)]);
+    assert!(alarm.update_record(ID, 9) && !alarm.update_record(ID, 9));
+    for (id, applied, is_own) in
+        [(ID, 2, true), (ID, 9, true), (ID, 1, false), (ID, 10, false), (8, 9, false)]
+    {
+        let mut restarted = OwnAlarm::default();
+        restarted.reset(true);
+        restarted.restore(alarm.record().unwrap(), id, applied);
+        assert_eq!(restarted.may_disarm(0, usage(1, 1)), is_own, "member {id} at {applied}");
+    }
+}
+
+#[test]
+fn a_corrupt_or_missing_record_is_ignored() {
+    let (disk, config) = (MemDisk::new(), Config { data_dir: "/data".into(), ..Config::default() });
+    let record = Some(AlarmRecord { member_id: ID, since: 2, until: 9 });
+    let path = config.member_dir().join("mainstay/quota-alarm");
+    for offset in 0..99 {
+        AlarmRecord::store(record, &disk, &config).unwrap();
+        assert_eq!(AlarmRecord::load(&disk, &config).unwrap(), record);
+        let (file, mut byte) = (disk.open(&path, OpenMode::ReadWrite, 0).unwrap(), [0]);
+        file.read_exact_at(&mut byte, offset).unwrap();
+        file.write_all_at(&[byte[0] ^ 1], offset).unwrap();
+        assert_eq!(AlarmRecord::load(&disk, &config).unwrap(), None, "byte {offset}");
+    }
+    AlarmRecord::store(None, &disk, &config).unwrap();
+    assert!(disk.metadata(&path).unwrap().is_none());
+    assert_eq!(AlarmRecord::load(&disk, &config).unwrap(), None);
+}

@@ -1,0 +1,299 @@
+//! Members keep their databases below the quota, and clear only the alarms that they have raised themselves.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use api::ErrorCode;
+use api::etcdserverpb as pb;
+use client::{Client, Config, Context, Credentials, Error, Rpc, TlsSettings};
+use harness::{Authority, Binaries, Cluster, LOOPBACK, Options, PATIENCE, go_release, ours};
+use pb::alarm_request::AlarmAction;
+
+const QUOTA_BYTES: i64 = 6_000_000;
+const QUOTA: &str = "--quota-backend-bytes=6000000";
+const VALUE_BYTES: usize = 16_000;
+/// A member clears its alarm after one second, so one that is still active after this time is going to stay.
+const DISARM_WAIT: Duration = Duration::from_millis(2_500);
+const DISARMED: &str = "cleared this member's NOSPACE alarm";
+const COMPACTING: &str = "compacting the oldest history";
+
+/// A cluster with TLS on all ports and authentication enabled, and the root user's connection to each member.
+struct Secured {
+    clients: Vec<Client>,
+    runtime: tokio::runtime::Runtime,
+    cluster: Cluster,
+    flags: Vec<Vec<String>>,
+    config: Config,
+    scratch: tempfile::TempDir,
+}
+
+fn https(text: &str) -> String {
+    text.replace("http://", "https://")
+}
+
+fn tls_flags(cluster: &Cluster, i: usize, authority: &Authority) -> Vec<String> {
+    let (member, files) = (cluster.member(i), authority.sign(&format!("m{i}"), LOOPBACK));
+    let mut flags = cluster.flags(i);
+    for flag in ["listen-client-urls", "advertise-client-urls"] {
+        flags.push(format!("--{flag}={}", member.client_url()));
+    }
+    for flag in ["listen-peer-urls", "initial-advertise-peer-urls"] {
+        flags.push(format!("--{flag}={}", member.peer_url()));
+    }
+    for side in ["", "peer-"] {
+        flags
+            .extend([format!("--{side}cert-file={}", files.cert), format!("--{side}key-file={}", files.key)]);
+    }
+    flags.extend([format!("--peer-trusted-ca-file={}", authority.cert()), "--peer-client-cert-auth".into()]);
+    flags.iter().map(|flag| https(flag)).collect()
+}
+
+fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    let deadline = Instant::now() + PATIENCE;
+    while !holds() {
+        assert!(Instant::now() < deadline, "not within {PATIENCE:?}: {what}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+impl Secured {
+    fn start(releases: &[&Binaries], flags: &[&str]) -> Secured {
+        let scratch = tempfile::tempdir().expect("scratch is writable");
+        let authority = Authority::new(scratch.path(), "ca");
+        let cluster =
+            Cluster::place(releases, scratch.path(), &[&[QUOTA, "--bcrypt-cost=4"], flags].concat());
+        let flags = (0..cluster.len()).map(|i| tls_flags(&cluster, i, &authority)).collect();
+        let tls = Some(TlsSettings { ca: Some(authority.cert().into()), ..TlsSettings::default() });
+        let config = Config { tls, ..Config::default() };
+        let mut this =
+            Secured { clients: Vec::new(), runtime: e2e::rpc::runtime(), cluster, flags, config, scratch };
+        this.restart(releases, &[]);
+        let (name, password) = ("root".to_owned(), "secret".to_owned());
+        this.ok(
+            0,
+            pb::AuthUserAddRequest { name: name.clone(), password: password.clone(), ..Default::default() },
+        );
+        this.ok(0, pb::AuthUserGrantRoleRequest { user: name.clone(), role: name.clone() });
+        this.ok(0, pb::AuthEnableRequest {});
+        this.config.credentials = Some(Credentials::Password { name, password });
+        this.connect();
+        this
+    }
+
+    /// Stops all members and starts these releases in their place. Only Mainstay's get the additional flags.
+    fn restart(&mut self, releases: &[&Binaries], additional: &[&str]) {
+        for i in 0..releases.len() {
+            if self.cluster.member(i).is_running() {
+                self.cluster.member_mut(i).kill();
+            }
+        }
+        for (i, binaries) in releases.iter().enumerate() {
+            let mut flags = self.flags[i].clone();
+            if binaries.etcd == ours().etcd {
+                flags.extend(additional.iter().map(ToString::to_string));
+            }
+            self.cluster.member_mut(i).swap(binaries, Options { flags, ..Options::default() });
+            self.cluster.member_mut(i).launch();
+        }
+        self.connect();
+    }
+
+    /// Waits until every member serves requests through the raft log.
+    fn connect(&mut self) {
+        self.clients.clear();
+        for i in 0..self.cluster.len() {
+            let endpoints = vec![https(&self.cluster.member(i).client_url())];
+            until("the member serves", || {
+                let config = Config { endpoints: endpoints.clone(), ..self.config.clone() };
+                let Ok(client) = self.runtime.block_on(Client::connect(config)) else { return false };
+                let listed =
+                    client.call(pb::AlarmRequest::default(), Context::timeout(Duration::from_secs(2)));
+                let serves = self.runtime.block_on(listed).is_ok();
+                self.clients.extend(serves.then_some(client));
+                serves
+            });
+        }
+    }
+
+    fn call<R: Rpc>(&self, i: usize, request: R) -> Result<R::Response, Error> {
+        self.runtime.block_on(self.clients[i].call(request, Context::timeout(PATIENCE)))
+    }
+
+    fn ok<R: Rpc>(&self, i: usize, request: R) -> R::Response {
+        self.call(i, request).expect("the request succeeds")
+    }
+
+    /// Returns false if the write is rejected for lack of space. Other failures, as during an election, are retried.
+    fn put(&self, i: usize, key: usize, bytes: usize) -> bool {
+        let put = pb::PutRequest {
+            key: format!("k{key}").into(),
+            value: vec![7; bytes].into(),
+            ..Default::default()
+        };
+        let mut is_accepted = false;
+        until("a write is accepted or rejected", || {
+            let result = self.call(i, put.clone());
+            is_accepted = result.is_ok();
+            result.err().is_none_or(|error| error.is(ErrorCode::NoSpace))
+        });
+        is_accepted
+    }
+
+    fn status(&self, i: usize) -> pb::StatusResponse {
+        self.ok(i, pb::StatusRequest {})
+    }
+
+    fn header(&self, i: usize) -> pb::ResponseHeader {
+        self.status(i).header.expect("a header")
+    }
+
+    fn alarms(&self) -> BTreeSet<u64> {
+        let alarms =
+            self.call(0, pb::AlarmRequest::default()).or_else(|_| self.call(0, pb::AlarmRequest::default()));
+        alarms.expect("alarms are listed").alarms.iter().map(|alarm| alarm.member_id).collect()
+    }
+
+    fn alarm(&self, action: AlarmAction, member_id: u64) {
+        self.ok(
+            0,
+            pb::AlarmRequest { action: action.into(), member_id, alarm: pb::AlarmType::Nospace.into() },
+        );
+    }
+
+    /// Writes to `keys` keys in turn until every member has raised its alarm.
+    fn exhaust_quota(&self, keys: usize) {
+        let rejected = (0..200).find(|nth| !self.put(0, nth % keys, 100_000));
+        assert!(rejected.is_some(), "20 MB fit into the quota");
+        for i in 0..self.cluster.len() {
+            until("the member raises its alarm", || {
+                assert!(!self.put(i, 0, 1_400_000));
+                self.alarms().contains(&self.header(i).member_id)
+            });
+        }
+    }
+
+    fn compact(&self) {
+        self.ok(0, pb::CompactionRequest { revision: self.header(0).revision, physical: false });
+    }
+
+    fn is_readable(&self, revision: i64) -> bool {
+        match self.call(0, pb::RangeRequest { key: "k0".into(), revision, ..Default::default() }) {
+            Err(error) if error.is(ErrorCode::Compacted) => false,
+            result => result.map(|_| true).expect("the revision is read"),
+        }
+    }
+
+    fn has_logged(&self, i: usize, message: &str) -> bool {
+        self.cluster.member(i).log().contains(message)
+    }
+
+    fn assert_alarm_stays_after_defragmentation(&self) {
+        until("the file shrinks", || self.status(0).db_size < QUOTA_BYTES / 2);
+        std::thread::sleep(DISARM_WAIT);
+        assert!(!self.put(0, 0, 1), "the alarm was cleared");
+    }
+
+    fn record(&self) -> PathBuf {
+        self.scratch.path().join("m0/member/mainstay/quota-alarm")
+    }
+}
+
+#[test]
+fn writes_resume_once_a_late_compaction_has_freed_space() {
+    let ours = ours();
+    let secured = Secured::start(&[&ours; 3], &[]);
+    secured.exhaust_quota(4);
+    assert!(secured.is_readable(2), "history was compacted without --autopilot");
+    secured.compact();
+    until("all alarms are cleared", || secured.alarms().is_empty());
+    for i in 0..3 {
+        assert!(secured.put(i, i, VALUE_BYTES));
+        assert!(
+            secured.has_logged(i, "starting automatic defragmentation") && secured.has_logged(i, DISARMED)
+        );
+    }
+}
+
+#[test]
+fn with_autopilot_no_overwrite_is_rejected_and_recent_history_stays() {
+    let ours = ours();
+    let secured = Secured::start(&[&ours; 3], &["--autopilot"]);
+    for nth in 0..2 * QUOTA_BYTES as usize / VALUE_BYTES {
+        assert!(secured.put(nth % 3, nth % 20, VALUE_BYTES), "write {nth} was rejected");
+        std::thread::sleep(Duration::from_millis(8));
+    }
+    assert!(!secured.is_readable(2));
+    assert!(secured.is_readable(secured.header(0).revision - QUOTA_BYTES / 3 / VALUE_BYTES as i64));
+    assert!((0..3).any(|i| secured.has_logged(i, COMPACTING)));
+}
+
+/// Nothing compacts during the alarm, as in Kubernetes.
+#[test]
+fn autopilot_frees_a_full_cluster_and_leaves_the_alarm_of_an_upstream_member() {
+    let (Some(upstream), ours) = (go_release("3.7"), ours()) else { return };
+    let releases = [&upstream, &ours, &ours];
+    let mut secured = Secured::start(&releases, &[]);
+    secured.exhaust_quota(4);
+    let upstream_id = secured.header(0).member_id;
+    secured.restart(&releases, &["--autopilot"]);
+    until("only the upstream member's alarm is left", || secured.alarms() == [upstream_id].into());
+    assert!(!secured.put(1, 0, 1));
+    until("the upstream member has compacted", || {
+        secured.ok(0, pb::DefragmentRequest {});
+        secured.status(0).db_size < QUOTA_BYTES * 9 / 10
+    });
+    secured.alarm(AlarmAction::Deactivate, upstream_id);
+    assert!((0..3).all(|i| secured.put(i, i, VALUE_BYTES)));
+}
+
+#[test]
+fn an_alarm_that_an_operator_raises_during_the_members_own_stays() {
+    let ours = ours();
+    let mut secured = Secured::start(&[&ours], &[]);
+    secured.exhaust_quota(1);
+    secured.alarm(AlarmAction::Activate, secured.header(0).member_id);
+    secured.restart(&[&ours], &[]);
+    secured.compact();
+    secured.assert_alarm_stays_after_defragmentation();
+}
+
+#[test]
+fn an_alarm_stays_after_upstream_has_used_the_directory() {
+    let (Some(upstream), ours) = (go_release("3.7"), ours()) else { return };
+    let mut secured = Secured::start(&[&ours], &[]);
+    secured.exhaust_quota(1);
+    until("the alarm is recorded", || secured.record().exists());
+    secured.restart(&[&upstream], &[]);
+    secured.cluster.member_mut(0).stop();
+    secured.restart(&[&ours], &[]);
+    secured.compact();
+    secured.assert_alarm_stays_after_defragmentation();
+}
+
+#[test]
+fn autopilot_keeps_history_that_is_too_young_or_frees_too_little() {
+    let ours = ours();
+    let mut secured = Secured::start(&[&ours], &[]);
+    assert!((0..3).all(|_| secured.put(0, 0, VALUE_BYTES)));
+    secured.exhaust_quota(usize::MAX);
+    secured.restart(&[&ours], &["--autopilot"]);
+    let warnings = |secured: &Secured| secured.cluster.member(0).log().matches("cannot free enough").count();
+    until("the member warns", || warnings(&secured) == 1);
+    assert!(secured.is_readable(2));
+
+    secured.restart(&[&ours], &["--autopilot", "--autopilot-min-history=1h"]);
+    secured.ok(0, pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false });
+    until("the member warns again", || warnings(&secured) == 2);
+    std::thread::sleep(DISARM_WAIT);
+    assert!(secured.is_readable(2));
+
+    let port = harness::free_port();
+    let listen = format!("--listen-metrics-urls=http://127.0.0.1:{port}");
+    secured.restart(&[&ours], &["--autopilot", "--autopilot-min-history=1s", &listen]);
+    until("writes resume", || secured.put(0, 0, 1));
+    let (_, page) = secured.cluster.member(0).http_on(port, "/metrics").expect("metrics are served");
+    for action in ["compactions", "disarms"] {
+        assert!(page.contains(&format!("\nmainstay_auto_{action}_total ")), "{action}");
+    }
+}
