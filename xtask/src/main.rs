@@ -8,6 +8,7 @@
 mod dist;
 mod fuzz;
 mod peers;
+mod recipes;
 mod shell;
 mod test;
 mod tidy;
@@ -28,6 +29,7 @@ usage: cargo xtask VERB
   test --list      list the crates and their suites
   tidy [--record]  check the project's rules for crate dependencies, file headers, sizes and wording;
                    --record lowers the recorded sizes
+  recipes          follow the recipes of CONTRIBUTING.md in a copy of the tree, and check their results
   codegen          generate crates/api/src/gen from crates/api/proto
   codegen FOLDER   generate crates/etcdutl/src/inspect/kubernetes.txt, the fields of Kubernetes objects, from a
                    directory with checkouts of api, apimachinery, apiextensions-apiserver and kube-aggregator
@@ -50,6 +52,7 @@ fn main() -> ExitCode {
         ("test", arguments) => test::run(arguments),
         ("tidy", []) => tidy::run(false),
         ("tidy", [flag]) if flag == "--record" => tidy::run(true),
+        ("recipes", []) => recipes::run(),
         ("codegen", []) => Cmd::cargo(["run", "--package", "codegen"]).run(),
         ("codegen", [folder]) => Cmd::cargo(["run", "--package", "codegen", "--", folder.as_str()]).run(),
         ("peers", versions) => peers::run(versions),
