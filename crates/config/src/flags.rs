@@ -187,8 +187,9 @@ const GENERAL: &[Flag] = &[
     Flag { name: "version", yaml: None, kind: Kind::Bool, default: "false", shown: "", help: "" },
 ];
 
+/// The flags that upstream etcd does not have.
 #[rustfmt::skip]
-pub(super) const OWN: &[Flag] = &[
+pub const OWN: &[Flag] = &[
     Flag { name: "emulated-version", yaml: Some("emulated-version"), kind: Kind::Choice(&["3.5", "3.6", "3.7"]), default: "3.7", shown: "'3.7'", help: "The etcd release to emulate in protocols, reported version and storage format, so that you can roll back to its binaries on the same data directory. Also takes effect with --config-file." },
     Flag { name: "autopilot", yaml: Some("autopilot"), kind: Kind::Bool, default: "false", shown: "'false'", help: "Let the cluster manage itself: admit members that join, replace members that have lost their data, and compact history near the quota. Do not use it if kubeadm or an operator manages the members." },
     Flag { name: "autopilot-allow-insecure", yaml: Some("autopilot-allow-insecure"), kind: Kind::Bool, default: "false", shown: "'false'", help: "Accept joins and replacements without a verified peer client certificate. Anybody who reaches the peer port can then join and read all data." },
@@ -199,6 +200,8 @@ pub(super) const OWN: &[Flag] = &[
     Flag { name: "auto-disarm", yaml: Some("auto-disarm"), kind: Kind::Bool, default: "true", shown: "'true'", help: "Clear a NOSPACE alarm that this member raised for its quota, once the database is well below the quota." },
     Flag { name: "autopilot-compaction", yaml: Some("autopilot-compaction"), kind: Kind::Bool, default: "true", shown: "'true'", help: "With --autopilot, compact the oldest history when the database nears the quota." },
     Flag { name: "autopilot-min-history", yaml: Some("autopilot-min-history"), kind: Kind::Duration, default: "0s", shown: "'0s'", help: "History younger than this is never compacted by --autopilot, even if writes are then rejected." },
+    Flag { name: "database-checksums", yaml: Some("database-checksums"), kind: Kind::Bool, default: "true", shown: "'true'", help: "Keep a checksum for each page of the database, and verify data before it is served, copied or sent." },
+    Flag { name: "scrub-interval", yaml: Some("scrub-interval"), kind: Kind::Duration, default: "24h0m0s", shown: "'24h'", help: "Interval at which the database, the WAL and the snapshot files are read again to detect corruption (0 disables this)." },
 ];
 
 #[rustfmt::skip]

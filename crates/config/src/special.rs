@@ -19,6 +19,9 @@ pub struct Special {
     pub downgrade_check: Duration,
     pub corrupt_check: Duration,
     pub compact_hash_check: Duration,
+    pub database_checksums: bool,
+    /// Zero turns the scrubber off.
+    pub scrub_interval: Duration,
     /// The database is defragmented at start if that frees at least this many bytes; 0 for never.
     pub bootstrap_defrag_bytes: u64,
 }
@@ -37,6 +40,8 @@ impl Special {
             downgrade_check: raw.duration("downgrade-check-time"),
             corrupt_check: raw.duration("corrupt-check-time"),
             compact_hash_check: raw.duration("compact-hash-check-time"),
+            database_checksums: raw.is_on("database-checksums"),
+            scrub_interval: raw.duration("scrub-interval"),
             bootstrap_defrag_bytes: raw.uint("bootstrap-defrag-threshold-megabytes").saturating_mul(1 << 20),
         }
     }

@@ -56,7 +56,7 @@ use crate::mail::{Mail, MemberInput};
 use crate::member::handle::{Parts, Shared, State, now_since};
 use crate::member::lane::Lane;
 use crate::member::lines::{raft_level, say_defragmented, say_defragmenting, say_recovered, size_fields};
-use crate::member::{commit, corruption, forward, log, room, versions};
+use crate::member::{checksums, commit, corruption, forward, log, room, versions};
 use crate::v3rpc::Thread;
 pub(crate) use descriptors::raise_limit;
 use initial::Initial;
@@ -148,9 +148,10 @@ fn start(config: &Config, logger: &Logger, signals: &Early) -> Result<ExitCode, 
     if let Some(info) = &listeners.client_tls {
         tls::say_starting("starting with client TLS", info, config, logger);
     }
+    let local = tokio::task::LocalSet::new();
+    local.spawn_local(chores::scrub::run(shared.clone(), lanes.wal.end()));
     let threads = spawn_lanes(&shared, lanes);
     let runtime = runtime::of_one_thread()?;
-    let local = tokio::task::LocalSet::new();
     let code = local.block_on(&runtime, serve(shared.clone(), listeners, signals));
     for thread in threads {
         if thread.join().is_err() {
@@ -226,6 +227,7 @@ fn open(
     if let Some(repaired) = &recovered.report.log_repaired {
         repair::say(repaired, logger);
     }
+    checksums::log_opened(logger, &mut recovered.db);
     defragment_at_start(config, logger, &core.db_path(), &mut recovered)?;
     let report = &recovered.report;
     lines::say_bootstrap(logger, core.db_path().display().to_string(), began.elapsed(), report);
@@ -579,6 +581,7 @@ fn core_config(config: &Config) -> Result<etcdserver::Config, String> {
         quota_bytes: config.quota.map_or(-1, |quota| quota as i64),
         bcrypt_cost: lines::bcrypt_cost(config),
         fast_lease_keep_alive: config.gate("FastLeaseKeepAlive"),
+        checksums: config.special.database_checksums,
         seed: u64::from_le_bytes(seed),
     })
 }

@@ -142,7 +142,7 @@ pub fn create(disk: &Arc<dyn Disk>, config: &Config, options: &StorageOptions) -
         }
     };
     let cleaned = prepare_directories(&**disk, config)?;
-    let (db, keys) = open_and_read(disk, &config.db_path(), &options.db)?;
+    let (mut db, keys) = open_member_database(disk, config, &options.db)?;
     let (store, restored) = Store::restore_with(db.reader().view(), keys)?;
     if restored.consistent_index > 0 {
         return Err(Error::DatabaseWithoutLog {
@@ -154,6 +154,7 @@ pub fn create(disk: &Arc<dyn Disk>, config: &Config, options: &StorageOptions) -
     if let Some(path) = snapshot_file_after(&**disk, config, 0)? {
         return Err(Error::SnapshotWithoutLog { path, wal_dir: config.wal_path() });
     }
+    db.save_checksums()?;
     let (wal, entries, hard_state) = founding.create_log(disk, config, options.wal)?;
     let start = Start {
         id: founding.local_id,
@@ -199,7 +200,7 @@ fn read_directory(
     second_wal::check(&**disk, config)?;
     let survey = wal::survey(&**disk, &config.wal_path())?;
     let records = &survey.snapshots;
-    let (db, keys) = open_database(disk, config, options, &survey, report)?;
+    let (mut db, keys) = open_database(disk, config, options, &survey, report)?;
     let (mut store, restored) = Store::restore_with(db.reader().view(), keys)?;
     report.consistent_index = restored.consistent_index;
     report.current_revision = restored.current_revision;
@@ -246,6 +247,8 @@ fn read_directory(
     }
     let start = start_of(&store, &cluster, &from, replay, restored.consistent_index)?;
     report.commit_index = start.hard_state.commit().max(start.applied);
+    // Only now, so that a start that fails leaves the checksums of the previous database.
+    db.save_checksums()?;
     let report = Report::default();
     Ok(Recovered { wal, db, store, attachments: restored.attachments, cluster, start, report })
 }
@@ -322,7 +325,7 @@ fn open_database(
     if is_lost && newest == 0 && !rebuild::has_intact_end(&**disk, config, survey)? {
         return Err(Error::DatabaseMissing(path));
     }
-    let (db, keys) = open_and_read(disk, &path, &options.db)?;
+    let (db, keys) = open_member_database(disk, config, &options.db)?;
     let consistent = consistent_index(&db)?;
     if is_lost && newest == 0 {
         report.warnings.push(rebuild::warning(config));
@@ -345,12 +348,22 @@ fn open_database(
     db.close()?;
     disk.rename(&replacement, &path)?;
     disk.sync_dir(&config.snap_dir())?;
-    let (db, keys) = open_and_read(disk, &path, &options.db)?;
+    let (db, keys) = open_member_database(disk, config, &options.db)?;
     let consistent = consistent_index(&db)?;
     if consistent < newest {
         return Err(Error::SnapshotMismatch { path, consistent, snapshot: newest });
     }
     Ok((db, keys))
+}
+
+/// Opens the member's own database, verifies it against its checksums, and reads its keys.
+pub(crate) fn open_member_database(
+    disk: &Arc<dyn Disk>,
+    config: &Config,
+    options: &bolt::Options,
+) -> Result<(Db, KeyReader), bolt::Error> {
+    let checksums = config.checksums.then(|| config.derived_dir());
+    open_and_read(disk, &config.db_path(), &bolt::Options { checksums, ..options.clone() })
 }
 
 /// Opens a database and reads its keys in the same pass.

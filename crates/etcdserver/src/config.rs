@@ -68,6 +68,8 @@ pub struct Config {
     /// Whether a known lease is renewed without waiting for the applied index to reach the committed index
     /// (feature gate FastLeaseKeepAlive).
     pub fast_lease_keep_alive: bool,
+    /// Whether the pages of the database have checksums.
+    pub checksums: bool,
     /// Seed of every pseudo-random choice that this member's lanes make.
     pub seed: u64,
 }
@@ -101,6 +103,7 @@ impl Default for Config {
             quota_bytes: 0,
             bcrypt_cost: 10,
             fast_lease_keep_alive: true,
+            checksums: true,
             seed: 0,
         }
     }
@@ -135,6 +138,11 @@ impl Config {
     /// Where the log is.
     pub fn wal_path(&self) -> PathBuf {
         self.wal_dir.clone().unwrap_or_else(|| self.member_dir().join("wal"))
+    }
+
+    /// Where the files are that only Mainstay uses.
+    pub fn derived_dir(&self) -> PathBuf {
+        self.member_dir().join("mainstay")
     }
 
     /// The database file.

@@ -24,7 +24,7 @@ use mvcc::{KeyReader, Store};
 
 use crate::Config;
 use crate::apply::{Applier, Settings};
-use crate::bootstrap::{Error, open_and_read, reconcile};
+use crate::bootstrap::{Error, open_member_database, reconcile};
 use crate::effect::LeaseChange;
 use crate::membership::Cluster;
 
@@ -84,8 +84,9 @@ pub fn open(
     snapshot: &raftpb::Snapshot,
     before: &Cluster,
 ) -> Result<(Db, Installed), Error> {
-    let (db, keys) = open_and_read(disk, &config.db_path(), options)?;
+    let (mut db, keys) = open_member_database(disk, config, options)?;
     let (applier, leases) = rebuild(db.reader().view(), keys, config, before, snapshot)?;
+    db.save_checksums()?;
     let sizes = db.sizes();
     Ok((db, Installed { applier, leases, sizes }))
 }

@@ -28,6 +28,7 @@ pub mod raft;
 pub mod read;
 pub mod remedy;
 pub mod repair;
+pub mod scrub;
 pub mod side;
 pub mod snapshot;
 pub mod space;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use cli::progress::Progress;
 use cli::{Exit, Outcome, out};
 
-use crate::database::{disk, is_in_use, open};
+use crate::database::{disk, is_in_use, open_member};
 use crate::target::failed;
 
 /// A member warns of directories that others may read.
@@ -21,9 +21,9 @@ const LOCK_WAIT: Duration = Duration::from_secs(1);
 /// # Errors
 /// The member runs, there is no such directory, the copy is there already, or the disk refuses.
 pub fn copy_member(from: &Path, wal: Option<&Path>, to: &Path, to_wal: Option<&Path>) -> Outcome {
-    let db = from.join("member/snap/db");
+    let config = etcdserver::Config { data_dir: from.to_owned(), ..etcdserver::Config::default() };
     // The lock is held during the copy, so that nobody can start the member meanwhile.
-    let held = open(&db, true, LOCK_WAIT).map_err(|exit| {
+    let held = open_member(&config, true, LOCK_WAIT).map_err(|exit| {
         let hint = if is_in_use(&exit) { "; a running member is saved by etcdctl backup FOLDER" } else { "" };
         Exit::error(format!("{}{hint}", exit.message.unwrap_or_default()))
     })?;

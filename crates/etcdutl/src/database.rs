@@ -8,8 +8,10 @@ use bolt::{Db, Options};
 use cli::{Exit, err};
 use disk::Disk;
 use disk::os::OsDisk;
+use etcdserver::Config;
 use gotext::quantity;
 
+use crate::ownership::{Owner, set_owner_recursively};
 use crate::target::failed;
 
 /// Time between two attempts to take the lock.
@@ -58,12 +60,37 @@ fn announce_wait(path: &Path, wait: Duration) {
 
 /// Opens an existing file, and waits for its lock at most `wait`. Zero means forever.
 pub(crate) fn open(path: &Path, read_only: bool, wait: Duration) -> Result<Db, Exit> {
+    open_with(path, &Options { read_only, ..Options::default() }, wait)
+}
+
+/// [`open`] for the database of a member. If that has checksums, it is verified against them, and they are kept up to
+/// date.
+pub(crate) fn open_member(config: &Config, read_only: bool, wait: Duration) -> Result<Db, Exit> {
+    let checksums = Some(config.derived_dir()).filter(|dir| dir.exists());
+    open_with(&config.db_path(), &Options { read_only, checksums, ..Options::default() }, wait)
+}
+
+/// Closes what [`open_member`] has opened for writing.
+pub(crate) fn close_member(config: &Config, mut db: Db) -> Result<(), Exit> {
+    db.save_checksums().map_err(Exit::error)?;
+    let dir = config.derived_dir();
+    if let Some(error) = db.take_checksum_error() {
+        err(&format!(
+            "The checksums were not updated ({error}). The member rebuilds them at its next start.\n"
+        ));
+    } else if dir.exists() {
+        let owned = Owner::of(&dir).and_then(|owner| set_owner_recursively(&dir, owner));
+        owned.map_err(|error| failed("chown", &dir, &error))?;
+    }
+    db.close().map_err(Exit::error)
+}
+
+fn open_with(path: &Path, options: &Options, wait: Duration) -> Result<Db, Exit> {
     exists(path)?;
     let started = Instant::now();
     let mut is_announced = false;
     loop {
-        let options = Options { read_only, ..Options::default() };
-        match Db::open(&disk(), path, options) {
+        match Db::open(&disk(), path, options.clone()) {
             Err(bolt::Error::Locked { .. }) if wait.is_zero() || started.elapsed() < wait => {
                 if !std::mem::replace(&mut is_announced, true) {
                     announce_wait(path, wait);

@@ -8,7 +8,7 @@
 //! What it must not know: what an entry means, the database, peers, what time it is.
 //!
 //! Reading order: `record.rs`, `encoder.rs`, `decoder.rs` (bytes only, the rules for torn writes), `reader.rs`,
-//! `segment.rs`, `ahead.rs`, `wal.rs`, `open.rs`, `repair.rs`; then `snap.rs`, `verify.rs`, `salvage.rs`.
+//! `segment.rs`, `ahead.rs`, `wal.rs`, `open.rs`, `repair.rs`; then `snap.rs`, `verify.rs`, `scrub.rs`, `salvage.rs`.
 
 mod ahead;
 pub mod decoder;
@@ -19,6 +19,7 @@ mod reader;
 pub mod record;
 mod repair;
 pub mod salvage;
+pub mod scrub;
 pub mod segment;
 pub mod snap;
 mod verify;

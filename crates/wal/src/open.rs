@@ -13,6 +13,7 @@ use crate::ahead::{Ahead, Tail, prepared_path};
 use crate::encoder::Encoder;
 use crate::reader::{LogReader, Source, open_sources};
 use crate::record::{Kind, Record};
+use crate::scrub::{End, LogEnd};
 use crate::segment;
 use crate::wal::Segment;
 use crate::{Error, Options, Repair, Result, Wal, repair};
@@ -353,6 +354,7 @@ impl Wal {
         let mut replay = outcome.collector.replay;
         replay.repaired = repaired;
         let mut wal = Wal {
+            end: LogEnd::new(End { sequence: state.sequence, offset: outcome.end }),
             ahead: Ahead::new(Arc::clone(disk), dir.to_path_buf(), options.segment_bytes, state),
             disk: Arc::clone(disk),
             dir: dir.to_path_buf(),

@@ -95,6 +95,14 @@ pub(crate) fn needed(dir: &Path, names: &[SegmentName], index: u64) -> Result<Ve
     Ok(names.to_vec())
 }
 
+/// Whether a start at this snapshot index needs neither the segment nor any before it.
+///
+/// # Errors
+/// The directory cannot be listed.
+pub fn is_obsolete(disk: &dyn Disk, dir: &Path, name: SegmentName, index: u64) -> Result<bool> {
+    Ok(list(disk, dir)?.iter().any(|later| later.sequence > name.sequence && later.index <= index))
+}
+
 /// Checks that no segment is missing in the middle.
 pub(crate) fn contiguous(dir: &Path, names: &[SegmentName]) -> Result<()> {
     for pair in names.windows(2) {

@@ -29,6 +29,7 @@ use disk::{Disk, File, OpenMode};
 use crate::ahead::{Ahead, PrepareJob, Tail, prepared_path};
 use crate::encoder::Encoder;
 use crate::record::{self, Kind};
+use crate::scrub::{End, LogEnd};
 use crate::segment::{self, DIR_MODE, FILE_MODE, SegmentName};
 use crate::{Error, Result};
 use planted::Fault;
@@ -109,6 +110,7 @@ pub struct Wal {
     pub(crate) hard_state: HardState,
     pub(crate) buffer: Vec<u8>,
     pub(crate) ahead: Arc<Ahead>,
+    pub(crate) end: LogEnd,
 }
 
 impl Wal {
@@ -188,6 +190,7 @@ impl Wal {
             newest_snapshot: 0,
             hard_state: *hard_state,
             buffer: Vec::new(),
+            end: LogEnd::new(End { sequence: first.sequence, offset }),
         })
     }
 
@@ -215,6 +218,11 @@ impl Wal {
     /// Where the next record goes in the last segment.
     pub fn offset(&self) -> u64 {
         self.offset
+    }
+
+    /// A handle that follows the end of the log, for [`crate::scrub::Scrub`].
+    pub fn end(&self) -> LogEnd {
+        self.end.clone()
     }
 
     /// Names of the segments held open, oldest first.
@@ -339,6 +347,7 @@ impl Wal {
         self.ahead.written(end);
         self.is_fresh = false;
         self.offset = end;
+        self.end.set(End { sequence: self.tail().name.sequence, offset: end });
         self.encoder = encoder;
         Ok(())
     }
@@ -439,6 +448,7 @@ impl Wal {
         self.segments.push(Segment { name, file: next.file });
         self.encoder = encoder;
         self.offset = header.len() as u64;
+        self.end.set(End { sequence: name.sequence, offset: self.offset });
         self.reserved = self.options.segment_bytes.max(self.offset);
         self.is_fresh = true;
         Ok(())

@@ -287,7 +287,9 @@ fn a_failed_sync_ends_the_process() {
     let rows = every(Class::Sync, ErrorKind::Other, false);
     show(&rows);
     for row in &rows {
-        assert!(row.ended.is_some(), "the process went on after a failed {}", row.what);
+        // The checksum files are derived data, and are written again.
+        let is_derived = row.what.contains("/member/mainstay");
+        assert!(row.ended.is_some() != is_derived, "after a failed {}: {:?}", row.what, row.ended);
     }
 }
 

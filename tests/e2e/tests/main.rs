@@ -8,6 +8,7 @@
 mod addresses;
 mod backup;
 mod calls;
+mod checksums;
 mod clients;
 mod cluster;
 mod cluster_guards;

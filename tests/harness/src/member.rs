@@ -190,7 +190,8 @@ impl Member {
         &self.data_dir
     }
 
-    /// Changes the last byte of a stored value, wherever the database of a stopped member holds it.
+    /// Changes the last byte of a stored value, wherever the database of a stopped member holds it. The checksums are
+    /// removed, so that only a comparison with other members can detect the change.
     pub fn alter_stored(&self, value: &str) {
         assert!(self.child.is_none(), "a running process has its file mapped");
         let path = self.data_dir.join("member/snap/db");
@@ -202,6 +203,12 @@ impl Member {
             bytes[at + value.len() - 1] ^= 1;
         }
         std::fs::write(&path, bytes).expect("the database can be written");
+        for name in ["checksums.0", "checksums.1"] {
+            let path = self.data_dir.join("member/mainstay").join(name);
+            if path.exists() {
+                std::fs::remove_file(path).expect("the checksums can be removed");
+            }
+        }
     }
 
     /// The programs it was started with.

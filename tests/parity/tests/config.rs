@@ -25,8 +25,8 @@ const ON_PURPOSE: &[(&str, &str, &str)] = &[
 ];
 const IS_ANOTHER_FIELD: &str =
     "etcd has a field of another type that is called CORS; who writes so means `cors`";
-/// Values that only ours prints.
-const ONLY_OURS: &[&str] = &["discovery-fallback", "emulated-version"];
+/// A value that only ours prints, besides those of its own flags.
+const ONLY_OURS: &str = "discovery-fallback";
 /// Flags that have no effect without another one.
 const TOGETHER: &[(&str, &str, &str)] = &[
     ("listen-client-urls", "advertise-client-urls", "http://127.0.0.1:1"),
@@ -50,6 +50,10 @@ enum Taken {
     Config(Value),
     /// The exit code, and the error where both programs use the same words for it.
     Refused(i32, String),
+}
+
+fn is_own_flag(name: &str) -> bool {
+    flags::OWN.iter().any(|flag| flag.name == name)
 }
 
 /// Values to try on the command line and in variables.
@@ -445,7 +449,7 @@ fn difference(theirs: &Taken, ours: &Taken) -> Option<String> {
         return (theirs != ours).then(|| format!("Go: {}, ours: {}", short(theirs), short(ours)));
     };
     let (theirs, ours) = (theirs.as_object().expect("an object"), ours.as_object().expect("an object"));
-    let names = theirs.keys().chain(ours.keys()).filter(|name| !ONLY_OURS.contains(&name.as_str()));
+    let names = theirs.keys().chain(ours.keys()).filter(|name| *name != ONLY_OURS && !is_own_flag(name));
     names
         .filter(|name| theirs.get(*name) != ours.get(*name))
         .map(|name| format!("{name}: Go {:?}, ours {:?}", theirs.get(name), ours.get(name)))
@@ -474,7 +478,7 @@ fn every_flag_is_taken_as_by_etcd() {
     let Some(theirs) = reference() else { return };
     let ours = ours().etcd;
     let rows = flags::SECTIONS.iter().flat_map(|(_, flags)| flags.iter()).chain(flags::FILE_ONLY);
-    let rows = rows.filter(|flag| !ONLY_OURS.contains(&flag.name) || flag.name == "discovery-fallback");
+    let rows = rows.filter(|flag| !is_own_flag(flag.name));
     let cases: Vec<Case> = rows.flat_map(cases_of).chain(files()).collect();
     let next = AtomicUsize::new(0);
     let work = || {

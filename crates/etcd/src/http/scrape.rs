@@ -25,6 +25,7 @@ pub(crate) fn page(shared: &Shared) -> Page {
     health(&mut page, shared);
     certificates(&mut page, &shared.config);
     shared.metrics.peers.put(&mut page, &api::ids::hex(shared.member_id).to_string());
+    shared.metrics.scrub.put(&mut page);
     process(&mut page);
     never(&mut page);
     page
@@ -59,6 +60,9 @@ fn identity(page: &mut Page, shared: &Shared, state: &State) {
         page.value("mainstay_auto_compaction_enabled", 1.0);
     }
     shared.metrics.space.put(page);
+    if !state.store.view.file().checksums_trusted() {
+        page.value("mainstay_checksums_untrusted", 1.0);
+    }
     for alarm in state.store.alarms.list(alarm::NONE) {
         let kind = match alarm.alarm {
             alarm::NOSPACE => "NOSPACE",

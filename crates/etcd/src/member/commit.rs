@@ -15,6 +15,7 @@ use telemetry::metrics::Gauge;
 use tokio::sync::oneshot;
 
 use crate::mail::MemberInput;
+use crate::member::checksums;
 use crate::member::handle::Shared;
 use crate::member::lines::{fields_of_end, say_defragmented, say_defragmenting};
 
@@ -215,9 +216,10 @@ impl Committer {
             }
             Err(error) => Err(error),
         };
-        let (db, installed) = taken.unwrap_or_else(|error| {
+        let (mut db, installed) = taken.unwrap_or_else(|error| {
             shared.logger.fatal("failed to open snapshot backend", &[("error", error.to_string().into())])
         });
+        checksums::log_opened(&shared.logger, &mut db);
         let (reader, sizes) = (db.reader(), installed.sizes);
         shared.logger.info(
             "restored the database from the leader's snapshot",
@@ -250,6 +252,7 @@ impl Committer {
         if built_at > start {
             self.shared.metrics.backend_commit.observe(start.elapsed());
         }
+        checksums::log_write_error(&self.shared.logger, &mut self.db);
         self.tell(Input::Committed);
     }
 
@@ -315,9 +318,10 @@ impl Committer {
     }
 
     fn close(mut self) {
-        if let Err(error) = self.db.force() {
+        if let Err(error) = self.db.save_checksums() {
             self.fail("failed to sync backend", &error);
         }
+        checksums::log_write_error(&self.shared.logger, &mut self.db);
         let stopped = Err("etcdserver: server stopped".into());
         self.defragments.end(&stopped, &self.shared.metrics.defrag_inflight);
         if let Err(error) = self.db.close() {

@@ -19,6 +19,7 @@
 pub(crate) mod ask;
 pub(crate) mod caller;
 pub(crate) mod change;
+pub(crate) mod checksums;
 pub(crate) mod commit;
 pub(crate) mod corruption;
 pub(crate) mod forward;

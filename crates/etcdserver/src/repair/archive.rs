@@ -53,7 +53,7 @@ pub struct Archive<'a> {
 impl<'a> Archive<'a> {
     /// The archive in a member's data directory.
     pub fn of(disk: &'a dyn Disk, config: &Config) -> Archive<'a> {
-        Archive::at(disk, config.member_dir().join("mainstay").join("corrupt"))
+        Archive::at(disk, config.derived_dir().join("corrupt"))
     }
 
     /// An archive elsewhere, for files on another file system.

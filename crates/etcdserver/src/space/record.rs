@@ -26,7 +26,7 @@ pub struct AlarmRecord {
 }
 
 fn directory(config: &Config) -> PathBuf {
-    config.member_dir().join("mainstay")
+    config.derived_dir()
 }
 
 impl AlarmRecord {

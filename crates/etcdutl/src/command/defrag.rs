@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use cli::json::Writer;
 use cli::progress::Busy;
 use cli::{Command, Exit, Flag, Invocation, Outcome, out};
-use etcdserver::bootstrap::database_path;
+use etcdserver::Config;
 use gotext::quantity;
 
-use crate::database::{lock_wait, open};
+use crate::database::{close_member, lock_wait, open_member};
 use crate::locate;
 use crate::log::{Value, info};
 
@@ -50,10 +50,10 @@ fn defragment_data_dir(invocation: &Invocation) -> Result<bolt::Sizes, Exit> {
 
 fn defragment(dir: &Path, wait: Duration) -> Result<bolt::Sizes, Exit> {
     let started = Instant::now();
-    let path = database_path(&locate::data_dir(dir)?);
-    let mut db = open(&path, false, wait)?;
+    let config = Config { data_dir: locate::data_dir(dir)?, ..Config::default() };
+    let mut db = open_member(&config, false, wait)?;
     let before = db.sizes();
-    let shown = path.display().to_string();
+    let shown = config.db_path().display().to_string();
     let number = |number: u64| Value::Json(number.to_string());
     let (total, in_use) = (quantity::bytes(before.total), quantity::bytes(before.in_use));
     let fields = [
@@ -69,7 +69,7 @@ fn defragment(dir: &Path, wait: Duration) -> Result<bolt::Sizes, Exit> {
     db.force().map_err(Exit::error)?;
     drop(shown_while);
     let after = db.sizes();
-    db.close().map_err(Exit::error)?;
+    close_member(&config, db)?;
     let difference =
         |after: u64, before: u64| Value::Json((i128::from(after) - i128::from(before)).to_string());
     let (total, in_use) = (quantity::bytes(after.total), quantity::bytes(after.in_use));

@@ -14,7 +14,7 @@ use etcdserver::Config;
 use mvcc::schema::{self, Bucket, Detected, StorageVersion};
 use prost::Message;
 
-use crate::database::{disk, lock_wait, open};
+use crate::database::{close_member, disk, lock_wait, open_member};
 use crate::locate;
 use crate::log::{Value, info, line};
 
@@ -56,7 +56,7 @@ fn run(invocation: &Invocation) -> Outcome {
 fn migrate_data_dir(invocation: &Invocation, target: Minor) -> Outcome {
     let data_dir = locate::data_dir(Path::new(invocation.text("data-dir")))?;
     let config = Config { data_dir, ..Config::default() };
-    let mut db = open(&config.db_path(), false, lock_wait(invocation.text("timeout")))?;
+    let mut db = open_member(&config, false, lock_wait(invocation.text("timeout")))?;
     let Some(current) = current(&db)? else {
         let message = "failed to detect storage version. \
                        Please make sure you are using data dir from etcd v3.5 and older";
@@ -84,7 +84,7 @@ fn migrate_data_dir(invocation: &Invocation, target: Minor) -> Outcome {
         let fields = [("storage-version", Value::Text(&shown))];
         line("warn", PLACE, forced(target), &fields[..usize::from(target >= FIRST_WRITTEN)]);
     }
-    db.close().map_err(Exit::error)
+    close_member(&config, db)
 }
 
 /// What a forced migration has done, in etcd's words.

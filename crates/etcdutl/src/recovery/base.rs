@@ -80,7 +80,7 @@ pub(super) fn candidates(
     bases.push(empty);
     for name in directory.snap_names.iter().filter(|name| wal::snap::parse_db_file_name(name).is_some()) {
         let path = directory.config.snap_dir().join(name);
-        if let Condition::Intact(database) = database::examine(&path)? {
+        if let Condition::Intact(database) = database::examine(&path, None)? {
             bases.push(Base::of(Origin::File(path), &database));
         }
     }

@@ -1,7 +1,7 @@
 //! Examines one database file by itself: its pages, and whether its records form a history.
 
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use api::authpb;
 use bolt::View;
@@ -48,14 +48,16 @@ impl Condition {
     }
 }
 
+/// `checksums` is the directory of its checksum files, if it is a member's database.
+///
 /// Fails only if the file cannot be read at all, which says nothing about its contents.
-pub(super) fn examine(path: &Path) -> Result<Condition, Exit> {
+pub(super) fn examine(path: &Path, checksums: Option<PathBuf>) -> Result<Condition, Exit> {
     match std::fs::metadata(path) {
         Ok(file) if file.len() > 0 => {}
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("stat", path, &error)),
         _ => return Ok(Condition::Missing),
     }
-    let options = bolt::Options { read_only: true, ..bolt::Options::default() };
+    let options = bolt::Options { read_only: true, checksums, ..bolt::Options::default() };
     let view = match bolt::Db::open(&disk(), path, options) {
         Ok(db) => db.reader().view(),
         Err(bolt::Error::Corrupt(corruption)) => return Ok(Condition::Corrupt(corruption.to_string())),
@@ -76,7 +78,7 @@ pub(crate) fn examine_snapshot(path: &Path) -> Result<Condition, Exit> {
     if crate::restore::has_wrong_checksum(path)? {
         return Ok(Condition::Corrupt(format!("{} does not match its SHA-256 checksum", path.display())));
     }
-    examine(path)
+    examine(path, None)
 }
 
 /// Reads the summary of a database. The error says which record is unreadable.

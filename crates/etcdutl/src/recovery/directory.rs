@@ -81,7 +81,7 @@ impl Directory {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             names => names.map_err(Exit::error)?,
         };
-        let database = database::examine(&config.db_path())?;
+        let database = database::examine(&config.db_path(), Some(config.derived_dir()))?;
         Ok(Directory { config, log, database, snap_names, _locks: locks })
     }
 

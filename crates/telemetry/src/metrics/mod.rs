@@ -14,6 +14,7 @@ mod peers;
 mod process;
 mod protobuf;
 pub mod scrape;
+mod scrub;
 mod space;
 mod value;
 
@@ -30,6 +31,7 @@ use parking_lot::Mutex;
 pub use page::{Labels, Page};
 pub use peers::{Peer, Peers};
 pub use process::{Process, file_limit, open_files};
+pub use scrub::Scrub;
 pub use space::Space;
 pub use value::{CallTimes, Counter, Gauge, Histogram, Snapshot};
 
@@ -380,6 +382,7 @@ pub struct Metrics {
     pub snap_marshal: Histogram,
     pub hash: Histogram,
     pub hash_revision: Histogram,
+    pub scrub: Scrub,
     pub peers: Arc<Peers>,
 }
 
@@ -407,6 +410,7 @@ impl Metrics {
             snap_marshal: Histogram::millis(),
             hash: hash(),
             hash_revision: hash(),
+            scrub: Scrub::default(),
             peers: Arc::default(),
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::fixture::{Fixture, MARKED_KEY, Origin, SHORT_SEGMENT_BYTES, applied_index};
-use super::image::{Contents, DB, Image, Located, PAGE};
+use super::image::{CHECKSUMS, Contents, DB, Image, Located, PAGE};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
@@ -138,7 +138,7 @@ impl Damaged<'_> {
     }
 
     /// Whether the WAL is undamaged and leads from a trustworthy state to the last entry, which proves that nothing
-    /// is lost. A database with a flipped bit is not trustworthy: it has no checksums to rule out a second one.
+    /// is lost. A database with a flipped bit is not trustworthy: nothing rules out a second one.
     pub(crate) fn is_provably_complete(&self) -> bool {
         let is_in_wal = |damage: &Damage| matches!(damage.0, Target::Segment(_) | Target::AllSegments);
         let database = self.database_index.filter(|_| !self.has(Target::Database, Harm::Flipped));
@@ -147,8 +147,8 @@ impl Damaged<'_> {
         !self.damages.iter().any(is_in_wal) && bases.any(|from| self.reach(from) == self.fixture.last_index())
     }
 
-    /// Whether the flipped bit in the database cannot be noticed: values have no checksum there, and the WAL no
-    /// longer has this one.
+    /// Whether the flipped bit in the database cannot be corrected, because the WAL no longer has this value. Without
+    /// checksums it cannot even be noticed.
     pub(crate) fn hides_flipped_value(&self) -> bool {
         let revision = self.fixture.final_keys()[MARKED_KEY].mod_revision;
         self.has(Target::Database, Harm::Flipped) && !self.logged_revisions().contains(&revision)
@@ -173,7 +173,7 @@ impl Damaged<'_> {
 
     /// Whether no trace of a member is left, so that the directory is a new one to any server.
     pub(crate) fn is_blank(&self) -> bool {
-        self.image.0.iter().all(|(name, file)| name == DB && file.len == 0)
+        self.image.0.iter().all(|(name, file)| (name == DB && file.len == 0) || name.starts_with(CHECKSUMS))
     }
 
     /// Whether the users are still in the database, or in the entries that created them.

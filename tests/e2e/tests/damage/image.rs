@@ -12,6 +12,8 @@ use wal::decoder::{Decoder, Frame};
 use wal::record::Kind;
 
 pub(crate) const DB: &str = "snap/db";
+/// The beginning of the names of the checksum files.
+pub(crate) const CHECKSUMS: &str = "mainstay/checksums.";
 pub(crate) const PAGE: usize = 4096;
 
 /// A file without its trailing zeros, which make up most of a 64 MB segment.
@@ -69,7 +71,8 @@ impl Image {
     /// Creates a data directory with sparse files.
     pub(crate) fn write(&self, data_dir: &Path) {
         let member = data_dir.join("member");
-        for dir in ["snap", "wal"] {
+        let derived = self.has_checksums().then_some("mainstay");
+        for dir in ["snap", "wal"].into_iter().chain(derived) {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(member.join(dir)).unwrap();
         }
         for (name, contents) in &self.0 {
@@ -78,6 +81,10 @@ impl Image {
             file.write_all_at(&contents.bytes, 0).unwrap();
             file.set_len(contents.len).unwrap();
         }
+    }
+
+    pub(crate) fn has_checksums(&self) -> bool {
+        self.0.keys().any(|name| name.starts_with(CHECKSUMS))
     }
 
     /// The files with this suffix, oldest first.

@@ -96,6 +96,11 @@ fn judge_verdict(damaged: &Damaged<'_>, site: &Site, verdict: &Verdict) {
     match start(&ours(), &copy) {
         Start::Serves(served) => {
             assert!(verdict.starts, "the member starts, but check says: {}", verdict.json);
+            if damaged.image.has_checksums()
+                && let Some(found) = served.keys.get(MARKED_KEY)
+            {
+                assert!(*found == damaged.fixture.final_keys()[MARKED_KEY], "a corrupt value is served");
+            }
             let is_right = is_complete(damaged, &served, verdict);
             // Where the loss resembles a torn write, reporting it as an error is right too.
             let is_lossy = served.revision < damaged.fixture.history.last_revision();
