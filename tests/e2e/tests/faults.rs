@@ -286,11 +286,11 @@ fn any_operation_fails_in_a_second_life() {
 fn a_failed_sync_ends_the_process() {
     let rows = every(Class::Sync, ErrorKind::Other, false);
     show(&rows);
-    for row in &rows {
-        // The checksum files are derived data, and are written again.
-        let is_derived = row.what.contains("/member/mainstay");
-        assert!(row.ended.is_some() != is_derived, "after a failed {}: {:?}", row.what, row.ended);
-    }
+    // The checksum files are derived data. So is their directory, whose creation syncs the two above it.
+    let (derived, others): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row.what.contains("/mainstay"));
+    assert!(!derived.is_empty() && derived.iter().all(|row| row.ended.is_none()));
+    let survived: Vec<&str> = others.iter().filter(|row| row.ended.is_none()).map(|row| &*row.what).collect();
+    assert_eq!(survived, ["sync /data/member", "sync /data"], "the process went on after these failures");
 }
 
 #[test]
