@@ -5,6 +5,7 @@
 //! accepted and the readiness line is written.
 //! Stop: accept no more clients, apply what is committed, write it to the database file, close.
 
+mod accept;
 mod descriptors;
 mod directory;
 mod discovery;
@@ -14,7 +15,9 @@ mod join;
 mod lines;
 mod local;
 mod repair;
+mod replace;
 mod signals;
+mod waiting;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -35,16 +38,12 @@ use gotext::quantity;
 use rafthttp::{Local, Transport};
 use telemetry::logging::Logger;
 use telemetry::metrics::Metrics;
-use telemetry::notify;
 use telemetry::runtime;
 use telemetry::system::memory;
 use telemetry::tracing::Exporter;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use transport::http::client::Dialer;
 use transport::listen::{ClientListener, MaybeTlsListener, bind_clients};
-use transport::net::accept::Acceptor;
-use transport::net::enter::Serves;
-use transport::net::io::{Socket, Stream};
 use transport::net::listen::{SocketOptions, bind};
 use transport::tls::{self, ServerTls};
 
@@ -56,12 +55,14 @@ use crate::mail::{Mail, MemberInput};
 use crate::member::handle::{Parts, Shared, State, now_since};
 use crate::member::lane::Lane;
 use crate::member::lines::{raft_level, say_defragmented, say_defragmenting, say_recovered, size_fields};
-use crate::member::{checksums, commit, corruption, forward, log, room, versions};
-use crate::v3rpc::Thread;
+use crate::member::repair::{Repairs, await_quarantine, restart};
+use crate::member::{checksums, commit, compare, corruption, forward, log, room, versions};
+use accept::{accept_http, serve_clients};
 pub(crate) use descriptors::raise_limit;
 use initial::Initial;
 use join::Failure;
 pub(crate) use lines::say_advice;
+use replace::Opening;
 pub(crate) use signals::Early;
 
 /// Stack size of the threads that run lanes, which do not recurse over user data.
@@ -106,7 +107,10 @@ fn start(config: &Config, logger: &Logger, signals: &Early) -> Result<ExitCode, 
     let (traces, exporter) = Exporter::start(config, logger)?.unzip();
     let disk: Arc<dyn disk::Disk> = Arc::new(disk::os::OsDisk::new());
     let (core, remotes) = prepare(config, logger, &*disk, &mut listeners.dialer)?;
-    let (lanes, auth) = open(&disk, &core, config, logger, &listeners.dialer, start)?;
+    let repairs = Arc::new(Repairs::new(config, logger));
+    let opening =
+        Opening { disk: &disk, core: &core, config, logger, listeners: &listeners, repairs: &repairs };
+    let (lanes, auth) = open(&opening, start)?;
     let metrics = Metrics::new(network_threads(), config.special.extensive_metrics);
     let member = Arc::new(ThreadMailbox::default());
     let transport = Transport::new(Local {
@@ -141,18 +145,30 @@ fn start(config: &Config, logger: &Logger, signals: &Early) -> Result<ExitCode, 
         core,
         disk,
         network_threads: network_threads(),
+        repairs,
         start,
     });
+    run_until_stopped(&shared, lanes, listeners, signals, exporter)
+}
+
+fn run_until_stopped(
+    shared: &Arc<Shared>,
+    lanes: Lanes,
+    listeners: Listeners,
+    signals: &Early,
+    exporter: Option<Exporter>,
+) -> Result<ExitCode, Failure> {
+    let (config, logger) = (&shared.config, &shared.logger);
     // Logged before the lanes start, because they log lines of their own.
-    lines::say_serving(&shared, &listeners.peer);
+    lines::say_serving(shared, &listeners.peer);
     if let Some(info) = &listeners.client_tls {
         tls::say_starting("starting with client TLS", info, config, logger);
     }
     let local = tokio::task::LocalSet::new();
     local.spawn_local(chores::scrub::run(shared.clone(), lanes.wal.end()));
-    let threads = spawn_lanes(&shared, lanes);
+    let threads = spawn_lanes(shared, lanes);
     let runtime = runtime::of_one_thread()?;
-    let code = local.block_on(&runtime, serve(shared.clone(), listeners, signals));
+    let end = local.block_on(&runtime, serve(shared.clone(), listeners, signals));
     for thread in threads {
         if thread.join().is_err() {
             logger.error("a thread panicked", &[]);
@@ -164,7 +180,10 @@ fn start(config: &Config, logger: &Logger, signals: &Early) -> Result<ExitCode, 
     drop(local);
     runtime.shutdown_background();
     lines::say_closing(config, logger, "closed etcd server");
-    Ok(code)
+    if let Some(End::Quarantined(finding)) = end {
+        restart(shared, &finding);
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// The settings of the core, with the members of the cluster as far as they are known. The second value is
@@ -205,14 +224,8 @@ struct Lanes {
 }
 
 /// Opens the directory and builds the lanes.
-fn open(
-    disk: &Arc<dyn disk::Disk>,
-    core: &etcdserver::Config,
-    config: &Config,
-    logger: &Logger,
-    dialer: &Dialer,
-    start: Instant,
-) -> Result<(Lanes, Authority), String> {
+fn open(opening: &Opening<'_>, start: Instant) -> Result<(Lanes, Authority), String> {
+    let &Opening { disk, core, config, logger, listeners: Listeners { dialer, .. }, .. } = opening;
     let options = StorageOptions {
         wal: wal::Options { sync: !config.no_fsync, ..wal::Options::default() },
         ..StorageOptions::default()
@@ -220,7 +233,7 @@ fn open(
     lines::say_limits(config, logger);
     let began = Instant::now();
     let recovered = directory::prepare(core, logger).and_then(|()| {
-        let recovered = directory::recover(disk, core, &options, logger);
+        let recovered = opening.recover(&options);
         recovered.map_err(|error| repair::say_failed(&error, &**disk, core, logger))
     });
     let mut recovered = recovered.inspect_err(|error| lines::say_bootstrap_failed(logger, error))?;
@@ -337,6 +350,8 @@ enum End {
     Signal(&'static str),
     /// The member was removed from the cluster.
     Removed,
+    /// The database is corrupt, and a new process repairs it.
+    Quarantined(String),
 }
 
 /// How long a member keeps running after its own removal, as in etcd.
@@ -358,11 +373,11 @@ async fn until_ready(shared: &Shared, terminate: &mut Signal, interrupt: &mut Si
 
 /// The life of the process once its lanes run: waits until the member is ready, serves, waits for a signal,
 /// stops.
-async fn serve(shared: Arc<Shared>, listeners: Listeners, signals: &Early) -> ExitCode {
+async fn serve(shared: Arc<Shared>, listeners: Listeners, signals: &Early) -> Option<End> {
     let logger = &shared.logger;
     let mut terminate = signal(SignalKind::terminate()).expect("failed to install the signal handlers");
     let mut interrupt = signal(SignalKind::interrupt()).expect("failed to install the signal handlers");
-    signals.end();
+    signals.end(&shared.repairs.is_signalled);
     let peers: Vec<String> = listeners.peer.iter().map(|listening| listening.listener.address()).collect();
     for listener in listeners.peer {
         shared.transport.spawn(http::accept_peers(listener, shared.clone()));
@@ -385,6 +400,7 @@ async fn serve(shared: Arc<Shared>, listeners: Listeners, signals: &Early) -> Ex
     tokio::task::spawn_local(room::watch(shared.clone()));
     tokio::task::spawn_local(corruption::check_periodically(shared.clone()));
     tokio::task::spawn_local(corruption::check_compactions(shared.clone()));
+    tokio::task::spawn_local(compare::run(shared.clone()));
     tokio::task::spawn_local(forward::run(shared.clone()));
     let mut end = until_ready(&shared, &mut terminate, &mut interrupt).await;
     let mut networks = Vec::new();
@@ -396,13 +412,15 @@ async fn serve(shared: Arc<Shared>, listeners: Listeners, signals: &Early) -> Ex
             _ = terminate.recv() => End::Signal("terminated"),
             _ = interrupt.recv() => End::Signal("interrupt"),
             () = shared.removed.notified() => End::Removed,
+            finding = await_quarantine(&shared) => End::Quarantined(finding),
         });
     }
-    match end {
+    match &end {
         Some(End::Signal(name)) => {
-            logger.info("received signal; shutting down", &[("signal", name.into())]);
+            logger.info("received signal; shutting down", &[("signal", (*name).into())]);
             lines::say_closing(&shared.config, logger, "closing etcd server");
         }
+        Some(End::Quarantined(_)) => {}
         // The other members must still learn from this one that the removal is committed.
         Some(End::Removed) | None => tokio::time::sleep(REMOVED_DELAY).await,
     }
@@ -422,90 +440,7 @@ async fn serve(shared: Arc<Shared>, listeners: Listeners, signals: &Early) -> Ex
         logger.info("stopped serving peer traffic", &[("address", address.into())]);
     }
     shared.member.push(MemberInput::Stop);
-    ExitCode::SUCCESS
-}
-
-/// Starts the network threads and says that the member serves.
-fn serve_clients(shared: &Arc<Shared>, listeners: Vec<ClientListener>) -> Vec<thread::JoinHandle<()>> {
-    let logger = &shared.logger;
-    logger.info("ready to serve client requests", &[]);
-    let addresses: Vec<(String, Serves, bool, bool)> = listeners
-        .iter()
-        .map(|ClientListener { listener, protocols }| {
-            (listener.address(), protocols.serves, protocols.in_clear, protocols.tls.is_some())
-        })
-        .collect();
-    let count = shared.networks.len();
-    let mut shares: Vec<Vec<ClientListener>> = (0..count).map(|_| Vec::new()).collect();
-    for listening in listeners {
-        // Every thread accepts on every socket: the kernel spreads connections over the threads that wait.
-        for share in shares.iter_mut().skip(1) {
-            match listening.duplicate() {
-                Ok(copy) => share.push(copy),
-                Err(error) => logger.warn(
-                    "failed to share a listener between network threads",
-                    &[("error", error.to_string().into())],
-                ),
-            }
-        }
-        shares[0].push(listening);
-    }
-    let networks = shares.into_iter().enumerate().map(|(number, share)| {
-        let shared = shared.clone();
-        thread::Builder::new()
-            .name(format!("net-{number}"))
-            .spawn(move || network(number as u16, shared, share))
-            .expect("failed to start a thread")
-    });
-    let networks = networks.collect();
-    notify::say_ready(logger);
-    logger.info("grpc service status changed", &[("service", "".into()), ("status", "SERVING".into())]);
-    for (address, serves, in_clear, is_secure) in addresses {
-        let traffic = match serves {
-            Serves::GrpcAndHttp => "grpc+http",
-            Serves::GrpcOnly => "grpc",
-            Serves::HttpOnly => "http",
-        };
-        let fields = [("traffic", traffic.into()), ("address", address.into())];
-        if in_clear {
-            logger.info("serving client traffic insecurely; this is strongly discouraged!", &fields);
-        }
-        if is_secure {
-            logger.info("serving client traffic securely", &fields);
-        }
-    }
-    networks
-}
-
-fn network(number: u16, shared: Arc<Shared>, listeners: Vec<ClientListener>) {
-    let runtime = runtime::of_one_thread().expect("failed to start the runtime");
-    runtime.block_on(Thread::new(number, shared).run(listeners));
-    // Workers of calls that have ended may still read the file. They end by themselves.
-    runtime.shutdown_background();
-}
-
-async fn accept_http(listening: MaybeTlsListener, shared: Arc<Shared>, port: Port) {
-    let MaybeTlsListener { listener, tls } = listening;
-    let serve = async |socket: Socket| {
-        let shared = shared.clone();
-        let pass = match &tls {
-            Some(tls) => Some((tls.clone(), tls.enter().await)),
-            None => None,
-        };
-        tokio::task::spawn_local(async move {
-            let stream = match pass {
-                Some((tls, pass)) => tls.accept(pass, socket, Vec::new()).await,
-                None => Some(Stream::plain(socket)),
-            };
-            if let Some(stream) = stream {
-                http::serve_other(stream, shared, port).await;
-            }
-        });
-    };
-    let mut acceptor = Acceptor::new(listener, &shared.logger);
-    loop {
-        serve(acceptor.next().await).await;
-    }
+    end
 }
 
 /// Checks the limit of learners before anything is touched; the error is etcd's text.

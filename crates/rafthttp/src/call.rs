@@ -27,31 +27,31 @@ const ANSWER_MAX: usize = 100 << 20;
 /// Most bytes of short answers.
 const SHORT_ANSWER_MAX: usize = 1 << 20;
 
-struct Answer {
-    status: StatusCode,
-    headers: HeaderMap,
+pub(super) struct Answer {
+    pub(super) status: StatusCode,
+    pub(super) headers: HeaderMap,
     body: Bytes,
 }
 
 impl Answer {
-    fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).trim_end_matches('\n').to_string()
     }
 }
 
 /// A request whose answer is short enough to be taken as a whole.
-struct Ask<'a> {
-    method: Method,
-    url: &'a str,
-    path: &'a str,
-    headers: &'a [(header::HeaderName, &'a str)],
-    body: Vec<u8>,
-    timeout: Duration,
-    most: usize,
+pub(super) struct Ask<'a> {
+    pub(super) method: Method,
+    pub(super) url: &'a str,
+    pub(super) path: &'a str,
+    pub(super) headers: &'a [(header::HeaderName, &'a str)],
+    pub(super) body: Vec<u8>,
+    pub(super) timeout: Duration,
+    pub(super) most: usize,
 }
 
 impl<'a> Ask<'a> {
-    fn get(url: &'a str, path: &'a str, timeout: Duration) -> Ask<'a> {
+    pub(super) fn get(url: &'a str, path: &'a str, timeout: Duration) -> Ask<'a> {
         Ask {
             method: Method::GET,
             url,
@@ -63,11 +63,11 @@ impl<'a> Ask<'a> {
         }
     }
 
-    fn post(url: &'a str, path: &'a str, timeout: Duration) -> Ask<'a> {
+    pub(super) fn post(url: &'a str, path: &'a str, timeout: Duration) -> Ask<'a> {
         Ask { method: Method::POST, ..Ask::get(url, path, timeout) }
     }
 
-    async fn send(self, dialer: &Dialer) -> Result<Answer, String> {
+    pub(super) async fn send(self, dialer: &Dialer) -> Result<Answer, String> {
         let word = if self.method == Method::GET { "Get" } else { "Post" };
         let named = |why: String| format!("{word} \"{}{}\": {why}", self.url, self.path);
         let url = parse_url(self.url).map_err(named)?;

@@ -12,7 +12,7 @@
 //! thread), `drive.rs` (which thread runs the connections), `peer.rs` (queues and state of one peer),
 //! `codec.rs` (bytes), `stream.rs`, `pipeline.rs`, `snapshot.rs` (the three ways to send), `received.rs`
 //! (databases that came in vain), `gone.rs` (peers whose process has ended), `probe.rs` (round trips),
-//! `event.rs` (what the member is told), `call.rs` (other requests to members). Requests of other
+//! `event.rs` (what the member is told), `call.rs` (other requests to members), `repair.rs`. Requests of other
 //! members arrive in `http/peer_raft.rs` of the `etcd` crate.
 //!
 //! What it must not know: what a message means to raft, and clients.
@@ -29,6 +29,7 @@ mod peer;
 mod pipeline;
 mod probe;
 mod received;
+pub mod repair;
 pub mod snapshot;
 mod stream;
 mod transport;

@@ -33,17 +33,17 @@ use super::transport::{Inner, kind_name};
 /// Bytes of the file in one piece.
 const PIECE: usize = 256 << 10;
 /// Most pieces that wait between the file and the connection.
-const PIECES: usize = 4;
+pub(super) const PIECES: usize = 4;
 /// Largest length that the message at the head may claim, as in etcd.
 const HEAD_MAX: u64 = 64 << 20;
 /// Most received databases that may wait to be installed; none of them is removed before. A member that is
 /// busy for long, or whose log has no room, is sent another one from time to time.
 pub(super) const RECEIVED_MAX: usize = 16;
 /// Longest time that a sender or receiver may make no progress: its disk may be busy.
-const STALL: Duration = Duration::from_secs(60);
+pub(super) const STALL: Duration = Duration::from_secs(60);
 /// Longest wait for the answer, in addition to the time that the database needs. The receiver syncs the file
 /// before it answers.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(600);
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(600);
 /// Longest wait for the body of the answer, as in etcd, and its most bytes.
 const ANSWER_BODY_TIMEOUT: Duration = Duration::from_secs(5);
 const ANSWER_MAX: usize = 64 << 10;
@@ -52,11 +52,11 @@ const USUAL_RATE: u64 = 100 << 20;
 const USUAL_TIME_MIN: Duration = Duration::from_secs(30);
 
 /// The body of a request whose pieces another thread reads.
-struct Pieces {
-    pieces: mpsc::Receiver<Result<Bytes, std::io::Error>>,
+pub(super) struct Pieces {
+    pub(super) pieces: mpsc::Receiver<Result<Bytes, std::io::Error>>,
     /// Bytes that are still to come. Their number is sent first, so that a receiver without room need not
     /// take any of them.
-    left: u64,
+    pub(super) left: u64,
 }
 
 impl hyper::body::Body for Pieces {
@@ -208,7 +208,7 @@ async fn post(
 
 /// Sends the head, and then the file piece by piece, as fast as the connection takes them. Returns how many
 /// bytes of the file were sent.
-fn read(
+pub(super) fn read(
     database: &bolt::View,
     head: Bytes,
     tell: &mpsc::Sender<Result<Bytes, std::io::Error>>,
@@ -379,7 +379,7 @@ async fn head(body: &mut Body, buffer: &mut BytesMut) -> Result<Message, String>
 }
 
 /// The next bytes; `None` at the proper end.
-async fn next(body: &mut Body) -> Result<Option<Bytes>, String> {
+pub(super) async fn next(body: &mut Body) -> Result<Option<Bytes>, String> {
     loop {
         match tokio::time::timeout(STALL, body.frame()).await {
             Err(_) => return Err("i/o timeout".into()),

@@ -14,6 +14,7 @@
 #![allow(clippy::disallowed_methods, reason = "processes are waited for")]
 
 pub mod book;
+pub mod corrupt;
 pub mod dist;
 pub mod faulty_disk;
 pub mod history;

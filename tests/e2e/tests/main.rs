@@ -35,6 +35,7 @@ mod minority;
 mod monitoring;
 mod packages;
 mod partitions;
+mod repair;
 mod space;
 mod stalled_disk;
 mod start_stop;

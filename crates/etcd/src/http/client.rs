@@ -77,7 +77,7 @@ async fn route(shared: &Arc<Shared>, arrival: &Arrival, request: Request) -> Res
 }
 
 /// A host without its port and brackets.
-fn hostname(host: &str) -> &str {
+pub(super) fn hostname(host: &str) -> &str {
     let has_port = host.rsplit_once(':').is_some_and(|(name, _)| !name.contains(':') || name.ends_with(']'));
     let name = if has_port { host.rsplit_once(':').map_or(host, |(name, _)| name) } else { host };
     name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name)
@@ -85,7 +85,7 @@ fn hostname(host: &str) -> &str {
 
 /// Whether a request for this host is served. If a whitelist is given, other names are refused: a browser may
 /// have been tricked into taking them for ours (DNS rebinding).
-fn is_welcome(whitelist: &[String], host: &str) -> bool {
+pub(super) fn is_welcome(whitelist: &[String], host: &str) -> bool {
     whitelist.is_empty() || whitelist.iter().any(|known| known == "*" || known == host)
 }
 

@@ -15,10 +15,12 @@ mod peer;
 mod peer_accept;
 mod peer_lease;
 mod peer_raft;
+mod peer_repair;
 mod query;
 mod scrape;
 mod status;
 mod version;
+pub(crate) mod waiting;
 
 use std::sync::Arc;
 

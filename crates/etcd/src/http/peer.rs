@@ -132,6 +132,7 @@ pub(super) async fn answer(shared: &Arc<Shared>, request: Request) -> Response {
         "/version" => unless_get(&request).unwrap_or_else(|| version::version(shared)),
         "/members" => unless_get(&request).unwrap_or_else(|| members(shared)),
         "/mainstay/room" => unless_get(&request).unwrap_or_else(|| room(shared)),
+        rafthttp::repair::PATH => super::peer_repair::answer(shared, request).await,
         "/members/hashkv" => match unless_get(&request) {
             Some(refused) => refused,
             None => hash_kv(shared, request).await,

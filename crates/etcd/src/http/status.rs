@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::response::Response;
+use etcdserver::repair::archive::Archive;
 use serde_json::{Map, Value, json};
 use tokio::sync::oneshot;
 
@@ -16,6 +17,9 @@ use crate::member::handle::Shared;
 
 /// How long the member thread may take to report the state of raft.
 const RAFT_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long listing the files of earlier repairs may take.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The flags whose effective values are reported, wherever they were set.
 const SETTINGS: [&str; 9] = [
@@ -36,6 +40,7 @@ pub(super) async fn status(shared: &Shared) -> Response {
     let Ok(Ok(raft)) = tokio::time::timeout(RAFT_STATUS_TIMEOUT, receiver).await else {
         return super::text(StatusCode::SERVICE_UNAVAILABLE, "the member is busy or stopping\n");
     };
+    let repair = repair(shared).await;
     let config = &shared.config;
     let settings: Map<String, Value> =
         SETTINGS.iter().map(|flag| ((*flag).to_owned(), config.raw.text(flag).into())).collect();
@@ -53,11 +58,33 @@ pub(super) async fn status(shared: &Shared) -> Response {
         "voters": raft.voters,
         "learners": raft.learners,
         "settings": settings,
+        "repair": repair,
     });
     super::json(format!("{body}\n"))
 }
 
+/// The state of repairs. The text of a finding is only logged, because it may name a key.
+async fn repair(shared: &Shared) -> Value {
+    let (disk, core) = (shared.disk.clone(), shared.core.clone());
+    let entries = tokio::task::spawn_blocking(move || Archive::of(&*disk, &core).entries());
+    // Null if the disk is stalled or failing, which must not hide the rest of the status.
+    let entries =
+        tokio::time::timeout(ARCHIVE_TIMEOUT, entries).await.ok().and_then(|listed| listed.ok()?.ok());
+    let archived = entries.map(|entries| {
+        let describe = |entry: &etcdserver::repair::archive::Entry| {
+            json!({ "path": absolute(&entry.path), "unix_seconds": entry.unix_seconds, "bytes": entry.bytes })
+        };
+        entries.iter().map(describe).collect::<Vec<_>>()
+    });
+    json!({
+        "corrupt": crate::member::repair::finding(shared).is_some(),
+        "automatic": shared.repairs.refusal().is_none(),
+        "postponed": shared.repairs.delay(),
+        "archived": archived,
+    })
+}
+
 /// The path as it can be used from any directory, or as configured if the working directory was deleted.
-fn absolute(path: &Path) -> String {
+pub(super) fn absolute(path: &Path) -> String {
     std::path::absolute(path).as_deref().unwrap_or(path).display().to_string()
 }

@@ -334,7 +334,7 @@ impl Committer {
             bolt::Error::Corrupt(_) => super::lines::fields_of_corruption(error, &self.shared.core),
             _ => fields_of_end(error, error.is_no_space()),
         };
-        self.shared.logger.fatal(what, &fields)
+        super::repair::restart_or_exit(&self.shared, what, &fields)
     }
 }
 

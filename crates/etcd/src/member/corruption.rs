@@ -21,7 +21,7 @@ use transport::http::client::Dialer;
 use crate::member::handle::Shared;
 
 /// Longest wait for the hash of one member, which has to read all its keys.
-const ANSWER_WAIT: Duration = Duration::from_secs(60);
+pub(super) const ANSWER_WAIT: Duration = Duration::from_secs(60);
 
 /// The answer of another member.
 struct HashAnswer {
@@ -246,7 +246,7 @@ async fn ask_peers(shared: &Shared, revision: i64, timeout: Duration) -> Vec<Has
 }
 
 /// The hash of this member at its newest revision.
-async fn own_hash(shared: &Arc<Shared>) -> Result<HashKv, String> {
+pub(super) async fn own_hash(shared: &Arc<Shared>) -> Result<HashKv, String> {
     let view = shared.published.load().store.view.clone();
     let hash = tokio::task::spawn_blocking(move || newest_hash(&view)).await;
     hash.map_err(|error| error.to_string())?.map_err(|error| error.to_string())

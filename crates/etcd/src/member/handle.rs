@@ -25,6 +25,7 @@ use crate::member::ask::Tasks;
 use crate::member::forward::Forward;
 use crate::member::heartbeats::Heartbeats;
 use crate::member::peer_calls::PeerCalls;
+use crate::member::repair::Repairs;
 
 /// State for readers on all threads, replaced after every batch of applied entries.
 pub(crate) struct State {
@@ -97,6 +98,8 @@ pub(crate) struct Shared {
     /// Notified when this member was removed from the cluster, which ends the process.
     pub(crate) removed: Notify,
     is_removed: AtomicBool,
+    /// The state of automatic repairs.
+    pub(crate) repairs: Arc<Repairs>,
     /// Whether the process is stopping.
     pub(crate) is_stopping: AtomicBool,
     start: Instant,
@@ -117,6 +120,7 @@ pub(crate) struct Parts {
     pub(crate) network_threads: usize,
     pub(crate) member: Arc<ThreadMailbox<MemberInput>>,
     pub(crate) transport: Transport,
+    pub(crate) repairs: Arc<Repairs>,
     pub(crate) start: Instant,
 }
 
@@ -154,6 +158,7 @@ impl Shared {
             room_wanted: Notify::new(),
             removed: Notify::new(),
             is_removed: AtomicBool::new(false),
+            repairs: parts.repairs,
             is_stopping: AtomicBool::new(false),
             start: parts.start,
         })

@@ -353,7 +353,7 @@ fn end(shared: &Shared, error: &Error) -> ! {
         Error::Raft(_) => super::lines::fields_of_end(error, false),
         Error::Apply(_) | Error::Compact(_) => super::lines::fields_of_corruption(error, &shared.core),
     };
-    shared.logger.fatal(error.what(), &fields)
+    super::repair::restart_or_exit(shared, error.what(), &fields)
 }
 
 /// Moves the rows into the mail as one item, if there are any.

@@ -30,8 +30,12 @@ impl Early {
         Early(is_early)
     }
 
-    /// From now on the member handles signals itself.
-    pub(super) fn end(&self) {
+    /// From now on the member handles signals itself. Each also sets `is_signalled`.
+    pub(super) fn end(&self, is_signalled: &Arc<AtomicBool>) {
+        for signal in [SIGTERM, SIGINT] {
+            signal_hook::flag::register(signal, is_signalled.clone())
+                .expect("failed to install the signal handlers");
+        }
         self.0.store(false, Ordering::Release);
     }
 }

@@ -264,7 +264,7 @@ impl Services {
             let watch = &mut self.watch;
             left = match watch.hub.publish_some(left, &state.store.view, &mut watch.outputs) {
                 Ok(left) => left,
-                Err(error) => self.unreadable(&error),
+                Err(error) => return self.unreadable(&error, clients),
             };
             self.send_outputs(&state.store.ids, clients);
         }
@@ -290,7 +290,10 @@ impl Services {
         let watch = &mut self.watch;
         let more = match watch.hub.catch_up(&state.store.view, CATCH_UP_BYTES, &mut watch.outputs) {
             Ok(more) => more,
-            Err(error) => self.unreadable(&error),
+            Err(error) => {
+                self.unreadable(&error, clients);
+                false
+            }
         };
         let now = self.shared.now_ms();
         let ticks = Instant::now();
@@ -302,10 +305,18 @@ impl Services {
         (more, Duration::from_millis(next.saturating_sub(now).clamp(1, IDLE_SLEEP_MS)))
     }
 
-    /// Ends the process, because history cannot be read from the file: to go on would leave events out.
-    fn unreadable(&self, error: &mvcc::Error) -> ! {
+    /// Closes the watch streams of this thread, because history cannot be read from the file: to go on would leave events
+    /// out. Clients resume them. Unless the corruption is known to the repair, the process ends.
+    fn unreadable(&mut self, error: &mvcc::Error, clients: &mut Clients) {
         let fields = crate::member::lines::fields_of_corruption(error, &self.shared.core);
-        self.shared.logger.fatal("failed to read history", &fields)
+        if crate::member::repair::finding(&self.shared).is_none() {
+            self.shared.logger.fatal("failed to read history", &fields);
+        }
+        self.shared.logger.error("failed to read history", &fields);
+        self.watch = WatchService::new(&self.shared);
+        let status =
+            Status::new(api::error::Code::Unavailable, "etcdserver: the database of this member is corrupt");
+        self.end_calls(clients, &status, |waiting| matches!(waiting, Waiting::Watch { .. }));
     }
 
     /// Turns the output of the hub into messages.

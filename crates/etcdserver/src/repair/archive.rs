@@ -88,18 +88,18 @@ impl<'a> Archive<'a> {
         let number = older.last().map_or(1, |newest| newest.number.saturating_add(1));
         let entry = self.dir.join(format!("{number:04}-{}", now.wall_ns / SECOND));
         disk::create_dir_durable(self.disk, &entry, DIR_MODE)?;
-        let mut has_files = false;
         for path in paths {
             let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { continue };
             if self.disk.metadata(path)?.is_some() {
                 self.disk.rename(path, &entry.join(name))?;
                 self.disk.sync_dir(&entry)?;
                 self.disk.sync_dir(parent)?;
-                has_files = true;
             }
         }
-        // A repair that was interrupted and begins again has nothing left to store. Its first entry stays.
-        let spared = if has_files { None } else { older.iter().rposition(|entry| entry.bytes > 0) };
+        // A repair that was interrupted and begins again stores at most an empty database. Its first entry stays.
+        let is_small = |bytes: u64| bytes <= self.older_bytes_max / 1024;
+        let newest_large = older.iter().rposition(|entry| !is_small(entry.bytes));
+        let spared = if is_small(self.size(&entry, DEPTH_MAX)?) { newest_large } else { None };
         self.prune(now, &older, spared)?;
         Ok(entry)
     }

@@ -254,8 +254,11 @@ impl Repair {
         }
     }
 
+    /// The checksums go with the database, so that they can never be taken for those of its replacement.
     fn archive(&self, now: Now) -> disk::Result<PathBuf> {
-        Archive::of(&*self.disk, &self.config).store(now, &[self.config.db_path()])
+        let checksums = |name| self.config.derived_dir().join(name);
+        let files = [self.config.db_path(), checksums("checksums.0"), checksums("checksums.1")];
+        Archive::of(&*self.disk, &self.config).store(now, &files)
     }
 
     fn put_in_place(&self, replacement: &Path) -> disk::Result<()> {

@@ -1,9 +1,11 @@
 //! Automatic repair of a member whose database is corrupt or missing.
 //!
-//! Reading order: `quarantine.rs` (when a running member stops for a repair), `database.rs` (how the database is
+//! Reading order: `compare.rs` (what other members' hashes say),
+//! `quarantine.rs` (when a running member stops for a repair), `database.rs` (how the database is
 //! replaced before raft starts), `archive.rs` (where the old files go).
 
 pub mod archive;
+pub mod compare;
 mod database;
 mod error;
 pub mod quarantine;

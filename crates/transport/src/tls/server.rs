@@ -60,6 +60,7 @@ impl Purpose {
 pub struct ServerTls {
     inner: Arc<Inner>,
     gate: Arc<Gate>,
+    is_http1_only: bool,
 }
 
 struct Inner {
@@ -112,12 +113,17 @@ impl ServerTls {
             current: Mutex::new((stamp, config)),
             revoked: Mutex::default(),
         };
-        Ok(ServerTls { inner: Arc::new(inner), gate: Arc::default() })
+        Ok(ServerTls { inner: Arc::new(inner), gate: Arc::default(), is_http1_only: false })
     }
 
     /// The same settings for another listener, which has its own limit of handshakes.
     pub fn for_another(&self) -> ServerTls {
-        ServerTls { inner: self.inner.clone(), gate: Arc::default() }
+        ServerTls { gate: Arc::default(), ..self.clone() }
+    }
+
+    /// The same, for a listener that does not offer HTTP/2.
+    pub fn for_http1(&self) -> ServerTls {
+        ServerTls { is_http1_only: true, ..self.for_another() }
     }
 
     /// Waits until another handshake may begin. Connections wait in the kernel's queue meanwhile.
@@ -153,7 +159,11 @@ impl ServerTls {
             let protocols = hello.alpn().into_iter().flatten();
             seen.protocols = protocols.map(|name| String::from_utf8_lossy(name).into_owned()).collect();
         }
-        let mut tls = match accepted.into_connection(self.config()) {
+        let mut config = self.config();
+        if self.is_http1_only {
+            Arc::make_mut(&mut config).alpn_protocols = Purpose::Metrics.protocols();
+        }
+        let mut tls = match accepted.into_connection(config) {
             Ok(tls) => tls,
             Err((error, mut alert)) => {
                 let _told = alert.write_all(&mut Sink(socket));

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use harness::{Binaries, ours};
 
-use super::damage::Damaged;
+use super::damage::{Damaged, Target};
 use super::fixture::{Fixture, MARKED_KEY};
 use super::image::{Image, owner, tree};
-use super::server::{Keys, Served, Start, start};
+use super::server::{Keys, Served, Start, start, start_with_repair};
 use super::tool::{Remedy, Tally, Verdict, assert_no_findings, check, execute};
 
 /// Printed commands must quote this name.
@@ -125,6 +125,23 @@ fn judge_verdict(damaged: &Damaged<'_>, site: &Site, verdict: &Verdict) {
     }
 }
 
+/// A member that repairs its database by itself must lose nothing. Otherwise it must exit and name the commands.
+fn judge_automatic_repair(damaged: &Damaged<'_>, site: &Site, verdict: &Verdict) -> &'static str {
+    let copy = site.path("automatic");
+    damaged.image.write(&copy);
+    match start_with_repair(&copy) {
+        Start::Serves(served) => {
+            assert!(is_complete(damaged, &served, verdict), "revision {}: {}", served.revision, verdict.json);
+            "repaired by the server"
+        }
+        Start::Exits { code, last_line } => {
+            assert!(code == Some(1) && last_line.contains("`etcdutl repair "), "{last_line}");
+            assert!(!copy.join("member/mainstay/corrupt").exists(), "files were moved without a repair");
+            "left by the server to etcdutl"
+        }
+    }
+}
+
 /// A repair that is not lossless must be recognizable as a new cluster to peers and clients.
 pub(crate) fn assert_new_cluster(fixture: &Fixture, served: &Served) {
     assert_ne!(served.identity.cluster_id, fixture.identity.cluster_id, "a lossy repair kept the cluster id");
@@ -185,6 +202,9 @@ pub(crate) fn judge(damaged: &Damaged<'_>, tally: &Tally) {
     let verdict = check(&site.data_dir);
     assert!(Image::read(&site.data_dir.join("member")) == damaged.image, "check changed the files");
     judge_verdict(damaged, &site, &verdict);
+    if !verdict.starts && damaged.damages.iter().any(|damage| damage.0 == Target::Database) {
+        tally.count(judge_automatic_repair(damaged, &site, &verdict));
+    }
     let Some(remedy) = verdict.remedy.as_ref().filter(|remedy| !remedy.commands.is_empty()) else {
         let is_hopeless = damaged.recoverable_revision().is_none() && damaged.surviving_keys().is_empty();
         assert!(verdict.ok || is_hopeless, "data was recoverable, but there is no remedy: {}", verdict.json);

@@ -106,15 +106,25 @@ pub(crate) enum Start {
     Exits { code: Option<i32>, last_line: String },
 }
 
-/// Options that keep a short-lived server cheap.
+/// Options that keep a short-lived server cheap. `check` describes the files as they are, so automatic repair is off, by a
+/// variable because upstream etcd would reject the flag.
 pub(crate) fn options(more: &[&str]) -> Options {
     let flags = ["--unsafe-no-fsync", "--bcrypt-cost=4"].iter().chain(more);
-    Options { flags: flags.map(ToString::to_string).collect(), ..Options::default() }
+    let environment = vec![("ETCD_AUTO_REPAIR".to_owned(), "false".to_owned())];
+    Options { flags: flags.map(ToString::to_string).collect(), environment }
 }
 
 /// Starts a server, reads what it serves, and kills it.
 pub(crate) fn start(binaries: &Binaries, data_dir: &Path) -> Start {
-    let mut member = Member::spawn(binaries, data_dir, options(&[]));
+    observe(Member::spawn(binaries, data_dir, options(&[])))
+}
+
+/// The same with automatic repair, which is the default.
+pub(crate) fn start_with_repair(data_dir: &Path) -> Start {
+    observe(Member::spawn(&harness::ours(), data_dir, Options { environment: Vec::new(), ..options(&[]) }))
+}
+
+fn observe(mut member: Member) -> Start {
     let deadline = Instant::now() + PATIENCE;
     while !member.has_exited() {
         if member.log().contains("ready to serve client requests") {
