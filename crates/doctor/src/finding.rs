@@ -67,6 +67,7 @@ kinds! {
     NotStarted = "not-started", "A member was added but never started";
     OtherCluster = "other-cluster", "An endpoint belongs to another cluster";
     Corrupt = "corrupt", "The CORRUPT alarm is active";
+    DatabaseCorrupt = "database-corrupt", "A member has found corruption in its database";
     DataDiffers = "data-differs", "Members store different data at the same revision";
     DiskFull = "disk-full", "A member's disk is full";
     NoSpace = "no-space", "The NOSPACE alarm is active";
@@ -88,6 +89,7 @@ kinds! {
     NoFsync = "no-fsync", "Members run with --unsafe-no-fsync";
     Growth = "growth", "A database will reach its quota within a week";
     Fragmented = "fragmented", "Most of a database file is free space";
+    Repaired = "repaired", "A member has repaired itself and kept the corrupt files";
     Learner = "learner", "A member is a learner";
     Even = "even", "The number of voting members is even";
     Alone = "alone", "The cluster has a single voting member";

@@ -37,6 +37,24 @@ pub(crate) struct MainstayStatus {
     pub(crate) voters: Vec<MemberId>,
     pub(crate) learners: Vec<MemberId>,
     pub(crate) settings: BTreeMap<String, String>,
+    #[serde(default)]
+    pub(crate) repair: RepairStatus,
+}
+
+/// The state of a member's automatic repairs.
+#[derive(Clone, Debug, Default, Deserialize)]
+pub(crate) struct RepairStatus {
+    pub(crate) corrupt: bool,
+    pub(crate) automatic: bool,
+    pub(crate) postponed: Option<String>,
+    pub(crate) archived: Option<Vec<ArchivedFiles>>,
+}
+
+/// The files that one repair has replaced.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct ArchivedFiles {
+    pub(crate) path: String,
+    pub(crate) bytes: u64,
 }
 
 /// `/debug/vars`.

@@ -11,6 +11,7 @@ mod host;
 mod membership;
 mod quorum;
 mod reach;
+mod repair;
 mod replace;
 mod space;
 #[cfg(test)]
@@ -29,6 +30,7 @@ pub(crate) fn diagnose(cluster: &Cluster) -> Vec<Finding> {
     for responder in cluster.responders() {
         findings.extend(membership::check_member(cluster, responder));
         findings.extend(host::check(cluster, responder));
+        findings.extend(repair::check(cluster, responder));
     }
     findings.extend(membership::check_size(cluster));
     findings.extend(space::check(cluster));

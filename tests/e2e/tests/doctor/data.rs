@@ -1,6 +1,7 @@
 //! Members whose data, settings or versions differ.
 
 use api::etcdserverpb as pb;
+use e2e::corrupt::flip_stored_value;
 use e2e::rpc::{Link, runtime};
 use harness::{Options, ours};
 
@@ -29,6 +30,28 @@ pub(crate) fn differing_data() {
     // The only given endpoint is the member that must be replaced.
     let finding = fixture.only(&["data-differs"]).about("m0");
     fixture.resolve(&finding, 0);
+    fixture.assert_clean();
+}
+
+pub(crate) fn corrupt_database() {
+    let mut fixture = Fixture::start(3, &[]);
+    fixture.members[2].stop();
+    fixture.ctl(0, "put victim corrupted-while-running");
+    flip_stored_value(&fixture.members[0], "corrupted-while-running");
+    // A backup verifies every page.
+    let backup =
+        format!("{} snapshot save {}", fixture.etcdctl, fixture.scratch().join("backup.db").display());
+    assert_ne!(fixture.shell(&backup).code, 0);
+    let finding = fixture.finding("database-corrupt").about("m0");
+    fixture.resolve_with(&finding, 0, |fixture| {
+        fixture.restart(2, NO_FLAGS);
+        fixture.finding("repaired");
+    });
+    let finding = fixture.only(&["repaired"]).about("m0");
+    fixture.resolve_with(&finding, 0, |fixture| {
+        let kept = fixture.members[0].data_dir().join("member/mainstay/corrupt");
+        std::fs::rename(kept, fixture.scratch().join("examined")).expect("the files were kept");
+    });
     fixture.assert_clean();
 }
 

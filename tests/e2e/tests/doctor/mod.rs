@@ -39,6 +39,7 @@ const SCENARIOS: &[(&str, fn())] = scenarios![
     data::differing_settings,
     data::differing_data,
     data::corrupt_alarm,
+    data::corrupt_database,
     data::unfinished_upgrade_and_downgrade,
     members::growing_cluster,
     members::shared_client_url,

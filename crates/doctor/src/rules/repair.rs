@@ -1,0 +1,41 @@
+//! Members that know that their database is corrupt, and those that have repaired it.
+
+use super::replace::{check_files, replace};
+use crate::facts::{Cluster, Member, Responder};
+use crate::finding::{Finding, Kind, Severity, Step};
+use crate::pages::RepairStatus;
+use crate::report::count;
+
+pub(super) fn check(cluster: &Cluster, Responder { member, seen }: Responder<'_>) -> Vec<Finding> {
+    let Some(status) = seen.pages.mainstay.as_ref().map(|own| &own.repair) else { return Vec::new() };
+    let findings = [status.corrupt.then(|| corrupt(cluster, member, status)), repaired(status)];
+    findings.into_iter().flatten().map(|finding| finding.about(member)).collect()
+}
+
+fn corrupt(cluster: &Cluster, member: &Member, status: &RepairStatus) -> Finding {
+    let error = |what: String| Finding::new(Severity::Error, Kind::DatabaseCorrupt, what);
+
+    if member.is_voter() && cluster.voters() < 3 {
+        return error("its database is corrupt, and the cluster has no quorum without it".into())
+            .remedy([Step::stop(member), check_files(member, "find out what a repair would keep")]);
+    }
+    if !status.automatic {
+        return error("its database is corrupt, and it does not repair itself; its log says why".into())
+            .remedy(replace(cluster, member));
+    }
+    let delay = status
+        .postponed
+        .as_ref()
+        .map_or_else(String::new, |delay| format!(", and its repair waits: {delay}"));
+    error(format!("its database is corrupt{delay}"))
+        .advice("Do not restart it. It repairs itself as soon as the other members are running and healthy.")
+}
+
+fn repaired(status: &RepairStatus) -> Option<Finding> {
+    let kept: Vec<_> = status.archived.iter().flatten().filter(|entry| entry.bytes > 0).collect();
+    let paths: Vec<&str> = kept.iter().map(|entry| entry.path.as_str()).collect();
+    let what = format!("it has kept the corrupt files of {}", count(paths.len(), "automatic repair"));
+    let advice =
+        format!("Check its disk and memory for errors. Then move the files elsewhere: {}", paths.join(", "));
+    (!paths.is_empty()).then(|| Finding::new(Severity::Note, Kind::Repaired, what).advice(advice))
+}
