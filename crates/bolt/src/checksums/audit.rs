@@ -2,7 +2,7 @@
 //!
 //! The database carries no mark of who wrote it, so a page that differs from its checksum is either corrupt or was
 //! rewritten without a record. It is reported as corrupt only where a rewrite is ruled out:
-//! 1. The database is in a recorded state, or one transaction past it. A transaction never overwrites a page of the
+//! 1. The database is in the last recorded state, or one transaction past it. A transaction never overwrites a page of the
 //!    state before it, in bbolt either. After two or more, any page may have been reused.
 //! 2. The differences are not those of another valid database that happens to have the same meta pages.
 //!
@@ -168,17 +168,20 @@ fn records_of(stored: &Stored) -> &[Record] {
     }
 }
 
-/// Chooses the record to compare with. It need not be the last one: the database may be an older copy, or its newest
-/// meta page may be corrupt.
+/// Chooses the record to compare with. An earlier one is enforced only if the newest meta page is corrupt. Otherwise
+/// the file is an older copy, or a new one: a database that is rebuilt goes through the first transaction ids again.
 fn relate(records: &[Record], state: &StateId) -> (Relation, Option<usize>) {
-    if let Some(index) = records.iter().rposition(|record| record.state.meta == state.meta) {
-        let is_same = state.previous_meta == 0 || state.previous_meta == records[index].state.previous_meta;
-        return (if is_same { Relation::Same } else { Relation::Unknown }, Some(index));
-    }
-    match records.iter().rposition(|record| record.state.meta == state.previous_meta) {
-        Some(index) => (Relation::Next, Some(index)),
-        None => (Relation::Unknown, records.len().checked_sub(1)),
-    }
+    let Some(last) = records.len().checked_sub(1) else { return (Relation::Unknown, None) };
+    let Some(index) = records.iter().rposition(|record| record.state.meta == state.meta) else {
+        let is_next = records[last].state.meta == state.previous_meta;
+        return (if is_next { Relation::Next } else { Relation::Unknown }, Some(last));
+    };
+    let is_same = if state.previous_meta == 0 {
+        records[last].state.meta == state.meta || records[last].state.previous_meta == state.meta
+    } else {
+        index == last && state.previous_meta == records[last].state.previous_meta
+    };
+    (if is_same { Relation::Same } else { Relation::Unknown }, Some(index))
 }
 
 /// The checksum of the root page that `meta` names. That page may have been reused or cut off since.

@@ -255,6 +255,20 @@ fn another_database_with_the_same_transaction_id_is_not_corrupt() {
     assert!(same_metas >= 4, "only {same_metas} pairs have the same meta page");
 }
 
+/// A database that was rebuilt in one commit had the meta pages of the lost one's first commit, and another root page.
+#[test]
+fn a_rebuilt_database_is_not_corrupt() {
+    let disk = MemDisk::new();
+    let mut db = open(&disk, &checked()).unwrap();
+    for index in 1..4 {
+        db.commit(&puts(b"meta", &[(b"index", &[index])])).unwrap();
+    }
+    db.close().unwrap();
+    disk.remove_file(Path::new(PATH)).unwrap();
+    open(&disk, &small()).unwrap().commit(&puts(b"meta", &[(b"index", &[3])])).unwrap();
+    assert!(!open(&disk, &checked()).unwrap().reader().view().checksums_trusted());
+}
+
 #[test]
 fn an_older_copy_a_snapshot_and_a_compacted_copy_are_not_corrupt() {
     let (disk, mut changes) = (MemDisk::new(), Changes::new(1));
