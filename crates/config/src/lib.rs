@@ -126,10 +126,9 @@ pub struct Config {
 impl Config {
     /// Checks the settings as a whole. The error is what etcd logs with `failed to verify flags`.
     pub fn check(raw: RawConfig) -> Result<Config, ConfigError> {
-        let urls = |name: &str| urls(&raw, name);
+        let (urls, on) = (|name: &str| urls(&raw, name), |name: &str| raw.is_on(name));
         let (duration, uint) = (|name: &str| raw.duration(name), |name: &str| raw.uint(name));
         let int = |name: &str| value::parse_int(raw.text(name)).expect("checked when it was given");
-        let on = |name: &str| raw.is_on(name);
         // In etcd's order, so that of several mistakes the same one is reported.
         check_urls(&raw).map_err(ConfigError::Urls)?;
         let initial_cluster = initial_cluster(&raw);
