@@ -57,6 +57,13 @@ impl Connector {
             }),
             Err(failure) => Err(Problem::Connection(failure)),
         };
+        if matches!(
+            result,
+            Err(Problem::Connection(Failure::NotGrpc | Failure::ServerRequiresTls) | Problem::Request(_))
+        ) && let Some(status) = self.source(endpoint).waiting_status().await
+        {
+            return Err(Problem::Waiting(status));
+        }
         // With TLS, the peer port of upstream etcd speaks HTTP/2, and only the request fails.
         if matches!(result, Err(Problem::Connection(Failure::NotGrpc) | Problem::Request(_)))
             && let Some(client_urls) = self.source(endpoint).client_urls_of_peer().await

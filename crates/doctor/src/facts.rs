@@ -8,7 +8,7 @@ use client::probe::Failure;
 
 use super::command_line::CommandLine;
 use super::metrics::Metrics;
-use super::pages::Pages;
+use super::pages::{Pages, WaitingStatus};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize)]
 pub(crate) struct MemberId(pub(crate) u64);
@@ -52,6 +52,8 @@ pub(crate) enum Problem {
     Connection(Failure),
     /// It is a peer port. These are the client URLs to use instead.
     PeerPort(Vec<String>),
+    /// The member runs, but has no usable data.
+    Waiting(WaitingStatus),
     Login(Denial),
     /// The status request failed with this error.
     Request(String),

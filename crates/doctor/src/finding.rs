@@ -61,6 +61,7 @@ kinds! {
     Tls = "tls", "A certificate is missing or not trusted";
     CertificateExpired = "certificate-ended", "A certificate has expired";
     Login = "login", "The credentials are missing or rejected";
+    Waiting = "waiting", "A member has no usable data and waits for the others";
     Down = "down", "A member is not running";
     NotServing = "not-serving", "A member accepts connections but does not respond";
     Unreachable = "unreachable", "An endpoint cannot be reached from this machine";

@@ -38,6 +38,8 @@ pub(crate) struct MainstayStatus {
     pub(crate) learners: Vec<MemberId>,
     pub(crate) settings: BTreeMap<String, String>,
     #[serde(default)]
+    pub(crate) is_promotion_pending: bool,
+    #[serde(default)]
     pub(crate) repair: RepairStatus,
 }
 
@@ -55,6 +57,20 @@ pub(crate) struct RepairStatus {
 pub(crate) struct ArchivedFiles {
     pub(crate) path: String,
     pub(crate) bytes: u64,
+}
+
+/// `/mainstay/status` of a member that has no usable data, and does not serve gRPC yet.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct WaitingStatus {
+    pub(crate) waiting: Waiting,
+    /// Whether nothing shows that a member has run in its directory.
+    #[serde(default)]
+    pub(crate) is_empty: bool,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct Waiting {
+    pub(crate) message: String,
 }
 
 /// `/debug/vars`.
@@ -142,6 +158,10 @@ impl Source<'_> {
     async fn json<T: DeserializeOwned>(self, path: &str) -> Option<T> {
         let response = page::get(self.endpoint, path, self.tls, self.until).await.ok()?.response;
         serde_json::from_str(&page::text(response, self.until).await.ok()?).ok()
+    }
+
+    pub(super) async fn waiting_status(self) -> Option<WaitingStatus> {
+        self.json("/mainstay/status").await
     }
 
     /// If the endpoint is a peer port, the client URLs of its member; of all members if it has another address.

@@ -6,6 +6,8 @@
 //! Stop: accept no more clients, apply what is committed, write it to the database file, close.
 
 mod accept;
+mod admission;
+mod core_config;
 mod descriptors;
 mod directory;
 mod discovery;
@@ -26,13 +28,10 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use config::discovery::Discovery;
 use config::{Config, value};
 use etcdserver::apply::{Applier, Settings};
 use etcdserver::bootstrap::{self, StorageOptions};
-use etcdserver::limits::Buffers;
 use etcdserver::member::Standing;
-use etcdserver::membership::Member;
 use etcdserver::raft::Node;
 use gotext::quantity;
 use rafthttp::{Local, Transport};
@@ -52,12 +51,15 @@ use crate::chores;
 use crate::http::{self, Port};
 use crate::mail::ThreadMailbox;
 use crate::mail::{Mail, MemberInput};
+use crate::member::autopilot::{self, Autopilot};
 use crate::member::handle::{Parts, Shared, State, now_since};
 use crate::member::lane::Lane;
 use crate::member::lines::{raft_level, say_defragmented, say_defragmenting, say_recovered, size_fields};
 use crate::member::repair::{Repairs, await_quarantine, restart};
 use crate::member::{checksums, commit, compare, corruption, forward, log, room, versions};
 use accept::{accept_http, serve_clients};
+use admission::Applicant;
+use core_config::core_config;
 pub(crate) use descriptors::raise_limit;
 use initial::Initial;
 use join::Failure;
@@ -89,7 +91,9 @@ pub(crate) fn run(config: &Config, logger: &Logger, signals: &Early) -> ExitCode
     lines::say_closing(config, logger, "closed etcd server");
     match failure {
         // etcd uses these words for every failure at start, whatever the cause.
-        Failure::Start(error) => logger.fatal("discovery failed", &[("error", error.into())]),
+        Failure::Start(error) | Failure::Data(error) => {
+            logger.fatal("discovery failed", &[("error", error.into())])
+        }
         Failure::Discovery(error) => {
             lines::say_discovery_failed(config, logger, &error);
             ExitCode::FAILURE
@@ -106,11 +110,13 @@ fn start(config: &Config, logger: &Logger, signals: &Early) -> Result<ExitCode, 
     let mut listeners = listen(config, logger)?;
     let (traces, exporter) = Exporter::start(config, logger)?.unzip();
     let disk: Arc<dyn disk::Disk> = Arc::new(disk::os::OsDisk::new());
-    let (core, remotes) = prepare(config, logger, &*disk, &mut listeners.dialer)?;
+    let mut core = prepare(config, logger, &*disk, &mut listeners.dialer)?;
+    let autopilot = Arc::new(Autopilot::new(logger));
     let repairs = Arc::new(Repairs::new(config, logger));
-    let opening =
-        Opening { disk: &disk, core: &core, config, logger, listeners: &listeners, repairs: &repairs };
-    let (lanes, auth) = open(&opening, start)?;
+    let applicant = Applicant { config, logger, disk: &*disk, listeners: &listeners, autopilot: &autopilot };
+    let ((lanes, auth), remotes) = applicant.open(&mut core, |core| {
+        open(&Opening { disk: &disk, core, config, logger, listeners: &listeners, repairs: &repairs }, start)
+    })?;
     let metrics = Metrics::new(network_threads(), config.special.extensive_metrics);
     let member = Arc::new(ThreadMailbox::default());
     let transport = Transport::new(Local {
@@ -146,6 +152,7 @@ fn start(config: &Config, logger: &Logger, signals: &Early) -> Result<ExitCode, 
         disk,
         network_threads: network_threads(),
         repairs,
+        autopilot,
         start,
     });
     run_until_stopped(&shared, lanes, listeners, signals, exporter)
@@ -186,14 +193,13 @@ fn run_until_stopped(
     Ok(ExitCode::SUCCESS)
 }
 
-/// The settings of the core, with the members of the cluster as far as they are known. The second value is
-/// the members of a running cluster that this member joins.
+/// The settings of the core, with the members of the cluster as far as they are known.
 fn prepare(
     config: &Config,
     logger: &Logger,
     disk: &dyn disk::Disk,
     dialer: &mut Dialer,
-) -> Result<(etcdserver::Config, Vec<Member>), Failure> {
+) -> Result<etcdserver::Config, Failure> {
     let mut core = core_config(config)?;
     let has_log = wal::exists(disk, &core.wal_path()).map_err(|error| error.to_string())?;
     let initial = Initial::of(config, has_log, logger)?;
@@ -203,12 +209,7 @@ fn prepare(
     }
     config.auto_compaction.clone().map(drop)?;
     lines::say_start(config, logger, &core, has_log);
-    if has_log {
-        return Ok((core, Vec::new()));
-    }
-    let prepared = join::before_first_start(config, dialer, logger, &mut core);
-    let remotes = prepared.inspect_err(|failure| lines::say_bootstrap_failed(logger, failure.text()))?;
-    Ok((core, remotes))
+    Ok(core)
 }
 
 /// What the lanes start from.
@@ -224,7 +225,7 @@ struct Lanes {
 }
 
 /// Opens the directory and builds the lanes.
-fn open(opening: &Opening<'_>, start: Instant) -> Result<(Lanes, Authority), String> {
+fn open(opening: &Opening<'_>, start: Instant) -> Result<(Lanes, Authority), Failure> {
     let &Opening { disk, core, config, logger, listeners: Listeners { dialer, .. }, .. } = opening;
     let options = StorageOptions {
         wal: wal::Options { sync: !config.no_fsync, ..wal::Options::default() },
@@ -232,11 +233,12 @@ fn open(opening: &Opening<'_>, start: Instant) -> Result<(Lanes, Authority), Str
     };
     lines::say_limits(config, logger);
     let began = Instant::now();
-    let recovered = directory::prepare(core, logger).and_then(|()| {
+    let recovered = directory::prepare(core, logger).map_err(Failure::Start).and_then(|()| {
         let recovered = opening.recover(&options);
         recovered.map_err(|error| repair::say_failed(&error, &**disk, core, logger))
     });
-    let mut recovered = recovered.inspect_err(|error| lines::say_bootstrap_failed(logger, error))?;
+    let mut recovered =
+        recovered.inspect_err(|failure| lines::say_bootstrap_failed(logger, failure.text()))?;
     if let Some(repaired) = &recovered.report.log_repaired {
         repair::say(repaired, logger);
     }
@@ -247,7 +249,7 @@ fn open(opening: &Opening<'_>, start: Instant) -> Result<(Lanes, Authority), Str
     let (member_id, cluster_id) = (report.member_id, report.cluster_id);
     let applier =
         Applier::new(Settings::new(core), recovered.store, recovered.attachments, recovered.cluster)
-            .map_err(|error| repair::with_remedy(&error, &**disk, core))?;
+            .map_err(|error| Failure::Data(repair::with_remedy(&error, &**disk, core)))?;
     let mut node = Node::new(core, recovered.start, now_since(start))
         .map_err(|error| repair::raft_failed(&error, &**disk, core))?;
     for line in node.take_lines() {
@@ -401,6 +403,7 @@ async fn serve(shared: Arc<Shared>, listeners: Listeners, signals: &Early) -> Op
     tokio::task::spawn_local(corruption::check_periodically(shared.clone()));
     tokio::task::spawn_local(corruption::check_compactions(shared.clone()));
     tokio::task::spawn_local(compare::run(shared.clone()));
+    tokio::task::spawn_local(autopilot::promote(shared.clone()));
     tokio::task::spawn_local(forward::run(shared.clone()));
     let mut end = until_ready(&shared, &mut terminate, &mut interrupt).await;
     let mut networks = Vec::new();
@@ -479,44 +482,4 @@ fn listen(config: &Config, logger: &Logger) -> Result<Listeners, String> {
         .within(config.raft_read_timeout, config.raft_write_timeout)
         .coming_from(local::choose(config, logger));
     Ok(Listeners { client, peer, metrics, client_tls: client_tls.info, dialer })
-}
-
-/// The settings of the core, but without the members of the cluster.
-fn core_config(config: &Config) -> Result<etcdserver::Config, String> {
-    let spoken =
-        api::version::RELEASES.iter().find(|release| u64::from(release.minor) == config.emulated_minor);
-    let version = *spoken.expect("the flag's choices are the releases");
-    let mut seed = [0u8; 8];
-    telemetry::system::random(&mut seed)?;
-    let request_bytes = config.max_request_bytes.min(u64::from(u32::MAX)) as u32;
-    Ok(etcdserver::Config {
-        name: config.name.clone(),
-        data_dir: config.data_dir.clone(),
-        wal_dir: config.wal_dir.clone(),
-        initial_cluster: Vec::new(),
-        initial_cluster_token: String::new(),
-        new_cluster: !config.is_existing,
-        joining: None,
-        force_new_cluster: config.special.force_new_cluster,
-        discovery: matches!(config.discovery, Discovery::Service(_)),
-        advertise_peer_urls: lines::texts(&config.advertise_peer),
-        advertise_client_urls: lines::texts(&config.advertise_client),
-        advertise_checked: false,
-        heartbeat_ms: config.heartbeat.as_millis() as u64,
-        election_ms: config.election.as_millis() as u64,
-        pre_vote: config.pre_vote,
-        snapshot_count: config.snapshot_count,
-        catch_up_entries: config.snapshot_catchup_entries,
-        max_request_bytes: request_bytes,
-        buffers: Buffers::within(memory::limit(), request_bytes),
-        max_learners: config.max_learners as usize,
-        version,
-        lease_checkpoint: config.gate("LeaseCheckpoint"),
-        lease_checkpoint_persist: config.gate("LeaseCheckpointPersist"),
-        quota_bytes: config.quota.map_or(-1, |quota| quota as i64),
-        bcrypt_cost: lines::bcrypt_cost(config),
-        fast_lease_keep_alive: config.gate("FastLeaseKeepAlive"),
-        checksums: config.special.database_checksums,
-        seed: u64::from_le_bytes(seed),
-    })
 }

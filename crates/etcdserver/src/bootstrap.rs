@@ -418,7 +418,9 @@ fn finish_founding(
     let state = &replay.hard_state;
     let is_blank = state.term() == 0 && state.commit() == 0 && restored.consistent_index == 0;
     let is_left_so = planted::Fault::FoundingInPart.is_on() && !replay.entries.is_empty();
-    if !is_blank || !config.new_cluster || is_left_so {
+    // A member that autopilot added keeps the flags of a first start, but gets all its entries from the leader.
+    let has_joined = crate::autopilot::id::is_autopilot(metadata.node_id());
+    if !is_blank || !config.new_cluster || has_joined || is_left_so {
         return Ok(());
     }
     if config.discovery || config.initial_cluster.is_empty() {

@@ -145,6 +145,11 @@ impl Config {
         self.member_dir().join("mainstay")
     }
 
+    /// The files with the checksums of the database.
+    pub fn checksum_paths(&self) -> [PathBuf; 2] {
+        ["checksums.0", "checksums.1"].map(|name| self.derived_dir().join(name))
+    }
+
     /// The database file.
     pub fn db_path(&self) -> PathBuf {
         Path::join(&self.snap_dir(), "db")

@@ -30,6 +30,24 @@ macro_rules! faults {
 }
 
 faults! {
+    /// A member that has lost its data continues under its old id.
+    RejoinKeepsId = "rejoin-keeps-id",
+    /// An empty directory joins a cluster without checking its id.
+    RejoinAnyCluster = "rejoin-any-cluster",
+    /// A member moves its files aside although the others have no quorum.
+    RejoinWithoutQuorum = "rejoin-without-quorum",
+    /// A member that an operator has removed joins again once its WAL is corrupt.
+    RejoinAfterRemoval = "rejoin-after-removal",
+    /// An empty directory bootstraps when no initial member responds.
+    GuardTrustsSilence = "guard-trusts-silence",
+    /// An empty directory bootstraps after an election, as long as its member has not published itself.
+    GuardIgnoresElection = "guard-ignores-election",
+    /// A member is replaced for whoever claims its peer URL.
+    ReplacesLiveMember = "replaces-live-member",
+    /// A voter is replaced while another member is still rejoining.
+    ReplacesTwoAtOnce = "replaces-two-at-once",
+    /// Members are replaced any number of times per hour.
+    ReplacesWithoutLimit = "replaces-without-limit",
     /// A leader counts its own acknowledgement of an entry before the entry is durable.
     OwnVoteBeforeSync = "own-vote-before-sync",
     /// A follower acknowledges entries before they are durable.

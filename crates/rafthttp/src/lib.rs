@@ -12,7 +12,7 @@
 //! thread), `drive.rs` (which thread runs the connections), `peer.rs` (queues and state of one peer),
 //! `codec.rs` (bytes), `stream.rs`, `pipeline.rs`, `snapshot.rs` (the three ways to send), `received.rs`
 //! (databases that came in vain), `gone.rs` (peers whose process has ended), `probe.rs` (round trips),
-//! `event.rs` (what the member is told), `call.rs` (other requests to members), `repair.rs`. Requests of other
+//! `event.rs` (what the member is told), `call.rs` (other requests to members), `repair.rs`, `autopilot.rs`. Requests of other
 //! members arrive in `http/peer_raft.rs` of the `etcd` crate.
 //!
 //! What it must not know: what a message means to raft, and clients.
@@ -20,6 +20,7 @@
 #![allow(clippy::disallowed_methods, reason = "clocks and threads belong to the process")]
 #![allow(missing_docs, reason = "fields and accessors whose names say everything have no comment")]
 
+pub mod autopilot;
 pub mod call;
 mod codec;
 mod drive;

@@ -70,6 +70,11 @@ fn learner(cluster: &Cluster, responder: Responder<'_>) -> Option<Finding> {
     let id = responder.member.id.filter(|_| responder.seen.status.is_learner)?;
     let finding =
         Finding::new(Severity::Note, Kind::Learner, "it is a learner, which does not count towards quorum");
+    if responder.seen.pages.mainstay.as_ref().is_some_and(|own| own.is_promotion_pending) {
+        return Some(
+            finding.advice("Autopilot promotes it once it has kept up for --autopilot-promote-after."),
+        );
+    }
     if !cluster.has_quorum() || entries_behind(cluster, responder) > LAG_MAX {
         return Some(finding.advice("Promote it once the cluster has quorum and the learner has caught up."));
     }

@@ -113,6 +113,10 @@ fn is_running(cluster: &Cluster, member: &Member) -> bool {
 fn bring_back(cluster: &Cluster) -> Vec<Step> {
     let step = |member: &Member| match member.contact {
         Contact::NeverStarted => super::reach::first_start(cluster, member),
+        Contact::Failed(Problem::Waiting(_)) => Step::manual(format!(
+            "{} has no usable data. If its volume is merely not mounted, mount it and restart the member.",
+            member.name
+        )),
         _ => {
             let text =
                 format!("Start {} on its existing data, or restore its network connection.", member.name);
@@ -141,9 +145,20 @@ fn bring_back(cluster: &Cluster) -> Vec<Step> {
 fn may_have_unseen_survivors(cluster: &Cluster) -> bool {
     let may_run = |member: &Member| match &member.contact {
         Contact::Failed(Problem::Connection(Failure::Refused)) | Contact::NeverStarted => false,
+        _ if is_waiting_empty(member) => false,
         _ => cluster.responder(member).is_none(),
     };
     !cluster.is_membership_known || cluster.members.iter().any(may_run)
+}
+
+fn is_waiting_empty(member: &Member) -> bool {
+    matches!(&member.contact, Contact::Failed(Problem::Waiting(status)) if status.is_empty)
+}
+
+/// The rebuilt cluster has a new ID, which a member with the flags of a first start does not accept.
+fn join(member: &Member, best: &Member) -> Step {
+    let url = format!("--join={}", best.peer_urls.join(","));
+    Step::restart(member, vec!["--initial-cluster-state=existing".to_owned(), url])
 }
 
 fn rebuild(cluster: &Cluster, survivors: &[Responder<'_>]) -> Vec<Step> {
@@ -173,9 +188,12 @@ fn rebuild(cluster: &Cluster, survivors: &[Responder<'_>]) -> Vec<Step> {
         members.push(other.member);
         steps.extend(rejoin(cluster, other.member, &members, |arguments| command_line.command(arguments)));
     }
+    let waiting =
+        cluster.members.iter().filter(|member| is_waiting_empty(member) && !best.peer_urls.is_empty());
+    steps.extend(waiting.map(|member| join(member, best)));
     steps.push(Step::manual(
-        "Add new members with empty data directories to replace the lost ones. Restart clients that cache data, such \
-         as kube-apiserver.",
+        "Add new members with empty data directories to replace those that are still missing. Restart clients that \
+         cache data, such as kube-apiserver.",
     ));
     steps
 }

@@ -6,6 +6,7 @@ use client::{Endpoint, Scheme};
 use super::replace::{join_flags, remove, replace};
 use crate::facts::{Cluster, Contact, Denial, Member, Observation, Problem};
 use crate::finding::{Finding, Kind, Severity, Step};
+use crate::pages::WaitingStatus;
 
 pub(super) const RENEW_SERVER_CERTIFICATE: &str = "Replace the files that the member's --cert-file and --key-file name with \
                                                    a renewed certificate. The member reloads them without a restart.";
@@ -20,6 +21,7 @@ pub(super) fn check(cluster: &Cluster, member: &Member) -> Option<Finding> {
         }
         Contact::Failed(Problem::Connection(failure)) => connection(cluster, member, failure),
         Contact::Failed(Problem::PeerPort(client_urls)) => peer_port(cluster, member, client_urls),
+        Contact::Failed(Problem::Waiting(status)) => waiting(cluster, status),
         Contact::Failed(Problem::Request(why)) => not_etcd(member, why),
         Contact::NeverStarted => never_started(cluster, member),
         Contact::SharedUrl => hidden(cluster, member),
@@ -121,6 +123,20 @@ fn not_serving(cluster: &Cluster, member: &Member) -> Finding {
                  prints the steps to rebuild the cluster from it.",
             )],
         )
+}
+
+fn waiting(cluster: &Cluster, status: &WaitingStatus) -> Finding {
+    let advice = if cluster.has_quorum() {
+        "It continues by itself once that is resolved. Its log has the details."
+    } else if cluster.responders().next().is_some() {
+        "It continues by itself once the cluster has quorum. Do not start it without --autopilot: it could then form an \
+         empty cluster."
+    } else {
+        "Start every member that still has its data, add it to --endpoints, and run doctor again. If no member has data \
+         left, restore a backup. Do not start this member without --autopilot: it could then form an empty cluster."
+    };
+    error(Kind::Waiting, format!("it has no usable data and waits: {}", status.waiting.message))
+        .advice(advice)
 }
 
 fn not_etcd(member: &Member, why: &str) -> Finding {

@@ -13,6 +13,7 @@ mod health;
 mod metrics;
 mod peer;
 mod peer_accept;
+mod peer_autopilot;
 mod peer_lease;
 mod peer_raft;
 mod peer_repair;
@@ -40,6 +41,7 @@ use transport::net::io::Stream;
 
 use crate::member::handle::Shared;
 pub(crate) use peer_accept::accept as accept_peers;
+pub(crate) use peer_autopilot::status_response;
 
 /// What a listener is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

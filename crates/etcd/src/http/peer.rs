@@ -43,19 +43,24 @@ const HASH_BODY_MAX: usize = 64 << 10;
 /// Longest silence within the body of a request.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The address of whoever has sent a request, for log lines.
+/// Whoever has sent a request.
 #[derive(Clone)]
-struct Remote(Arc<str>);
+pub(super) struct Remote {
+    /// For log messages.
+    pub(super) address: Arc<str>,
+    /// Whether it has presented a certificate that a CA in `--peer-trusted-ca-file` has signed.
+    pub(super) is_verified: bool,
+}
 
 /// Serves one connection of a peer; `requests` counts the requests that are being answered, streams included.
-pub(crate) async fn serve(
+pub(super) async fn serve(
     io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    remote: Arc<str>,
+    remote: Remote,
     shared: Arc<Shared>,
     requests: Arc<AtomicUsize>,
 ) {
     let service = hyper::service::service_fn(move |mut request: hyper::Request<Incoming>| {
-        request.extensions_mut().insert(Remote(remote.clone()));
+        request.extensions_mut().insert(remote.clone());
         let (shared, place) = (shared.clone(), Place::take(&requests));
         async move {
             let answer =
@@ -121,8 +126,10 @@ pub(super) async fn answer(shared: &Arc<Shared>, request: Request) -> Response {
             "" => Credentials::None,
             token => Credentials::of_token(token.as_bytes()),
         };
-        let remote =
-            request.extensions().get::<Remote>().map_or_else(String::new, |remote| remote.0.to_string());
+        let remote = request
+            .extensions()
+            .get::<Remote>()
+            .map_or_else(String::new, |remote| remote.address.to_string());
         return match unless_post(&request) {
             Some(refused) => refused,
             None => promote(shared, &id, &who, &remote).await,
@@ -133,6 +140,8 @@ pub(super) async fn answer(shared: &Arc<Shared>, request: Request) -> Response {
         "/members" => unless_get(&request).unwrap_or_else(|| members(shared)),
         "/mainstay/room" => unless_get(&request).unwrap_or_else(|| room(shared)),
         rafthttp::repair::PATH => super::peer_repair::answer(shared, request).await,
+        rafthttp::autopilot::STATUS_PATH => super::peer_autopilot::status(shared, request).await,
+        rafthttp::autopilot::JOIN_PATH => super::peer_autopilot::join(shared, request).await,
         "/members/hashkv" => match unless_get(&request) {
             Some(refused) => refused,
             None => hash_kv(shared, request).await,

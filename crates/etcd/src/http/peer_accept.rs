@@ -27,6 +27,7 @@ const IDLE_MAX: Duration = Duration::from_secs(5);
 pub(crate) async fn accept(listening: MaybeTlsListener, shared: Arc<Shared>) {
     let MaybeTlsListener { listener, tls } = listening;
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let is_verified = tls.as_ref().is_some_and(transport::tls::ServerTls::verifies_clients);
     let serve = async |socket: Socket| {
         let Ok(place) = places.clone().try_acquire_owned() else {
             return shared.logger.warn(
@@ -34,7 +35,8 @@ pub(crate) async fn accept(listening: MaybeTlsListener, shared: Arc<Shared>) {
                 &[("limit", CONNECTIONS_MAX.into())],
             );
         };
-        let (shared, remote) = (shared.clone(), Arc::from(socket.remote()));
+        let (shared, remote) =
+            (shared.clone(), peer::Remote { address: socket.remote().into(), is_verified });
         let stall = shared.config.raft_write_timeout;
         let pass = match &tls {
             Some(tls) => Some((tls.clone(), tls.enter().await)),

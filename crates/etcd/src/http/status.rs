@@ -58,6 +58,8 @@ pub(super) async fn status(shared: &Shared) -> Response {
         "voters": raft.voters,
         "learners": raft.learners,
         "settings": settings,
+        "autopilot": config.autopilot.is_enabled,
+        "is_promotion_pending": crate::member::autopilot::is_promotion_pending(shared),
         "repair": repair,
     });
     super::json(format!("{body}\n"))

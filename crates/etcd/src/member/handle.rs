@@ -22,6 +22,7 @@ use tokio::sync::{Notify, oneshot};
 use crate::auth::Authority;
 use crate::mail::{Mail, MemberInput, TaskMailbox, ThreadMailbox};
 use crate::member::ask::Tasks;
+use crate::member::autopilot::Autopilot;
 use crate::member::forward::Forward;
 use crate::member::heartbeats::Heartbeats;
 use crate::member::peer_calls::PeerCalls;
@@ -81,6 +82,7 @@ pub(crate) struct Shared {
     pub(crate) snapshot_recorded: AtomicU64,
     /// Notified when the member has published itself and may serve clients.
     pub(crate) ready: Notify,
+    pub(crate) autopilot: Arc<Autopilot>,
     /// Identifies callers.
     pub(crate) auth: Authority,
     /// Notified whenever the published state was replaced.
@@ -118,6 +120,7 @@ pub(crate) struct Parts {
     pub(crate) core: etcdserver::Config,
     pub(crate) disk: Arc<dyn disk::Disk>,
     pub(crate) network_threads: usize,
+    pub(crate) autopilot: Arc<Autopilot>,
     pub(crate) member: Arc<ThreadMailbox<MemberInput>>,
     pub(crate) transport: Transport,
     pub(crate) repairs: Arc<Repairs>,
@@ -149,6 +152,7 @@ impl Shared {
             compaction_finished: AtomicI64::new(-1),
             snapshot_recorded: AtomicU64::new(0),
             ready: Notify::new(),
+            autopilot: parts.autopilot,
             auth: parts.auth,
             changed: Notify::new(),
             peer_calls: PeerCalls::new(Asker::Peer),

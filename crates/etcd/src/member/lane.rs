@@ -349,6 +349,9 @@ impl Lane {
 
 /// Ends the process: the member cannot go on.
 fn end(shared: &Shared, error: &Error) -> ! {
+    if matches!(error, Error::Raft(etcdserver::raft::Error::CommitOutOfRange { .. })) {
+        super::autopilot::note_lost_entries(shared);
+    }
     let fields = match error {
         Error::Raft(_) => super::lines::fields_of_end(error, false),
         Error::Apply(_) | Error::Compact(_) => super::lines::fields_of_corruption(error, &shared.core),

@@ -17,6 +17,7 @@
 //! `space.rs` (automatic space management).
 
 pub(crate) mod ask;
+pub(crate) mod autopilot;
 pub(crate) mod caller;
 pub(crate) mod change;
 pub(crate) mod checksums;

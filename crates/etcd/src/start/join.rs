@@ -25,6 +25,8 @@ use super::{discovery, initial};
 pub(super) enum Failure {
     /// Any failure except those of the discovery service.
     Start(String),
+    /// The files in the data directory are corrupt, missing or inconsistent.
+    Data(String),
     /// The discovery service failed or refused this member. This is logged in a different way.
     Discovery(String),
 }
@@ -32,7 +34,7 @@ pub(super) enum Failure {
 impl Failure {
     pub(super) fn text(&self) -> &str {
         match self {
-            Failure::Start(text) | Failure::Discovery(text) => text,
+            Failure::Start(text) | Failure::Data(text) | Failure::Discovery(text) => text,
         }
     }
 }
@@ -83,6 +85,21 @@ pub(super) fn before_first_start(
         runtime.block_on(check_not_bootstrapped(dialer, core))?;
     }
     Ok(Vec::new())
+}
+
+/// Completes the initial cluster for the bootstrap guard, which takes the place of the checks above.
+pub(super) fn find_initial_members(
+    config: &Config,
+    logger: &Logger,
+    core: &mut etcdserver::Config,
+) -> Result<(), Failure> {
+    core.advertise_checked = core.new_cluster && advertises_the_same(core, logger);
+    match &config.discovery {
+        Discovery::Service(service) if core.new_cluster => {
+            runtime::of_one_thread()?.block_on(discover(service, logger, core))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Learns the other founders from the discovery service.
@@ -253,7 +270,7 @@ fn oldest(cluster: Minor, own: Minor) -> Minor {
 }
 
 /// Whether the versions in the cluster allow this member to join.
-async fn is_compatible(dialer: &Dialer, logger: &Logger, others: &[Member], own: Minor) -> bool {
+pub(super) async fn is_compatible(dialer: &Dialer, logger: &Logger, others: &[Member], own: Minor) -> bool {
     let mut versions = Vec::new();
     for member in others {
         for url in &member.peer_urls {

@@ -7,6 +7,7 @@ use etcdserver::bootstrap::Error;
 use etcdserver::{Config, raft};
 use telemetry::logging::Logger;
 
+use super::join::Failure;
 use crate::member::lines::data_remedy;
 
 /// Logs in etcd's words that the log was repaired and why, and where the copy from before the repair is.
@@ -21,8 +22,8 @@ pub(super) fn say(repair: &wal::Repair, logger: &Logger) {
     logger.info("repaired WAL", &fields);
 }
 
-/// Logs why the data directory could not be opened, and returns the text of the final error.
-pub(super) fn say_failed(error: &Error, disk: &dyn Disk, config: &Config, logger: &Logger) -> String {
+/// Logs why the data directory could not be opened, and returns the final error.
+pub(super) fn say_failed(error: &Error, disk: &dyn Disk, config: &Config, logger: &Logger) -> Failure {
     if let Some(repair) = error.repair() {
         say(repair, logger);
     }
@@ -30,14 +31,18 @@ pub(super) fn say_failed(error: &Error, disk: &dyn Disk, config: &Config, logger
         let fields = [("adjusted-commit-index", (*commit).into()), ("last-wal-entry-index", (*last).into())];
         logger.error("adjusted commit index is ahead of the last WAL entry", &fields);
     }
-    if error.is_data_fault() { with_remedy(error, disk, config) } else { error.to_string() }
+    if error.is_data_fault() {
+        Failure::Data(with_remedy(error, disk, config))
+    } else {
+        Failure::Start(error.to_string())
+    }
 }
 
-/// The text of the final error when raft cannot start.
-pub(super) fn raft_failed(error: &raft::Error, disk: &dyn Disk, config: &Config) -> String {
+/// The final error when raft cannot start.
+pub(super) fn raft_failed(error: &raft::Error, disk: &dyn Disk, config: &Config) -> Failure {
     match error {
-        raft::Error::Settings(_) => error.to_string(),
-        _ => with_remedy(error, disk, config),
+        raft::Error::Settings(_) => Failure::Start(error.to_string()),
+        _ => Failure::Data(with_remedy(error, disk, config)),
     }
 }
 

@@ -256,8 +256,7 @@ impl Repair {
 
     /// The checksums go with the database, so that they can never be taken for those of its replacement.
     fn archive(&self, now: Now) -> disk::Result<PathBuf> {
-        let checksums = |name| self.config.derived_dir().join(name);
-        let files = [self.config.db_path(), checksums("checksums.0"), checksums("checksums.1")];
+        let files = [&[self.config.db_path()][..], &self.config.checksum_paths()].concat();
         Archive::of(&*self.disk, &self.config).store(now, &files)
     }
 

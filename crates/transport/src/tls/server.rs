@@ -126,6 +126,11 @@ impl ServerTls {
         ServerTls { is_http1_only: true, ..self.for_another() }
     }
 
+    /// Whether every client must present a certificate from a configured CA. The system's CAs vouch for anybody.
+    pub fn verifies_clients(&self) -> bool {
+        !self.inner.security.trusted_ca.is_empty()
+    }
+
     /// Waits until another handshake may begin. Connections wait in the kernel's queue meanwhile.
     pub async fn enter(&self) -> Pass {
         self.gate.enter().await

@@ -36,6 +36,7 @@ const SCENARIOS: &[(&str, fn())] = scenarios![
     members::dead_and_misplaced_members,
     quorum::two_unequal_survivors,
     quorum::two_unequal_survivors_with_authentication,
+    quorum::two_wiped_directories,
     data::differing_settings,
     data::differing_data,
     data::corrupt_alarm,

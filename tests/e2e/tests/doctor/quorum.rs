@@ -3,7 +3,7 @@
 use harness::{Fabric, ours};
 
 use super::fixture::{Fixture, NO_FLAGS, PASSWORD};
-use super::report::list;
+use super::report::{Report, list};
 use super::skip;
 
 pub(crate) fn two_unequal_survivors() {
@@ -70,5 +70,34 @@ pub(crate) fn missing_members_return() {
     fixture.launch(0, NO_FLAGS);
     let finding = fixture.only(&["not-serving"]).says("Start the other members").says("etcdutl check");
     fixture.resolve_with(&finding, 0, |fixture| (1..3).for_each(|i| fixture.launch(i, NO_FLAGS)));
+    fixture.assert_clean();
+}
+
+/// Without autopilot, the two would form an empty cluster under their old IDs.
+pub(crate) fn two_wiped_directories() {
+    let mut fixture =
+        Fixture::start(3, &["--autopilot", "--autopilot-allow-insecure", "--autopilot-promote-after=1s"]);
+    fixture.check_writes();
+    fixture.use_endpoints(&[0, 1, 2], "");
+    for i in 1..3 {
+        fixture.members[i].kill();
+        std::fs::remove_dir_all(fixture.members[i].data_dir()).expect("it exists");
+    }
+    fixture.members[0].signal(libc::SIGSTOP);
+    (1..3).for_each(|i| fixture.launch(i, NO_FLAGS));
+    let both_wait = |words: &'static str| {
+        move |report: &Report| {
+            report.findings.iter().filter(|finding| finding.what.contains(words)).count() == 2
+        }
+    };
+    let report = fixture.report_where("no confirmation", both_wait("not all initial members have confirmed"));
+    let waiting =
+        report.find("waiting").expect("they wait").clone().says("Start every member that still has its data");
+
+    fixture.members[0].signal(libc::SIGCONT);
+    fixture.report_where("no admission", both_wait("do not form a healthy quorum"));
+    let finding = fixture.finding("no-quorum").says("mount it").says("--initial-cluster-state=existing");
+    fixture.resolve_with(&finding, 1, |_| {});
+    fixture.assert_resolved(&waiting);
     fixture.assert_clean();
 }
