@@ -346,8 +346,7 @@ fn open_database(
         return Err(Error::SnapshotDatabase { snapshot: newest, consistent });
     };
     db.close()?;
-    disk.rename(&replacement, &path)?;
-    disk.sync_dir(&config.snap_dir())?;
+    crate::install::replace_database(&**disk, config, &replacement)?;
     let (db, keys) = open_member_database(disk, config, &options.db)?;
     let consistent = consistent_index(&db)?;
     if consistent < newest {

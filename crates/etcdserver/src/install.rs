@@ -67,9 +67,21 @@ pub fn exchange(disk: &dyn Disk, config: &Config, old: Db, index: u64) -> Result
         return Err(Error::SnapshotDatabase { snapshot: index, consistent: 0 });
     };
     old.close()?;
-    disk.rename(&received, &config.db_path())?;
-    disk.sync_dir(&config.snap_dir())?;
+    replace_database(disk, config, &received)?;
     Ok(snapshot)
+}
+
+/// Puts another file in the place of the closed database. The old checksums are removed first: two databases can have
+/// identical meta pages, and the new one would then be taken for a corrupt copy of the old one.
+pub(crate) fn replace_database(disk: &dyn Disk, config: &Config, new: &std::path::Path) -> disk::Result<()> {
+    for path in config.checksum_paths() {
+        if disk.metadata(&path)?.is_some() {
+            disk.remove_file(&path)?;
+            disk.sync_dir(&config.derived_dir())?;
+        }
+    }
+    disk.rename(new, &config.db_path())?;
+    disk.sync_dir(&config.snap_dir())
 }
 
 /// Opens and reads the database that [`exchange`] has put in its place with this snapshot.
