@@ -90,7 +90,7 @@ fn sim(arguments: &[String]) -> Result<()> {
 fn bench(arguments: &[String]) -> Result<()> {
     let programs = dist::build()?;
     peers::ensure("3.7.5")?;
-    let compare = Cmd::cargo(["run", "--release", "--package", "bench", "--", "compare"])
+    let compare = Cmd::cargo(["run", "--profile", "bench", "--package", "bench", "--", "compare"])
         .env("MAINSTAY_BIN_DIR", &programs.to_string_lossy());
     if arguments.is_empty() {
         compare.args(["--write", "docs/bench.md"]).run()

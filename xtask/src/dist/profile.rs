@@ -29,7 +29,7 @@ pub(crate) fn record() -> Result<()> {
     }
     let programs = super::build_with(vec![format!("-Cprofile-generate={}", counts.display())])?;
     eprintln!("putting them to work");
-    Cmd::cargo(["run", "--release", "--package", "bench", "--", "compare", "--side", "ours"])
+    Cmd::cargo(["run", "--profile", "bench", "--package", "bench", "--", "compare", "--side", "ours"])
         .args(["--no-store", "--kills", "0", "--rounds", "1", "--seconds", "1"])
         .env("MAINSTAY_BIN_DIR", &programs.to_string_lossy())
         .output()?;
