@@ -34,11 +34,13 @@ pub enum Checker {
     Room,
     /// Members free space by themselves, but clear no operator's alarm and compact no more than they may.
     Space,
+    /// No member takes part after forgetting, and only members that have lost their data are replaced.
+    Autopilot,
 }
 
 impl Checker {
     /// All of them.
-    pub const ALL: [Checker; 14] = [
+    pub const ALL: [Checker; 15] = [
         Checker::Agreement,
         Checker::Hash,
         Checker::Linearizability,
@@ -53,6 +55,7 @@ impl Checker {
         Checker::Floor,
         Checker::Room,
         Checker::Space,
+        Checker::Autopilot,
     ];
 
     /// The exit code of the process if this checker found something.
@@ -71,6 +74,7 @@ impl fmt::Display for Checker {
             Checker::Durability => "durability",
             Checker::Lease => "lease",
             Checker::Auth => "auth",
+            Checker::Autopilot => "autopilot",
             Checker::Recovery => "recovery",
             Checker::Membership => "membership",
             Checker::Liveness => "liveness",

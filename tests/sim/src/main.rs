@@ -90,6 +90,7 @@ fn many(from: u64, to: u64) -> ExitCode {
         sum.snapshots,
         sum.installs,
         sum.member_changes,
+        sum.rejoins,
         sum.denied,
         sum.full_disks,
         sum.space_compactions,

@@ -89,6 +89,8 @@ pub struct Settings {
     pub has_long_leases: bool,
     /// What members do about the quota by themselves.
     pub space: space::Settings,
+    /// Whether members run with autopilot, and lose their directories or WALs now and then.
+    pub has_autopilot: bool,
 }
 
 impl Settings {
@@ -138,9 +140,15 @@ impl Settings {
             has_large_values: false,
             has_long_leases: false,
             space: space::Settings::default(),
+            has_autopilot: false,
         };
         settings.add_hardship(&mut Random::new(seed, 8));
-        settings.add_space_management(&mut Random::new(seed, 20));
+        // This stream leaves the seeds of past failures, which `tests/seeds.rs` replays, as they were.
+        if settings.members >= 3 && settings.fault_ticks > 0 && Random::new(seed, 124_999).per_mille(250) {
+            settings.enable_autopilot();
+        } else {
+            settings.add_space_management(&mut Random::new(seed, 20));
+        }
         settings
     }
 
@@ -156,6 +164,12 @@ impl Settings {
                 min_history_ns,
             };
         }
+    }
+
+    /// Autopilot takes the place of the operator. Without pre-vote, a crash during the first boot could need one.
+    fn enable_autopilot(&mut self) {
+        (self.has_autopilot, self.pre_vote) = (true, true);
+        (self.member_ticks, self.fills_disks) = (0, false);
     }
 
     /// In half of the runs, one thing is hard all the time.

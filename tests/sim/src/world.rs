@@ -8,6 +8,7 @@
 //!   paused process waits;
 //! - when a process ends, only its disk remains.
 
+mod autopilot;
 mod clients;
 mod faults;
 mod finish;
@@ -32,6 +33,7 @@ use crate::random::Random;
 use crate::settings::Settings;
 use crate::trace::Trace;
 
+use autopilot::Autopilot;
 use clients::Clients;
 use history::History;
 use rights::Rights;
@@ -70,6 +72,8 @@ pub(crate) enum Event {
     Read { watcher: usize },
     /// A watcher connects to a member.
     Connect { watcher: usize },
+    /// The periodic work of autopilot in all processes.
+    Autopilot,
     /// The next fault.
     Fault,
     /// A partition ends.
@@ -106,6 +110,8 @@ pub struct Counts {
     pub installs: u64,
     /// Membership changes that took effect, as entries.
     pub member_changes: u64,
+    /// Members that lost their data and came back under a new id.
+    pub rejoins: u64,
     /// Entries of the log.
     pub entries: u64,
     /// Revisions.
@@ -145,6 +151,7 @@ impl Counts {
             snapshots: self.snapshots + other.snapshots,
             installs: self.installs + other.installs,
             member_changes: self.member_changes + other.member_changes,
+            rejoins: self.rejoins + other.rejoins,
             entries: self.entries + other.entries,
             revisions: self.revisions + other.revisions,
             events: self.events + other.events,
@@ -175,6 +182,7 @@ pub(crate) struct World {
     rights: Rights,
     space: space::Space,
     watchers: Watchers,
+    autopilot: Autopilot,
     /// Connections that are cut, as (from, to).
     cut: BTreeSet<(usize, usize)>,
     network: Random,

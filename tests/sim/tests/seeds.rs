@@ -76,9 +76,9 @@ const STORIES: &[(u64, &str)] = &[
     ),
 ];
 
-/// Seeds with settings that the others lack: seven members, no pre-vote, directories of 3.5, no faults, and each of the
-/// hardships (`Settings::add_hardship`).
-const FIXED: &[u64] = &[7, 11, 15, 27, 96];
+/// Seeds with settings that the others lack: seven members, no pre-vote, directories of 3.5, no faults, autopilot, and
+/// each of the hardships (`Settings::add_hardship`).
+const FIXED: &[u64] = &[7, 11, 14, 15, 27, 96];
 
 /// New seeds in each run.
 const NEW: u64 = 2;
@@ -109,6 +109,7 @@ fn seeds_with_a_story_stay_clean() {
 #[test]
 fn fixed_seeds_are_clean() {
     let sum = check(FIXED.iter().copied());
+    assert!(sum.rejoins > 0, "no member rejoined");
     assert!(sum.calm > 0, "no request was sent while nothing was wrong");
 }
 

@@ -128,7 +128,8 @@ impl Running {
 /// The recovery checker, for founders: all of them know all others, whenever the power failed. Otherwise a cluster may
 /// never have a leader.
 fn check_founding(config: &Config, start: &Start) {
-    let founders = if config.new_cluster { config.initial_cluster.len() as u64 } else { 0 };
+    let is_initial = config.new_cluster && !etcdserver::autopilot::id::is_autopilot(start.id);
+    let founders = if is_initial { config.initial_cluster.len() as u64 } else { 0 };
     let committed = start.hard_state.commit();
     ensure!(
         committed >= founders,

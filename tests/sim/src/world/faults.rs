@@ -52,6 +52,7 @@ impl World {
                 _ => self.isolate_leader(),
             }
         }
+        self.lose_some();
         let ticks = self.settings.fault_ticks;
         let delay = self.chance.between(1, ticks * 2) * self.tick_ns();
         self.after(delay, Event::Fault);

@@ -61,6 +61,15 @@ impl World {
         }
     }
 
+    /// With autopilot, one machine after the other becomes a voter again.
+    fn regain_strength(&mut self) {
+        for goal in 1..=if self.settings.has_autopilot { self.full_strength() } else { 0 } {
+            self.wait("healing, with autopilot", |world| {
+                (world.strength() < goal).then(|| format!("{} voters, {goal} are wanted", world.strength()))
+            });
+        }
+    }
+
     /// The checker for room: a full disk affects only the member that has it. While the disks of a minority
     /// are full, writes go on, and nobody raises an alarm.
     fn carry_on_beside_full_disks(&mut self) {
@@ -175,6 +184,7 @@ impl World {
     /// First the cluster must make progress with clients, then come to rest without them. At the end
     /// everything is compared once more.
     pub(super) fn finish(&mut self) {
+        self.regain_strength();
         self.carry_on_beside_full_disks();
         let goal = self.model.keys.revision + 20;
         self.wait("healing", |world| {

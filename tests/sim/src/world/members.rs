@@ -149,7 +149,9 @@ impl World {
     /// Sets up members that the log has added.
     fn notice_members(&mut self) {
         let cluster = self.model.cluster.clone();
-        if cluster.members().len() + cluster.removed().len() == self.by_id.len() {
+        if self.settings.has_autopilot
+            || cluster.members().len() + cluster.removed().len() == self.by_id.len()
+        {
             return;
         }
         for record in cluster.members() {
@@ -255,6 +257,9 @@ impl World {
     /// Starts the process. Its disk may fail meanwhile.
     pub(super) fn start(&mut self, member: usize) {
         if self.members[member].run.is_some() || self.members[member].is_gone {
+            return;
+        }
+        if !self.admit(member) {
             return;
         }
         let this = &self.members[member];

@@ -154,6 +154,7 @@ impl World {
     /// A member answers a request.
     pub(super) fn tell(&mut self, member: usize, to: ReplyTo, told: Told) {
         match told {
+            told if to.asker == Asker::Task => self.resume(member, to, &told),
             Told::ReadReady => self.serve(member, to.stream),
             told => self.reply(to.stream, Answer::Told(told)),
         }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::autopilot::Autopilot;
 use super::clients::Clients;
 use super::history::History;
 use super::members::peer_url;
@@ -32,6 +33,7 @@ impl World {
             rights: Rights::new(seed),
             space: super::space::Space::new(seed),
             watchers: Watchers::new(seed),
+            autopilot: Autopilot::new(seed),
             cut: BTreeSet::new(),
             network: Random::new(seed, 2),
             timing: Random::new(seed, 3),
@@ -71,6 +73,9 @@ impl World {
             self.after(tick * 60, Event::Operator);
         }
         self.after(tick * 30, Event::Fault);
+        if self.settings.has_autopilot {
+            self.after(tick, Event::Autopilot);
+        }
         self.make_watchers();
     }
 
@@ -138,6 +143,7 @@ impl World {
             Event::Operator => self.operator(),
             Event::Read { watcher } => self.read(watcher),
             Event::Connect { watcher } => self.connect(watcher),
+            Event::Autopilot => self.autopilot_tick(),
             Event::Fault => self.fault(),
             Event::Join => self.join(),
             Event::StillLeads { member, term, disturbances } => self.still_leads(member, term, disturbances),
