@@ -28,6 +28,7 @@ mod faults;
 mod full_disk;
 mod full_disk_cluster;
 mod h2spec;
+mod helm;
 mod hostile;
 mod kill_loop;
 mod leader_ends;

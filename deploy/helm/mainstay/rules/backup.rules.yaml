@@ -1,0 +1,1 @@
+../../../prometheus/backup.rules.yaml

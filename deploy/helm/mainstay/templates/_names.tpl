@@ -1,0 +1,79 @@
+{{/* Names, labels and URLs. */}}
+
+{{- define "mainstay.name" -}}
+{{- if .Values.fullnameOverride -}}
+{{ .Values.fullnameOverride }}
+{{- else if contains .Chart.Name .Release.Name -}}
+{{ .Release.Name }}
+{{- else -}}
+{{ .Release.Name }}-{{ .Chart.Name }}
+{{- end -}}
+{{- end }}
+
+{{/* Takes (list $ COMPONENT). Pods carry no version label, so a new chart version alone restarts nothing. */}}
+{{- define "mainstay.selector" -}}
+app.kubernetes.io/name: {{ (first .).Chart.Name | quote }}
+app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+app.kubernetes.io/component: {{ last . }}
+{{- end }}
+
+{{/* Takes (list $ NAME_SUFFIX COMPONENT). */}}
+{{- define "mainstay.metadata" -}}
+{{- $ := first . -}}
+name: {{ print (include "mainstay.name" $) (index . 1) | quote }}
+namespace: {{ $.Release.Namespace | quote }}
+labels:
+  {{- include "mainstay.selector" (list $ (last .)) | nindent 2 }}
+  app.kubernetes.io/version: {{ $.Chart.AppVersion | quote }}
+  app.kubernetes.io/managed-by: {{ $.Release.Service | quote }}
+  helm.sh/chart: {{ print $.Chart.Name "-" $.Chart.Version | replace "+" "_" | quote }}
+{{- end }}
+
+{{- define "mainstay.scheme" -}}
+{{ eq .Values.tls.source "none" | ternary "http" "https" }}
+{{- end }}
+
+{{/* The domain in which each member has its name. */}}
+{{- define "mainstay.domain" -}}
+{{ include "mainstay.name" . }}-headless.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{- define "mainstay.clientUrl" -}}
+{{ include "mainstay.scheme" . }}://{{ include "mainstay.name" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:2379
+{{- end }}
+
+{{/* Takes (list $ POD_NAME). */}}
+{{- define "mainstay.peerUrl" -}}
+{{ include "mainstay.scheme" (first .) }}://{{ last . }}.{{ include "mainstay.domain" (first .) }}:2380
+{{- end }}
+
+{{/*
+The first three pods, whatever `replicas` is. Together with the token they determine the cluster id, which a member with
+an empty volume checks before it joins. It also means that scaling changes no pod.
+*/}}
+{{- define "mainstay.initialMembers" -}}
+{{- $name := include "mainstay.name" . -}}
+{{ $name }}-0 {{ $name }}-1 {{ $name }}-2
+{{- end }}
+
+{{/* Takes (list $ POD_NAME). The flags that etcd and a restore must agree on. */}}
+{{- define "mainstay.identityArgs" -}}
+{{- $ := first . -}}
+{{- $cluster := list -}}
+{{- range include "mainstay.initialMembers" $ | splitList " " -}}
+{{- $cluster = append $cluster (print . "=" (include "mainstay.peerUrl" (list $ .))) -}}
+{{- end -}}
+- --name={{ last . }}
+- --data-dir=/var/lib/etcd/data
+- --initial-advertise-peer-urls={{ include "mainstay.peerUrl" . }}
+- --initial-cluster={{ join "," $cluster }}
+- --initial-cluster-token={{ include "mainstay.domain" $ }}
+{{- end }}
+
+{{- define "mainstay.memberSecret" -}}
+{{ .Values.tls.memberSecret | default (print (include "mainstay.name" .) "-member-tls") }}
+{{- end }}
+
+{{- define "mainstay.clientSecret" -}}
+{{ .Values.tls.clientSecret | default (print (include "mainstay.name" .) "-client-tls") }}
+{{- end }}

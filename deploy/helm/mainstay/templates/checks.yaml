@@ -1,0 +1,73 @@
+{{- /* Mistakes that values.schema.json cannot detect, or cannot explain. This file renders nothing. */ -}}
+{{- $tls := .Values.tls }}
+{{- $backup := .Values.backup }}
+{{- $restore := .Values.restore }}
+
+{{- if not .Values.image.repository }}
+{{- fail "image.repository is required: push Mainstay's image to your registry, and set this value to its repository" }}
+{{- end }}
+{{- if regexMatch "[:@][^/]*$" .Values.image.repository }}
+{{- fail "image.repository must not contain a tag or digest: use image.tag or image.digest" }}
+{{- end }}
+
+{{- /* A StatefulSet adds 11 characters to its name in a label, whose limit is 63. */}}
+{{- if not (include "mainstay.name" . | regexMatch "^[a-z]([-a-z0-9]{0,50}[a-z0-9])?$") }}
+{{- fail (printf "%q cannot name a Service and a StatefulSet: set fullnameOverride to at most 52 lowercase letters, digits and hyphens, starting with a letter" (include "mainstay.name" .)) }}
+{{- end }}
+
+{{- range $key, $_ := .Values.podLabels }}
+{{- if hasKey (include "mainstay.selector" (list $ "member") | fromYaml) $key }}
+{{- fail (printf "podLabels must not contain %s, because the chart selects its pods by that label" $key) }}
+{{- end }}
+{{- end }}
+
+{{- if eq $tls.source "secret" }}
+{{- if not $tls.memberSecret }}
+{{- fail "tls.source=secret requires tls.memberSecret, a Secret with tls.crt, tls.key and ca.crt" }}
+{{- end }}
+{{- if and $backup.enabled (not $tls.clientSecret) }}
+{{- fail "with tls.source=secret, the backup requires tls.clientSecret, a Secret with tls.crt, tls.key and ca.crt" }}
+{{- end }}
+{{- else if or $tls.memberSecret $tls.clientSecret }}
+{{- fail "tls.memberSecret and tls.clientSecret require tls.source=secret" }}
+{{- end }}
+{{- if and (ne $tls.source "cert-manager") (or $tls.issuerRef $tls.extraDnsNames) }}
+{{- fail "tls.issuerRef and tls.extraDnsNames require tls.source=cert-manager" }}
+{{- end }}
+{{- if and $tls.issuerRef (not $tls.issuerRef.name) }}
+{{- fail "tls.issuerRef requires a name" }}
+{{- end }}
+
+{{- range concat (.Values.extraArgs | default list) ($backup.extraArgs | default list) ($restore.extraArgs | default list) }}
+{{- if not (regexMatch "^--[a-z0-9-]+(=|$)" .) }}
+{{- fail (printf "extraArgs contains %q: write each flag as one item, --NAME or --NAME=VALUE" .) }}
+{{- end }}
+{{- end }}
+{{- $own := "name|data-dir|wal-dir|config-file|join|autopilot|initial-cluster.*|discovery.*|listen-.*-urls|.*advertise-.*-urls" }}
+{{- range .Values.extraArgs }}
+{{- if regexMatch (printf "^--(%s)(=|$)" $own) . }}
+{{- fail (printf "remove %q from extraArgs: the chart manages the members' names, URLs and directories" .) }}
+{{- end }}
+{{- if hasPrefix "--force-new-cluster" . }}
+{{- fail "remove --force-new-cluster from extraArgs: every member would form a cluster of its own" }}
+{{- end }}
+{{- end }}
+
+{{- if and $backup.enabled (not $backup.keep) }}
+{{- fail "backup.keep is required: set it to the retention, such as 7d or forever" }}
+{{- end }}
+{{- if and $backup.s3 $backup.existingClaim }}
+{{- fail "set only one of backup.s3 and backup.existingClaim" }}
+{{- end }}
+
+{{- if $restore.enabled }}
+{{- if .Release.IsUpgrade }}
+{{- fail "restore.enabled works only with helm install: to start the restored members, upgrade with restore.enabled=false" }}
+{{- end }}
+{{- if eq (empty $restore.s3) (empty $restore.existingClaim) }}
+{{- fail "set exactly one of restore.s3 and restore.existingClaim" }}
+{{- end }}
+{{- if not $restore.revision }}
+{{- fail "restore.revision is required: `etcdctl backup status` shows the newest revision" }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,126 @@
+//! What the chart renders, and which values it rejects.
+
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use super::chart::Helm;
+use super::pod::expand;
+use super::{items, of_kind, selects, text};
+
+fn with_all_features() -> Value {
+    json!({"monitoring": {"enabled": true}, "backup": {"enabled": true, "keep": "7d"}})
+}
+
+fn restoring() -> Value {
+    json!({"restore": {"enabled": true, "s3": "s3://bucket/etcd", "revision": 12_345_678_901_u64}})
+}
+
+fn member_template(objects: &[Value]) -> &Value {
+    &of_kind(objects, "StatefulSet")[0]["spec"]["template"]
+}
+
+#[test]
+fn helm_lints_the_chart() {
+    let Some(helm) = Helm::find() else { return };
+    for values in [
+        json!({}),
+        with_all_features(),
+        restoring(),
+        json!({"tls": {"source": "none"}, "backup": {"enabled": true, "keep": "forever", "s3": "s3://b/p"}}),
+        json!({"tls": {"source": "secret", "memberSecret": "tls"}, "requireSeparateNodes": true}),
+        json!({"tls": {"issuerRef": {"kind": "ClusterIssuer", "name": "ca"}, "clientCertAuth": false}}),
+    ] {
+        helm.run(&["lint", "--strict"], &values).ok();
+    }
+}
+
+#[test]
+fn mistakes_are_rejected_with_the_name_of_the_value() {
+    let Some(helm) = Helm::find() else { return };
+    for (values, expected) in [
+        (json!({"image": {}}), "image.repository is required"),
+        (json!({"image": {"repository": "etcd:v1"}}), "use image.tag"),
+        (json!({"replicaCount": 3}), "replicaCount"),
+        (json!({"replicas": 2}), "replicas"),
+        (json!({"persistence": {"size": "10"}}), "size"),
+        (json!({"fullnameOverride": "a".repeat(53)}), "at most 52"),
+        (json!({"podLabels": {"app.kubernetes.io/name": "a"}}), "podLabels must not contain"),
+        (json!({"tls": {"source": "secret"}}), "requires tls.memberSecret"),
+        (json!({"tls": {"memberSecret": "tls"}}), "require tls.source=secret"),
+        (json!({"extraArgs": ["--log-level debug"]}), "--NAME=VALUE"),
+        (json!({"extraArgs": ["--initial-cluster-state=existing"]}), "the chart manages"),
+        (json!({"extraArgs": ["--force-new-cluster"]}), "a cluster of its own"),
+        (json!({"backup": {"enabled": true}}), "backup.keep is required"),
+        (json!({"restore": {"enabled": true, "s3": "s3://b/p"}}), "restore.revision is required"),
+    ] {
+        let output = helm.run(&["template", "etcd"], &values);
+        assert!(output.code != 0 && output.stderr.contains(expected), "{values}: {output:?}");
+    }
+    let upgrade = helm.run(&["template", "etcd", "--is-upgrade"], &restoring());
+    assert!(upgrade.stderr.contains("only with helm install"), "{upgrade:?}");
+}
+
+#[test]
+fn values_reach_the_pod_unchanged() {
+    let Some(helm) = Helm::find() else { return };
+    let flag = "--log-outputs=a: b # $(POD_NAME) $$ {{ .Release }} \"c\"\n- d";
+    let values = json!({"extraArgs": [flag], "podLabels": {"on": "1e3"}, "podAnnotations": {"note": flag}});
+    let objects = helm.render("true", &values);
+    let template = member_template(&objects);
+    let last = items(&template["spec"]["containers"][0]["args"]).last().expect("there are arguments");
+    assert_eq!(expand(text(last), &[("POD_NAME".to_owned(), "pod".to_owned())]), flag);
+    assert_eq!(template["metadata"]["annotations"]["note"], flag);
+    assert_eq!(template["metadata"]["labels"]["on"], "1e3");
+    assert_eq!(template["metadata"]["labels"]["app.kubernetes.io/instance"], "true");
+
+    // Helm reads numbers as floats, which it would print with an exponent.
+    let objects = helm.render("etcd", &restoring());
+    let container = &of_kind(&objects, "Job")[0]["spec"]["template"]["spec"]["containers"][0];
+    assert!(items(&container["args"]).contains(&json!("--revision=12345678901")), "{container}");
+}
+
+#[test]
+fn the_default_image_is_the_tracked_release() {
+    let Some(helm) = Helm::find() else { return };
+    let objects = helm.render("etcd", &json!({}));
+    let image = text(&member_template(&objects)["spec"]["containers"][0]["image"]);
+    assert_eq!(image, format!("mainstay/etcd:v{}", api::version::TRACKED));
+}
+
+#[test]
+fn the_disruption_budget_and_the_monitors_select_their_pods() {
+    let Some(helm) = Helm::find() else { return };
+    let objects = helm.render("etcd", &with_all_features());
+    let pods = [member_template(&objects), &of_kind(&objects, "Deployment")[0]["spec"]["template"]];
+    let selected = |object: &Value| pods.map(|pod| selects(&object["spec"]["selector"]["matchLabels"], pod));
+    assert_eq!(selected(of_kind(&objects, "PodDisruptionBudget")[0]), [true, false]);
+    let monitors: Vec<[bool; 2]> = of_kind(&objects, "PodMonitor").into_iter().map(selected).collect();
+    assert_eq!(monitors, [[true, false], [false, true]]);
+}
+
+#[test]
+fn every_alert_rule_is_valid_and_restricted_to_the_release() {
+    let Some(helm) = Helm::find() else { return };
+    let objects = helm.render("etcd", &with_all_features());
+    let monitors = of_kind(&objects, "PodMonitor");
+    let rules = &of_kind(&objects, "PrometheusRule")[0]["spec"];
+    assert_eq!(items(&rules["groups"]).len(), 2);
+    for (index, label) in ["job", "instance"].into_iter().enumerate() {
+        let relabelings = items(&monitors[index]["spec"]["podMetricsEndpoints"][0]["relabelings"]);
+        let relabeling = relabelings.iter().find(|entry| entry["targetLabel"] == label).expect("it is set");
+        let matcher = format!("{label}=\"{}\"", text(&relabeling["replacement"]));
+        for rule in items(&rules["groups"][index]["rules"]) {
+            assert!(text(&rule["expr"]).contains(&matcher), "{matcher} is missing from {rule}");
+        }
+    }
+
+    if std::process::Command::new("promtool").arg("--version").output().is_err() {
+        harness::skip("the package prometheus is not installed");
+        return;
+    }
+    let scratch = tempfile::tempdir().expect("scratch is writable");
+    let file = scratch.path().join("rules.json").display().to_string();
+    std::fs::write(&file, rules.to_string()).expect("scratch is writable");
+    harness::run(Path::new("promtool"), &["check", "rules", file.as_str()]).ok();
+}
