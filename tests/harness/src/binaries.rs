@@ -1,6 +1,9 @@
 //! Finds the programs of a release.
 
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+
+use crate::stale::newer_source;
 
 /// The programs of one release.
 #[derive(Clone, Debug)]
@@ -19,11 +22,11 @@ pub struct Binaries {
 
 /// Our programs, built by `cargo xtask test` before the tests that need them.
 ///
-/// Panics if they are not built, because the test would be meaningless.
+/// Panics if they are missing or older than their sources, because the test would be meaningless.
 pub fn ours() -> Binaries {
     let dir = match std::env::var_os("MAINSTAY_BIN_DIR") {
         Some(dir) => PathBuf::from(dir),
-        None => built_dir(),
+        None => up_to_date_dir(),
     };
     let program = |name: &str| {
         let path = dir.join(name);
@@ -37,6 +40,20 @@ pub fn ours() -> Binaries {
         etcdutl: Some(program("etcdutl")),
         bbolt: None,
     }
+}
+
+/// `cargo test` does not rebuild the binaries of other packages, so this checks them, once for each process.
+fn up_to_date_dir() -> PathBuf {
+    static NEWER_SOURCE: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
+        ["etcd", "etcdctl", "etcdutl"].iter().find_map(|name| newer_source(&built_dir().join(name)))
+    });
+    if let Some(source) = &*NEWER_SOURCE {
+        panic!(
+            "{} has changed since the binaries were built: run `cargo build` first, or use `cargo xtask test NAME`",
+            source.display()
+        );
+    }
+    built_dir()
 }
 
 /// The folder of the profile that the running test was built with.

@@ -8,7 +8,7 @@
 //!
 //! Reading order: `binaries.rs`, `member.rs`, `cluster.rs` (several members), `ports.rs`, `network.rs`,
 //! `fabric.rs` (members that can be cut off from each other), `names.rs` (a DNS server), `deaf.rs` (ports
-//! behind a dead route), `waits.rs`, `tool.rs`, `process.rs`, `certificates.rs`, `counts.rs`, `skip.rs`.
+//! behind a dead route), `waits.rs`, `tool.rs`, `process.rs`, `certificates.rs`, `counts.rs`, `skip.rs`, `stale.rs`.
 
 // Tests of processes wait and watch the clock.
 #![allow(clippy::disallowed_methods, reason = "processes are waited for")]
@@ -26,6 +26,7 @@ mod ports;
 mod process;
 mod rootless;
 mod skip;
+mod stale;
 mod tool;
 mod waits;
 
