@@ -62,7 +62,10 @@ pub fn check_db(db: &Db) -> Result<Report, Vec<Violation>> {
         match pending.get_mut(page as usize) {
             Some(seen) if !*seen => *seen = true,
             _ => {
-                wrong(page, format!("page {page} is pending release twice, or is beyond the end of the file"))
+                wrong(
+                    page,
+                    format!("page {page} is pending release twice, or is beyond the end of the file"),
+                );
             }
         }
     }

@@ -16,7 +16,7 @@ pub fn flip_stored_value(member: &Member, value: &str) {
         let mut copies =
             bytes[..used].windows(value.len()).enumerate().filter(|(_, found)| *found == value.as_bytes());
         let flip = |(at, found): (usize, &[u8])| {
-            file.write_all_at(&[found[0] ^ 1], at as u64).expect("it is writable")
+            file.write_all_at(&[found[0] ^ 1], at as u64).expect("it is writable");
         };
         if copies.next().map(flip).is_some() {
             return copies.for_each(flip);

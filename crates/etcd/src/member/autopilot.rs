@@ -176,7 +176,7 @@ pub(crate) async fn promote(shared: Arc<Shared>) {
                     .autopilot
                     .record(Step::Promoted, &[("local-member-id", id_value(shared.member_id))]),
                 Err(error) => {
-                    shared.logger.warn("failed to promote this member; retrying", &[("error", error.into())])
+                    shared.logger.warn("failed to promote this member; retrying", &[("error", error.into())]);
                 }
             }
         }

@@ -82,7 +82,7 @@ async fn compare(shared: &Arc<Shared>, comparisons: &mut Comparisons) -> Result<
         }
         Verdict::Outvoted => shared.repairs.set_mismatch(Some(finding)),
         Verdict::Suspected => {
-            shared.logger.warn("found a hash mismatch; comparing again", &[("error", finding.into())])
+            shared.logger.warn("found a hash mismatch; comparing again", &[("error", finding.into())]);
         }
         Verdict::Undecided if peers.values().any(|hash| *hash != own.hash) => {
             let revision = ("revision", own.revision.into());

@@ -69,7 +69,7 @@ pub(super) fn report(shared: &Shared, report: &Report) {
     let (logger, metrics) = (&shared.logger, &shared.metrics.space);
     match report {
         Report::Defragmenting(usage) => {
-            logger.info("starting automatic defragmentation", &usage_fields(usage))
+            logger.info("starting automatic defragmentation", &usage_fields(usage));
         }
         Report::Defragmented => metrics.defrags.add(1),
         Report::DefragFailed { error, retry_ns } => {

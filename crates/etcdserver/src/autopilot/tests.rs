@@ -271,7 +271,7 @@ fn giving_up_a_directory_can_be_interrupted() {
             let disk: Arc<dyn Disk> = Arc::new(memory.snapshot_after_crash(nth));
             match Directory::inspect(&*disk, &config).unwrap() {
                 Some(Directory::Unusable(_)) if !is_done => {
-                    drop(record.give_up(&*disk, &config, at(1)).unwrap())
+                    drop(record.give_up(&*disk, &config, at(1)).unwrap());
                 }
                 found => assert_eq!(found, Some(Directory::Cleared(record.clone())), "operation {nth}"),
             }

@@ -11,7 +11,7 @@ use super::*;
 use crate::bootstrap::{self, Recovered, StorageOptions};
 
 const INTERVAL_NS: u64 = 1_000 * SECOND;
-const VALUE: [u8; 30_000] = [b'v'; 30_000];
+static VALUE: [u8; 30_000] = [b'v'; 30_000];
 /// Entries that fill a segment, which then takes two steps.
 const ENTRIES_PER_SEGMENT: u64 = 10;
 

@@ -168,7 +168,7 @@ impl Running {
                 turn.out.push(Out::Defragment);
             }
             space::Effect::Survey(piece) => {
-                self.inbox.push_back(Input::Member(member::Input::Space(piece.run())))
+                self.inbox.push_back(Input::Member(member::Input::Space(piece.run())));
             }
             space::Effect::StoreRecord(record) => match AlarmRecord::store(record, disk, &self.config) {
                 Err(error) if error.is_no_space() => turn.out.push(Out::Note("no room: alarm record", 0, 0)),
