@@ -95,6 +95,7 @@ fn many(from: u64, to: u64) -> ExitCode {
         sum.full_disks,
         sum.space_compactions,
         sum.space_disarms,
+        sum.repairs,
         sum.calm,
     ]
     .iter()

@@ -43,6 +43,8 @@ pub struct Settings {
     pub quota_bytes: i64,
     /// Whether disks are full now and then.
     pub fills_disks: bool,
+    /// Whether databases are corrupted or lost now and then.
+    pub corrupts: bool,
     /// Typical delay of a message, in microseconds.
     pub network_us: u64,
     /// Messages lost, per thousand.
@@ -134,6 +136,7 @@ impl Settings {
             is_moving: r.per_mille(if quota_bytes > 0 { 600 } else { 150 }),
             auth_per_mille: if r.per_mille(350) { r.pick(&[10, 40, 100]) } else { 0 },
             fills_disks: r.per_mille(150),
+            corrupts: Random::new(seed, 21).per_mille(300),
             unflushed_bytes: r.pick(&[2 << 10, 16 << 10, 1 << 30, 1 << 30]),
             transfer_us: 0,
             is_short_of_memory: false,
@@ -169,7 +172,7 @@ impl Settings {
     /// Autopilot takes the place of the operator. Without pre-vote, a crash during the first boot could need one.
     fn enable_autopilot(&mut self) {
         (self.has_autopilot, self.pre_vote) = (true, true);
-        (self.member_ticks, self.fills_disks) = (0, false);
+        (self.member_ticks, self.fills_disks, self.corrupts) = (0, false, false);
     }
 
     /// In half of the runs, one thing is hard all the time.

@@ -10,6 +10,7 @@
 
 mod autopilot;
 mod clients;
+mod corruption;
 mod faults;
 mod finish;
 mod history;
@@ -35,6 +36,7 @@ use crate::trace::Trace;
 
 use autopilot::Autopilot;
 use clients::Clients;
+use corruption::Corruption;
 use history::History;
 use rights::Rights;
 use watchers::Watchers;
@@ -87,6 +89,8 @@ pub(crate) enum Event {
     Start { member: usize },
     /// The power fails again just after a start.
     Cut { member: usize, boot: u32 },
+    /// A member that knows of corruption decides whether it stops for a repair.
+    Quarantine { member: usize, boot: u32 },
     /// A member that was removed ends.
     Leave { member: usize, boot: u32 },
 }
@@ -130,6 +134,8 @@ pub struct Counts {
     pub space_compactions: u64,
     /// Quota alarms that members cleared themselves.
     pub space_disarms: u64,
+    /// Corrupt or lost databases that a member replaced by itself.
+    pub repairs: u64,
     /// Requests of clients while nothing was wrong. None of them may get lost.
     pub calm: u64,
     /// A hash over everything that happened.
@@ -161,6 +167,7 @@ impl Counts {
             full_disks: self.full_disks + other.full_disks,
             space_compactions: self.space_compactions + other.space_compactions,
             space_disarms: self.space_disarms + other.space_disarms,
+            repairs: self.repairs + other.repairs,
             calm: self.calm + other.calm,
             trace: self.trace.rotate_left(1) ^ other.trace,
             notes: self.notes + other.notes,
@@ -179,6 +186,7 @@ pub(crate) struct World {
     pub(crate) model: Model,
     pub(crate) history: History,
     clients: Clients,
+    corruption: Corruption,
     rights: Rights,
     space: space::Space,
     watchers: Watchers,

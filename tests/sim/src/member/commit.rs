@@ -77,6 +77,22 @@ impl Running {
         Ok(MemberInput::Committed(state_of(db)))
     }
 
+    /// Makes the checksums durable, so that any later damage to the file is certain to be found.
+    pub(crate) fn save_checksums(&mut self) -> Result<(), Died> {
+        Ok(self.db.as_mut().expect("a running member has its database").save_checksums()?)
+    }
+
+    /// The bytes of the database as a peer would receive them.
+    pub(crate) fn copy_database(&self) -> Result<Vec<u8>, Died> {
+        let view = self.db.as_ref().expect("a running member has its database").reader().view();
+        let mut bytes = vec![0; view.stream_len() as usize];
+        let mut at = 0;
+        while at < bytes.len() {
+            at += view.read_chunk(at as u64, &mut bytes[at..])?;
+        }
+        Ok(bytes)
+    }
+
     /// One step of a defragmentation, if no other job is waiting. Returns true if there is more to do.
     pub(crate) fn defragment_step(&mut self) -> Result<bool, Died> {
         if !self.file_jobs.is_empty() {

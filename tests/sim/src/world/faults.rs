@@ -15,6 +15,7 @@ impl World {
         if self.is_healed || self.settings.fault_ticks == 0 {
             return;
         }
+        self.corrupt_some();
         let running = self.running();
         if !running.is_empty() {
             let member = self.chance.pick(&running);

@@ -256,7 +256,7 @@ impl World {
 
     /// Starts the process. Its disk may fail meanwhile.
     pub(super) fn start(&mut self, member: usize) {
-        if self.members[member].run.is_some() || self.members[member].is_gone {
+        if self.members[member].run.is_some() || self.members[member].is_gone || !self.repair(member) {
             return;
         }
         if !self.admit(member) {

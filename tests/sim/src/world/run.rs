@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::autopilot::Autopilot;
 use super::clients::Clients;
+use super::corruption::Corruption;
 use super::history::History;
 use super::members::peer_url;
 use super::rights::Rights;
@@ -30,6 +31,7 @@ impl World {
             by_id: BTreeMap::new(),
             history: History::default(),
             clients: Clients::new(seed),
+            corruption: Corruption::new(seed),
             rights: Rights::new(seed),
             space: super::space::Space::new(seed),
             watchers: Watchers::new(seed),
@@ -151,6 +153,7 @@ impl World {
             Event::Start { member } => self.start(member),
             Event::Cut { member, .. } if self.is_healed => _ = member,
             Event::Cut { member, .. } => self.crash(member, true),
+            Event::Quarantine { member, .. } => self.consider_quarantine(member),
             Event::Leave { member, .. } => self.leave(member),
         }
     }
@@ -197,6 +200,7 @@ impl Event {
             | Event::Hub { member, boot, .. }
             | Event::CatchUp { member, boot }
             | Event::Cut { member, boot }
+            | Event::Quarantine { member, boot }
             | Event::Leave { member, boot } => Some((*member, *boot)),
             _ => None,
         }
