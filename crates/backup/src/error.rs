@@ -187,7 +187,7 @@ impl fmt::Display for Disruption {
             Disruption::SnapshotEmpty => "the member sent an empty snapshot",
             Disruption::SnapshotStalled => "the member stopped sending its database",
             Disruption::SnapshotCorrupt => {
-                "the snapshot is damaged: its checksum does not match; save it again"
+                "the snapshot is corrupt: its checksum does not match; save it again"
             }
             Disruption::IncompleteResponse => "the cluster returned an incomplete transaction response",
         })

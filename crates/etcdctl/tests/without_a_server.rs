@@ -132,7 +132,7 @@ fn a_mistyped_backup_does_not_appear() {
         let said = String::from_utf8_lossy(&ended.stderr);
         assert_eq!(
             (ended.status.code(), &*said),
-            (Some(1), "Error: mistyped: there is no such folder; check the path\n")
+            (Some(1), "Error: mistyped: there is no such directory; check the path\n")
         );
     }
     assert!(!scratch.path().join("mistyped").exists());

@@ -101,7 +101,7 @@ pub(crate) fn grant_missing_leases(db: &mut Db) -> Result<(), Exit> {
     }
     let number = |number: &dyn ToString| Value::Json(number.to_string());
     let fields = [("leases", number(&leases.len())), ("ttl-seconds", number(&LEASE_SECONDS))];
-    info("etcdutl/history.rs", "leases that the full copy does not have begin anew", &fields);
+    info("etcdutl/history.rs", "granted new leases in place of those that the full snapshot lacks", &fields);
     let lease = |key: [u8; 8]| {
         let lease = Lease { id: i64::from_be_bytes(key), ttl: LEASE_SECONDS, remaining_ttl: 0 };
         (Bytes::copy_from_slice(&key), Op::Put(lease.encode_to_vec().into()))

@@ -8,11 +8,9 @@ pub(super) const QUICK: &[&str] = &[
     "unit",
     "api/tables",
     "grpc/h2_client",
-    "wal/vectors",
     "etcdctl/without_a_server",
     "sim/seeds::fixed_seeds_are_clean",
     "e2e/cluster",
-    "e2e/cluster_guards",
     "e2e/faults",
     "e2e/leader_ends",
     "e2e/start_stop",
@@ -30,8 +28,6 @@ pub(super) const NOT_QUICK: &[&str] = &[
     "xtask",
     // Need upstream etcd.
     "bolt/unit::ping_pong",
-    "wal/vectors::go_reads",
-    "e2e/cluster_guards::a_cluster_goes_down_to_3_6",
     // Need namespaces.
     "e2e/start_stop::process_1",
     "e2e/start_stop::a_file_system_of_its_own",

@@ -210,7 +210,7 @@ mod tests {
     fn old_ways_to_find_a_cluster_are_refused_before_there_is_a_log() {
         let config = Config::of(&["--discovery=https://discovery.etcd.io/x"]).unwrap();
         let logger = Logger::silent();
-        assert!(Initial::of(&config, false, &logger).unwrap_err().contains("v2 discovery is gone"));
+        assert!(Initial::of(&config, false, &logger).unwrap_err().contains("v2 discovery was removed"));
         assert!(Initial::of(&config, true, &logger).is_ok());
     }
 

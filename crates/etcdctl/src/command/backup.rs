@@ -126,7 +126,7 @@ fn existing_without_keys(invocation: &Invocation) -> Result<Store, Exit> {
         )));
     }
     if !place.contains("://") && !Path::new(place).is_dir() {
-        return Err(Exit::error(format!("{place}: there is no such folder; check the path")));
+        return Err(Exit::error(format!("{place}: there is no such directory; check the path")));
     }
     store(invocation)
 }

@@ -49,7 +49,8 @@ struct Counts {
 /// A record of the bucket with the history of keys: its revision, whether it is a deletion, and what it holds.
 pub(crate) fn record(key: &[u8], value: &[u8]) -> Result<(Revision, bool, KeyValue), Exit> {
     let malformed = |what: &str| Exit::error(format!("record {}: {what}", quote(key)));
-    let (revision, is_gone) = Revision::from_key(key).ok_or_else(|| malformed("its key is no revision"))?;
+    let (revision, is_gone) =
+        Revision::from_key(key).ok_or_else(|| malformed("its key is not a revision"))?;
     let kv = KeyValue::decode(value).map_err(|_| malformed("its value cannot be read"))?;
     Ok((revision, is_gone, kv))
 }
