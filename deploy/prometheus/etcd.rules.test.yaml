@@ -60,6 +60,37 @@ tests:
         exp_samples:
           - { labels: '{alertname="EtcdNoSpaceAlarm", server_id="1"}', value: 1 }
           - { labels: '{alertname="EtcdCorruptionAlarm", server_id="2"}', value: 1 }
+  # A database that is repaired in time raises no alert.
+  - interval: 1m
+    input_series:
+      - { series: 'mainstay_database_corrupt{job="etcd", instance="waiting"}', values: '1x10' }
+      - { series: 'mainstay_database_corrupt{job="etcd", instance="repaired"}', values: '1 1 stale' }
+      - { series: 'mainstay_corrupt_files_total{job="etcd", instance="waiting", file="database"}', values: '1x10' }
+      - { series: 'mainstay_corrupt_files_total{job="etcd", instance="wal", file="wal"}', values: '1x10' }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="EtcdDatabaseCorrupt", instance="waiting"}', value: 1 }
+          - { labels: '{alertname="EtcdCorruptFile", instance="wal"}', value: 1 }
+  # Negative times are in the past. A scrubber that is turned off, or is in its first pass, raises no alert.
+  - interval: 1m
+    input_series:
+      - { series: 'mainstay_scrub_last_pass_timestamp_seconds{job="etcd", instance="stalled"}', values: '-200000x70' }
+      - { series: 'mainstay_scrub_last_pass_timestamp_seconds{job="etcd", instance="healthy"}', values: '-86400x70' }
+      - { series: 'mainstay_scrub_read_bytes_total{job="etcd", instance="healthy"}', values: '1x70' }
+      - { series: 'process_start_time_seconds{job="etcd", instance="healthy"}', values: '-900000x70' }
+      - { series: 'mainstay_scrub_read_bytes_total{job="etcd", instance="failing"}', values: '1x70' }
+      - { series: 'process_start_time_seconds{job="etcd", instance="failing"}', values: '-900000x70' }
+      - { series: 'mainstay_scrub_read_bytes_total{job="etcd", instance="first"}', values: '1x70' }
+      - { series: 'process_start_time_seconds{job="etcd", instance="first"}', values: '-86400x70' }
+      - { series: 'process_start_time_seconds{job="etcd", instance="off"}', values: '-900000x70' }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 65m
+        exp_samples:
+          - { labels: '{alertname="EtcdScrubberStalled", instance="stalled"}', value: 1 }
+          - { labels: '{alertname="EtcdScrubberStalled", instance="failing"}', value: 1 }
   # The clock of a test starts at 0.
   - interval: 1m
     input_series:

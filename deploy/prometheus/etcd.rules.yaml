@@ -68,6 +68,30 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has a CORRUPT alarm for member {{ $labels.server_id }}"
           description: The data of the members differs. Run `etcdctl doctor` to find the member to replace before you disarm the alarm.
+      # A repair normally takes seconds.
+      - alert: EtcdDatabaseCorrupt
+        expr: mainstay_database_corrupt{job=~".*etcd.*"} == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "The database of {{ $labels.instance }} is corrupt and has not been repaired"
+          description: Run `etcdctl doctor`. It explains what prevents the repair. Check the member's disk.
+      # The series appears with the value 1, which increase() would miss. The alert above covers the database.
+      - alert: EtcdCorruptFile
+        expr: mainstay_corrupt_files_total{job=~".*etcd.*", file!="database"} > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has found a corrupt {{ $labels.file }} file"
+          description: Its log names the file. Save a snapshot and check the disk before you restart the member, because it may not start again.
+      # The second part covers a scrubber that has begun, but has never completed a pass.
+      - alert: EtcdScrubberStalled
+        expr: time() - mainstay_scrub_last_pass_timestamp_seconds{job=~".*etcd.*"} > 2 * 86400 or (time() - process_start_time_seconds{job=~".*etcd.*"} > 2 * 86400 and mainstay_scrub_read_bytes_total{job=~".*etcd.*"} unless mainstay_scrub_last_pass_timestamp_seconds{job=~".*etcd.*"})
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has not verified all its files for {{ $value | humanizeDuration }}"
+          description: Search its log for "the scrubber cannot read a file", and check the disk.
       - alert: EtcdDiskFull
         expr: mainstay_disk_full{job=~".*etcd.*"} == 1
         for: 1m

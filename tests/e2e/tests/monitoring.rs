@@ -12,8 +12,16 @@ use harness::{Authority, Cluster, Killed, LOOPBACK, Member, Options, Owner, free
 const LIMIT: Duration = Duration::from_secs(60);
 /// Alerts that a busy machine raises by itself once they have no delay. The series that are made up test them.
 const OF_SLOWNESS: [&str; 3] = ["EtcdManyElections", "EtcdSlowDisk", "EtcdSlowCommits"];
-/// Metrics that exist only with a full disk, an alarm, or TLS. Other tests check them.
-const CONDITIONAL: [&str; 3] = ["mainstay_disk_full", "etcd_debugging_server_alarms", CERTIFICATE_EXPIRY];
+/// Metrics that exist only with a full disk, an alarm, TLS, corruption, or after a scrub. Other tests check them.
+const CONDITIONAL: [&str; 7] = [
+    "mainstay_disk_full",
+    "etcd_debugging_server_alarms",
+    CERTIFICATE_EXPIRY,
+    "mainstay_database_corrupt",
+    "mainstay_corrupt_files_total",
+    "mainstay_scrub_last_pass_timestamp_seconds",
+    "mainstay_scrub_read_bytes_total",
+];
 const CERTIFICATE_EXPIRY: &str = "mainstay_certificate_expiry_timestamp_seconds";
 
 fn deploy(file: &str) -> PathBuf {
