@@ -77,7 +77,11 @@ impl Applicant<'_> {
             }
             opened => opened?,
         };
-        Record::remove(self.disk, core).map_err(|error| error.to_string())?;
+        // A leftover record is harmless, and a directory that cannot be read must not keep an intact member down.
+        if let Err(error) = Record::remove(self.disk, core) {
+            self.logger
+                .warn("failed to remove the record of a rejoin", &[("error", error.to_string().into())]);
+        }
         Ok((opened, others))
     }
 
