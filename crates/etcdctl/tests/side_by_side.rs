@@ -28,7 +28,9 @@ fn run(program: &Path, folder: &Path, line: &str) -> Left {
     let mut words = line.split(' ').filter(|word| !word.is_empty()).peekable();
     // A command that would wait forever ends with exit code 124.
     let mut command = Command::new("timeout");
-    command.args(["--kill-after=10", "20"]).arg(program);
+    // This command writes 10,000 keys, which takes long with an unoptimized build on a busy machine.
+    let seconds = if line.contains("check datascale") { "180" } else { "20" };
+    command.args(["--kill-after=10", seconds]).arg(program);
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("ETCDCTL_")) {
         command.env_remove(name);
     }
