@@ -14,6 +14,11 @@ use super::sets::{IN_PROCESS, NEEDS_BINARIES};
 use crate::dist::PROGRAMS;
 use crate::shell::{Cmd, Failure, Result};
 
+/// Outside the quick set, suites put the server under load and limit its response time, so it must not be unoptimized.
+/// No other crate depends on these two, so nothing else is compiled again.
+const OPTIMIZED_BINARIES: [&str; 2] =
+    ["--config=profile.dev.package.etcd.opt-level=1", "--config=profile.dev.package.etcdctl.opt-level=1"];
+
 pub(super) struct Built {
     pub(super) binaries: Vec<Executable>,
     /// The directory of `etcd`, `etcdctl` and `etcdutl`, if they were built.
@@ -23,7 +28,11 @@ pub(super) struct Built {
 pub(super) fn build(catalog: &Catalog, selection: &Selection) -> Result<Built> {
     let plan = BuildPlan::new(catalog, selection);
     let mut executables = Vec::new();
-    for arguments in [plan.integration_tests(), plan.unit_tests(catalog)].into_iter().flatten() {
+    let mut integration_tests = plan.integration_tests();
+    if let Some(arguments) = integration_tests.as_mut().filter(|_| !matches!(selection, Selection::Quick)) {
+        arguments.extend(OPTIMIZED_BINARIES.map(str::to_owned));
+    }
+    for arguments in [integration_tests, plan.unit_tests(catalog)].into_iter().flatten() {
         let cargo = Cmd::cargo([]).args(arguments).args(["--message-format=json-render-diagnostics"]);
         executables.extend(cargo.output_with_progress()?.lines().filter_map(cargo_json::executable));
     }
