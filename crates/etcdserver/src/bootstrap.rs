@@ -116,7 +116,7 @@ impl Default for StorageOptions {
     }
 }
 
-const DIR_MODE: u32 = 0o700;
+pub(crate) const DIR_MODE: u32 = 0o700;
 
 /// Starts a member from its directory, new or not.
 pub fn bootstrap(

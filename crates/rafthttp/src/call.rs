@@ -7,7 +7,8 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use ::transport::http::client::{self, Dialer, field};
+use ::transport::http::client::{self, Dialer};
+use ::transport::http::response::field;
 use api::error::ErrorCode;
 use api::{Status, etcdserverpb as pb, lease_http};
 use axum::body::Body;

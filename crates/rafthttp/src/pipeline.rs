@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::transport::http::client::{self, Kept, field};
+use ::transport::http::client::{self, Kept};
+use ::transport::http::response::field;
 use api::raftpb::Message;
 use axum::body::Body;
 use axum::http::{HeaderValue, Method, StatusCode, header};

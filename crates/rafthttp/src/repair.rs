@@ -9,7 +9,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use ::transport::http::client::{self, Dialer, field};
+use ::transport::http::client::{self, Dialer};
+use ::transport::http::response::field;
 use api::ids::{hex, parse_hex};
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode};

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use ::transport::http::client::{self, field};
+use ::transport::http::client;
+use ::transport::http::response::field;
 use api::raftpb::{Message, MessageType};
 use axum::body::Body;
 use axum::http::{HeaderValue, Method, StatusCode, header};

@@ -10,7 +10,8 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use ::transport::http::client::{self, field};
+use ::transport::http::client;
+use ::transport::http::response::field;
 use api::raftpb::Message;
 use axum::body::Body;
 use axum::http::{Method, StatusCode};

@@ -21,3 +21,8 @@ pub fn go_arch() -> &'static str {
 pub fn random(bytes: &mut [u8]) -> Result<(), SetupError> {
     getrandom::fill(bytes).map_err(SetupError::Random)
 }
+
+/// A random number from the operating system.
+pub fn random_u64() -> Result<u64, SetupError> {
+    getrandom::u64().map_err(SetupError::Random)
+}

@@ -6,11 +6,9 @@ use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use etcdserver::autopilot::{self, Accepted, Refusal, Status, View};
-use tokio::sync::oneshot;
 
 use super::peer::{Remote, whole};
 use super::{json, not_allowed, not_found, text, unless_get};
-use crate::mail::MemberInput;
 use crate::member::autopilot::{Step, admit};
 use crate::member::handle::Shared;
 
@@ -31,9 +29,7 @@ pub(super) async fn status(shared: &Shared, request: Request) -> Response {
         return rejection;
     }
     // The published term may lag behind a vote.
-    let (sender, receiver) = oneshot::channel();
-    shared.member.push(MemberInput::RaftStatus(sender));
-    let Ok(Ok(raft)) = tokio::time::timeout(TERM_TIMEOUT, receiver).await else {
+    let Ok(Ok(raft)) = tokio::time::timeout(TERM_TIMEOUT, shared.raft_status()).await else {
         return text(StatusCode::SERVICE_UNAVAILABLE, "the member is busy or stopping\n");
     };
     let store = shared.published.load().store.clone();

@@ -8,11 +8,9 @@ use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use etcdserver::repair::quarantine::Health;
 use rafthttp::repair::{Declined, Ticket, push};
-use tokio::sync::oneshot;
 
 use super::peer::with_cluster;
 use super::{not_allowed, text};
-use crate::mail::MemberInput;
 use crate::member::handle::Shared;
 use crate::member::repair::{self, Step};
 
@@ -81,9 +79,7 @@ async fn send(shared: &Shared, ticket: Ticket, urls: &[String]) -> Result<u64, S
     let database =
         shared.commit_now().await.map_err(stopped)?.map_err(|status| status.message.into_owned())?;
     // Read after the database, so that every entry in it was committed in this term or an earlier one.
-    let (sender, status) = oneshot::channel();
-    shared.member.push(MemberInput::RaftStatus(sender));
-    let term = status.await.map_err(stopped)?.term;
+    let term = shared.raft_status().await.map_err(stopped)?.term;
     let mut sent = Err("the member has no peer URL".to_owned());
     for url in urls {
         sent = push(shared.transport.dialer(), url, ticket, term, database.clone()).await;

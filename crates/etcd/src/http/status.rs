@@ -10,9 +10,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use etcdserver::repair::archive::Archive;
 use serde_json::{Map, Value, json};
-use tokio::sync::oneshot;
 
-use crate::mail::MemberInput;
 use crate::member::handle::Shared;
 
 /// How long the member thread may take to report the state of raft.
@@ -35,9 +33,7 @@ const SETTINGS: [&str; 9] = [
 ];
 
 pub(super) async fn status(shared: &Shared) -> Response {
-    let (sender, receiver) = oneshot::channel();
-    shared.member.push(MemberInput::RaftStatus(sender));
-    let Ok(Ok(raft)) = tokio::time::timeout(RAFT_STATUS_TIMEOUT, receiver).await else {
+    let Ok(Ok(raft)) = tokio::time::timeout(RAFT_STATUS_TIMEOUT, shared.raft_status()).await else {
         return super::text(StatusCode::SERVICE_UNAVAILABLE, "the member is busy or stopping\n");
     };
     let repair = repair(shared).await;

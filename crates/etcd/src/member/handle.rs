@@ -268,6 +268,13 @@ impl Shared {
         wait
     }
 
+    /// Requests the state of raft from the member thread. The published state can lag behind it.
+    pub(crate) fn raft_status(&self) -> oneshot::Receiver<etcdserver::raft::Status> {
+        let (done, wait) = oneshot::channel();
+        self.member.push(MemberInput::RaftStatus(done));
+        wait
+    }
+
     /// Has the commit thread defragment the database file. The answer arrives when that is done.
     pub(crate) fn defragment(&self) -> oneshot::Receiver<Result<(), String>> {
         let (done, wait) = oneshot::channel();

@@ -104,7 +104,7 @@ impl Applicant<'_> {
     }
 
     /// Returns the other members of the cluster that this one has joined. `None` if its files are unusable and it knows
-    /// no other member: then the error of opening them says what to do.
+    /// no other member: then the error of opening them names the remedy.
     fn admit(
         &self,
         core: &mut etcdserver::Config,
@@ -115,10 +115,9 @@ impl Applicant<'_> {
             // The default lists this member alone, which would then bootstrap a cluster of its own.
             core.initial_cluster.clear();
         }
-        let mut token = [0; 8];
-        telemetry::system::random(&mut token).map_err(|error| error.to_string())?;
+        let token = telemetry::system::random_u64().map_err(|error| error.to_string())?;
         let policy = Policy { join_urls, may_replace: may_replace(self.config) };
-        let admission = Admission::new(core, policy, directory, u64::from_le_bytes(token));
+        let admission = Admission::new(core, policy, directory, token);
         let admission = admission.map_err(|error| error.to_string())?;
         if matches!(admission.directory(), Directory::Unusable(_)) {
             if admission.contacts().is_empty() {

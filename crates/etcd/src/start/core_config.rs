@@ -12,8 +12,7 @@ pub(super) fn core_config(config: &Config) -> Result<etcdserver::Config, String>
     let spoken =
         api::version::RELEASES.iter().find(|release| u64::from(release.minor) == config.emulated_minor);
     let version = *spoken.expect("the flag's choices are the releases");
-    let mut seed = [0u8; 8];
-    telemetry::system::random(&mut seed)?;
+    let seed = telemetry::system::random_u64()?;
     let request_bytes = config.max_request_bytes.min(u64::from(u32::MAX)) as u32;
     Ok(etcdserver::Config {
         name: config.name.clone(),
@@ -43,6 +42,6 @@ pub(super) fn core_config(config: &Config) -> Result<etcdserver::Config, String>
         bcrypt_cost: lines::bcrypt_cost(config),
         fast_lease_keep_alive: config.gate("FastLeaseKeepAlive"),
         checksums: config.special.database_checksums,
-        seed: u64::from_le_bytes(seed),
+        seed,
     })
 }

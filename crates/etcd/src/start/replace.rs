@@ -185,15 +185,10 @@ impl Opening<'_> {
         expected: &Expected,
         url: &str,
     ) -> Result<Attempt, Failure> {
-        let mut token = [0; 8];
-        telemetry::system::random(&mut token).map_err(|error| Failure::Other(error.to_string()))?;
+        let token = telemetry::system::random_u64().map_err(|error| Failure::Other(error.to_string()))?;
         let ticket = {
             let repair = repair.lock();
-            Ticket {
-                cluster_id: repair.cluster_id(),
-                member_id: repair.member_id(),
-                token: u64::from_le_bytes(token),
-            }
+            Ticket { cluster_id: repair.cluster_id(), member_id: repair.member_id(), token }
         };
         let (sender, push) = oneshot::channel();
         expected.set(Some((ticket, sender)));

@@ -12,6 +12,7 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use super::protocol::overlap;
+use crate::bootstrap::DIR_MODE;
 use crate::membership::{Cluster, Member, V2Membership};
 use crate::repair::archive::Archive;
 use crate::{Config, Now};
@@ -98,7 +99,7 @@ impl Record {
     /// Writes the file durably. From now on, a start with autopilot does not use the old id.
     pub fn save(&self, disk: &dyn Disk, config: &Config) -> disk::Result<()> {
         let (dir, path) = (config.derived_dir(), path(config));
-        disk::create_dir_durable(disk, &dir, 0o700)?;
+        disk::create_dir_durable(disk, &dir, DIR_MODE)?;
         let temporary = path.with_extension("tmp");
         let file = disk.open(&temporary, OpenMode::Truncate, 0o600)?;
         file.write_all_at(&serde_json::to_vec(self).expect("a record has only numbers and strings"), 0)?;

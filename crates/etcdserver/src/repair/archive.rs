@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use disk::Disk;
 
+use crate::bootstrap::DIR_MODE;
 use crate::config::Config;
 use crate::now::{Now, SECOND};
 
@@ -22,7 +23,6 @@ const OLDER_ENTRIES_MAX: usize = 15;
 const HOUR_SECONDS: u64 = 3600;
 /// Deeper directories are not measured. A member's files need two levels.
 const DEPTH_MAX: u32 = 4;
-const DIR_MODE: u32 = 0o700;
 
 /// The files of one repair.
 #[derive(Clone, Debug, PartialEq, Eq)]

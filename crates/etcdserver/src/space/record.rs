@@ -12,9 +12,9 @@ use disk::{Disk, OpenMode};
 use sha1::{Digest, Sha1};
 
 use crate::Config;
+use crate::bootstrap::DIR_MODE;
 
 const NAME: &str = "quota-alarm";
-const DIR_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
 /// The member raised its own quota alarm at index `since`, and nothing has changed that up to index `until`.

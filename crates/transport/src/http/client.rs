@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use ::client::proxy::{self, Proxy, Target};
 use axum::body::Body;
-use axum::http::{HeaderMap, HeaderValue, Method, Request, Response, header};
+use axum::http::{HeaderValue, Method, Request, Response, header};
 use bytes::Bytes;
 use config::value::Address;
 use gotext::os_words;
@@ -327,11 +327,6 @@ pub async fn whole(body: Incoming, max: usize, timeout: Duration) -> Result<Byte
         Ok(Err(error)) => Err(RequestError::Transfer(error.to_string())),
         Err(_) => Err(RequestError::TimedOut),
     }
-}
-
-/// The value of a header; empty when it is missing.
-pub fn field<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
-    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
 /// The error as Go would express it.
