@@ -8,7 +8,7 @@ use gotext::for_shell;
 use crate::policy::Conflict;
 use crate::restore::diff::advice;
 
-/// An error of this crate. Its text says what is wrong and, where possible, what to do.
+/// An error of this crate. Its message describes the problem and, where possible, what to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
     /// This URL has another scheme than `s3://`.

@@ -1,5 +1,5 @@
 //! What `etcdctl` and `etcdutl` share: a table of commands and flags, a parser that behaves like the library
-//! under Go's tools, and the pieces of their output.
+//! that upstream's tools use, and the pieces of their output.
 //!
 //! Must not know: etcd's API, its files, or the commands of either tool.
 //!

@@ -28,7 +28,7 @@ const ADDRESSES_MAX: usize = 16;
 /// Maximum number of attempts if the socket is connected to itself; see [`connect_one`].
 const SELF_MAX: u32 = 3;
 
-/// Why there is no connection. Each variant holds Go's text.
+/// Why there is no connection. Each variant holds upstream's text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConnectError {
     /// The address is malformed, or its host cannot be resolved to a usable address.

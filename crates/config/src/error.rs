@@ -43,7 +43,7 @@ impl From<ConfigError> for String {
     }
 }
 
-/// Why a text is not a number or a duration. The texts are those of Go's flag package.
+/// Why a text is not a number or a duration. The texts are upstream's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueError {
     /// It is malformed.

@@ -71,7 +71,7 @@ pub fn exchange(disk: &dyn Disk, config: &Config, old: Db, index: u64) -> Result
     Ok(snapshot)
 }
 
-/// Puts another file in the place of the closed database. The old checksums are removed first: two databases can have
+/// Replaces the closed database with another file. The old checksums are removed first: two databases can have
 /// identical meta pages, and the new one would then be taken for a corrupt copy of the old one.
 pub(crate) fn replace_database(disk: &dyn Disk, config: &Config, new: &std::path::Path) -> disk::Result<()> {
     for path in config.checksum_paths() {

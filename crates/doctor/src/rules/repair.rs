@@ -20,8 +20,10 @@ fn corrupt(cluster: &Cluster, member: &Member, status: &RepairStatus) -> Finding
             .remedy([Step::stop(member), check_files(member, "find out what a repair would keep")]);
     }
     if !status.automatic {
-        return error("its database is corrupt, and it does not repair itself; its log says why".into())
-            .remedy(replace(cluster, member));
+        return error(
+            "its database is corrupt, and it does not repair itself; see its log for the reason".into(),
+        )
+        .remedy(replace(cluster, member));
     }
     let delay = status
         .postponed

@@ -43,7 +43,7 @@ const HASH_BODY_MAX: usize = 64 << 10;
 /// Longest silence within the body of a request.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Whoever has sent a request.
+/// The sender of a request.
 #[derive(Clone)]
 pub(super) struct Remote {
     /// For log messages.

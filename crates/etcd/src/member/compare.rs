@@ -66,7 +66,7 @@ async fn compare(shared: &Arc<Shared>, comparisons: &mut Comparisons) -> Result<
         None
     });
     let mut peers: BTreeMap<u64, u32> = join_all(requests).await.into_iter().flatten().collect();
-    // A peer that has meanwhile compacted at this revision responds with a hash that covers other records.
+    // A peer that has since compacted at this revision responds with a hash that covers other records.
     shared.read_index().await.map_err(|status| status.message.into_owned())?;
     let view = shared.published.load().store.view.clone();
     if view.compact_revision() >= own.revision {

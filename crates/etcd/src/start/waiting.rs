@@ -1,4 +1,4 @@
-//! Runs work that must finish before raft can start, and serves HTTP meanwhile (`http/waiting.rs`).
+//! Runs work that must finish before raft can start, and serves HTTP while it runs (`http/waiting.rs`).
 
 use std::rc::Rc;
 

@@ -306,7 +306,7 @@ impl Services {
     }
 
     /// Closes the watch streams of this thread, because history cannot be read from the file: to go on would leave events
-    /// out. Clients resume them. Unless the corruption is known to the repair, the process ends.
+    /// out. Clients resume them. Unless the corruption is known to the repair, the process exits.
     fn unreadable(&mut self, error: &mvcc::Error, clients: &mut Clients) {
         let fields = crate::member::lines::fields_of_corruption(error, &self.shared.core);
         if crate::member::repair::finding(&self.shared).is_none() {

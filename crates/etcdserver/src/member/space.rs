@@ -151,7 +151,7 @@ impl Member {
     }
 
     fn is_defrag_due(&mut self, now: Now) -> bool {
-        // A database that may be corrupt is left as it is, for whoever investigates it.
+        // A database that may be corrupt is left as it is, so that it can be examined.
         let is_allowed = self.space.settings.defragments
             && !self.is_installing
             && self.standing() == Standing::Room

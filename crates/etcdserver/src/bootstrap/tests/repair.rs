@@ -1,4 +1,4 @@
-//! Repairs of a corrupt database. Copies of one member's disk at different times stand in for its peers.
+//! Repairs of a corrupt database. Copies of one member's disk at different times serve as its peers.
 
 use super::*;
 use crate::now::Now;
