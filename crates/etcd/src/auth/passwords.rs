@@ -1,7 +1,7 @@
-//! Hashing of passwords, which is expensive by design: one thread of the lowest priority does it, one
+//! Hashing of passwords, which is expensive by design: one thread of low priority does it, one
 //! password after the other.
 //!
-//! - That thread does nothing else, and gets only the processor time that all others leave.
+//! - That thread does nothing else, and yields most of the CPU time to the others when they need it.
 //! - The queue is bounded. Jobs whose caller has gone are skipped.
 //! - That thread holds the lock only to take over what has arrived. On a busy machine it can be interrupted at any
 //!   point, and gets no processor time for long. A network thread that wants the lock would wait for that, with all its
@@ -28,8 +28,9 @@ const ANSWERS: usize = 16;
 const ANSWERS_PAUSE: Duration = Duration::from_millis(1);
 /// bcrypt ignores all bytes of a password beyond this length.
 pub(crate) const PASSWORD_BYTES_MAX: usize = 72;
-/// The lowest priority. No privileges are needed for it.
-const NICE: i32 = 19;
+/// Gives the thread a third of the CPU time of an ordinary one. At the lowest priority it would get a seventieth, so on a
+/// busy machine one login would take longer than clients wait.
+const NICE: i32 = 5;
 
 enum Job {
     Check { password: String, hash: Bytes, answer: oneshot::Sender<bool> },
@@ -190,6 +191,23 @@ mod tests {
             assert_eq!(passwords.hash("x".repeat(73), 4).await, Err(ErrorCode::PasswordTooLong.into()));
             assert!(!passwords.is_right("secret".into(), hash).await.unwrap());
         });
+    }
+
+    #[test]
+    fn a_login_completes_on_a_busy_machine_before_clients_give_up() {
+        let (passwords, is_done) = (Passwords::default(), std::sync::atomic::AtomicBool::new(false));
+        let hash: Bytes = hash("secret", 10).unwrap().into();
+        let took = std::thread::scope(|scope| {
+            for _ in 0..2 * std::thread::available_parallelism().unwrap().get() {
+                scope.spawn(|| while !is_done.load(Ordering::Relaxed) {});
+            }
+            let began = std::time::Instant::now();
+            let result = block_on(passwords.is_right("secret".into(), hash));
+            is_done.store(true, Ordering::Relaxed);
+            assert_eq!(result, Ok(true));
+            began.elapsed()
+        });
+        assert!(took < Duration::from_secs(5), "{took:?}");
     }
 
     /// All that waited was looked through with the lock held, by a thread that gets next to no time on a busy machine.
