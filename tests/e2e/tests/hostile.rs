@@ -70,13 +70,16 @@ fn memory(member: &Member) -> u64 {
 /// Lets several connections do their worst for a while. Meanwhile and afterwards others are served, and the
 /// memory never grows by more than `bound`.
 fn attack(name: &str, bound: u64, worst: impl Fn(&mut Raw) + Sync) {
-    const CONNECTIONS: usize = 8;
+    attack_on(8, name, bound, worst);
+}
+
+fn attack_on(connections: usize, name: &str, bound: u64, worst: impl Fn(&mut Raw) + Sync) {
     let (_scratch, member) = start();
     serves(&member);
     let before = memory(&member);
     let mut peak = before;
     std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..CONNECTIONS)
+        let threads: Vec<_> = (0..connections)
             .map(|_| {
                 scope.spawn(|| {
                     let mut raw = Raw::open(&member.endpoint());
@@ -111,10 +114,9 @@ fn headers(stream: u32, more: &[u8], flags: u8) -> Vec<u8> {
 
 #[test]
 fn rapid_resets_end_the_connection() {
-    attack("rapid reset", FEW_MEGABYTES, |raw| {
+    // The limit is a rate per connection. With many connections, a busy machine would keep each of them below it.
+    attack_on(1, "rapid reset", FEW_MEGABYTES, |raw| {
         let mut stream = 1;
-        // The server allows some resets per second. These are so many that they are a flood even if a slow
-        // machine takes them in five seconds.
         for _ in 0..2_000 {
             let mut bytes = Vec::new();
             for _ in 0..250 {
