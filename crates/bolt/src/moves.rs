@@ -321,7 +321,7 @@ impl Db {
         while gaps > live / GAPS_ONE_IN + 16 && start < live {
             let end = start + WINDOW_PAGES;
             let free = self.free.count_in(Extent { start, pages: WINDOW_PAGES });
-            if free > WINDOW_PAGES / GAPS_ONE_IN {
+            if free > WINDOW_PAGES.min(self.state.meta.high_water) / GAPS_ONE_IN {
                 return Some(start..end);
             }
             start = end;

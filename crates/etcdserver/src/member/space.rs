@@ -89,7 +89,7 @@ impl Member {
             return;
         }
         let usage = self.usage();
-        match self.space.defrag.begin(usage, free) {
+        match self.space.defrag.begin(self.defrag_conditions(), free) {
             Ok(size_limit) => {
                 self.report_space(space::Report::Defragmenting(usage));
                 self.effects.push(Effect::Space(space::Effect::Defragment { size_limit }));
@@ -156,14 +156,17 @@ impl Member {
             && !self.is_installing
             && self.standing() == Standing::Room
             && !self.applier.alarms().any(CORRUPT);
-        let conditions = defrag::Conditions {
+        is_allowed
+            && self.space.defrag.is_due(now.mono_ns, self.defrag_conditions())
+            && self.applier.store().view().file().corruption().is_none()
+    }
+
+    fn defrag_conditions(&self) -> defrag::Conditions {
+        defrag::Conditions {
             usage: self.usage(),
             has_alarm: self.applier.alarms().any(NOSPACE),
             is_compacting: self.is_freeing_pages(),
-        };
-        is_allowed
-            && self.space.defrag.is_due(now.mono_ns, conditions)
-            && self.applier.store().view().file().corruption().is_none()
+        }
     }
 
     fn defrag_failed(&mut self, now: Now, error: DefragError) {

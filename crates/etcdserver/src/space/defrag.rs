@@ -64,9 +64,14 @@ pub(crate) struct Conditions {
 impl Conditions {
     fn is_urgent(&self) -> bool {
         let usage = &self.usage;
-        let low = usage.percent(DISARM_AT);
         (usage.total >= usage.percent(CRITICAL) && usage.free() >= usage.percent(URGENT_FREE_PERCENT))
-            || (self.has_alarm && usage.total > low && usage.in_use < low)
+            || self.blocks_writes()
+    }
+
+    /// Whether the free space in the file is what keeps the alarm from being cleared.
+    fn blocks_writes(&self) -> bool {
+        let low = self.usage.percent(DISARM_AT);
+        self.has_alarm && self.usage.total > low && self.usage.in_use < low
     }
 
     fn is_worthwhile(&self) -> bool {
@@ -94,6 +99,8 @@ pub(crate) struct Defrag {
     running: Option<Usage>,
     last_run_ns: Option<u64>,
     backoff: Option<Backoff>,
+    /// Whether the current or last run was allowed to grow the file beyond the quota.
+    is_unlimited: bool,
 }
 
 impl Defrag {
@@ -106,7 +113,9 @@ impl Defrag {
         }
         let has_settled = now_ns >= *self.wanted_since.get_or_insert(now_ns) + SETTLE_NS;
         let has_more = |stuck: u64| usage.free() >= stuck.saturating_add(usage.percent(URGENT_FREE_PERCENT));
+        let may_try_harder = self.needs_unlimited_run(conditions) && !self.is_unlimited;
         if self.backoff.is_some_and(|wait| now_ns < wait.until_ns && !wait.stuck_bytes.is_some_and(has_more))
+            && !may_try_harder
         {
             return false;
         }
@@ -118,14 +127,22 @@ impl Defrag {
             && self.last_run_ns.is_none_or(|last| now_ns >= last + INTERVAL_NS)
     }
 
+    /// The gaps between large values can only be closed by moving data to the end of the file first. That would normally
+    /// raise the alarm, but does no harm once it is active.
+    fn needs_unlimited_run(&self, conditions: Conditions) -> bool {
+        conditions.blocks_writes() && self.was_futile()
+    }
+
     /// Begins a run if the file system has enough free bytes. Returns the size that the file should stay below.
-    pub(crate) fn begin(&mut self, usage: Usage, free: u64) -> Result<u64, DefragError> {
+    pub(crate) fn begin(&mut self, conditions: Conditions, free: u64) -> Result<u64, DefragError> {
+        let usage = conditions.usage;
         let needed = usage.in_use.saturating_add(ROOM_BYTES);
         if free < needed {
             return Err(DefragError::DiskSpace { free, needed });
         }
+        self.is_unlimited = self.needs_unlimited_run(conditions);
         self.running = Some(usage);
-        Ok(usage.percent(CRITICAL))
+        Ok(if self.is_unlimited { u64::MAX } else { usage.percent(CRITICAL) })
     }
 
     /// The run has finished and left this usage.

@@ -51,7 +51,7 @@ fn defragmentation_is_due_when_it_pays_and_at_once_near_the_quota() {
 #[test]
 fn only_an_urgent_run_follows_another_at_once() {
     let mut defrag = Defrag::default();
-    defrag.begin(usage(700, 100), u64::MAX).unwrap();
+    defrag.begin(quiet(usage(700, 100)), u64::MAX).unwrap();
     assert!(!defrag.is_due(0, quiet(usage(950, 100))), "one is running");
     defrag.finished(0, usage(100, 100));
     assert_eq!(due_at(&mut defrag, 0, 1_000, quiet(usage(950, 100))), Some(0));
@@ -63,7 +63,7 @@ fn runs_that_release_nothing_become_rare_until_more_is_free() {
     let (mut defrag, stuck) = (Defrag::default(), usage(950, 850));
     let (mut runs, mut now) = (0, 0);
     while let Some(second) = due_at(&mut defrag, now, 3_600, quiet(stuck)) {
-        defrag.begin(stuck, u64::MAX).unwrap();
+        defrag.begin(quiet(stuck), u64::MAX).unwrap();
         defrag.finished(second * SECOND, stuck);
         (runs, now) = (runs + 1, second);
     }
@@ -72,9 +72,21 @@ fn runs_that_release_nothing_become_rare_until_more_is_free() {
 }
 
 #[test]
+fn during_an_alarm_a_futile_run_is_followed_at_once_by_one_without_a_size_limit() {
+    let (mut defrag, stuck) = (Defrag::default(), usage(1_000, 500));
+    let alarmed = defrag::Conditions { has_alarm: true, ..quiet(stuck) };
+    assert!(defrag.begin(alarmed, u64::MAX).unwrap() < stuck.quota.unwrap());
+    defrag.finished(0, stuck);
+    assert!(!defrag.is_due(0, quiet(stuck)) && defrag.is_due(0, alarmed));
+    assert_eq!(defrag.begin(alarmed, u64::MAX), Ok(u64::MAX));
+    defrag.finished(0, stuck);
+    assert!(!defrag.is_due(0, alarmed), "it is not repeated without a delay");
+}
+
+#[test]
 fn without_disk_space_for_a_copy_nothing_begins_and_attempts_back_off() {
     let (mut defrag, full) = (Defrag::default(), usage(950, 500));
-    let refused = defrag.begin(full, 500 * MIB);
+    let refused = defrag.begin(quiet(full), 500 * MIB);
     assert_eq!(refused, Err(DefragError::DiskSpace { free: 500 * MIB, needed: 516 * MIB }));
     let delays: Vec<u64> = (0..11).map(|_| defrag.failed(0) / SECOND).collect();
     assert_eq!(delays, [2, 4, 8, 16, 32, 64, 128, 256, 512, 600, 600]);
