@@ -164,6 +164,10 @@ faults! {
     RepairForgetsVote = "repair-forgets-vote",
     /// A corrupt member stops although the others need it for a quorum.
     QuarantineWithoutQuorum = "quarantine-without-quorum",
+    /// A start accepts pages that do not match their checksums.
+    ChecksumsIgnored = "checksums-ignored",
+    /// A member takes its data for corrupt if any one voter has another hash.
+    OneMismatchDecides = "one-mismatch-decides",
     /// A commit writes its meta page before its data pages are durable.
     SkipDataSync = "db-data-unsynced",
     /// Freed pages are reused before the state that freed them is durable.

@@ -201,6 +201,74 @@ fn a_repair_waits_for_quorum_and_takes_only_the_database_that_it_requested() {
 }
 
 #[test]
+fn two_corrupt_members_of_three_are_repaired_from_the_third() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut cluster = start_cluster(&[&ours(); 3], scratch.path());
+    cluster.member_mut(1).stop();
+    write_round(cluster.member(cluster.leader()), 1);
+    cluster.member_mut(1).start_again();
+    let (ids, state) = ([cluster.id(1), cluster.id(VICTIM)], cluster.agree());
+    (1..3).for_each(|i| cluster.member_mut(i).kill());
+    for i in 1..3 {
+        flip_in_pages(&database(cluster.member(i)), 2, 10);
+        cluster.member_mut(i).launch();
+    }
+    (1..3).for_each(|i| cluster.member_mut(i).wait_until_ready());
+    assert!((1..3).all(|i| cluster.member(i).log().contains(FROM_PEER)));
+    assert_eq!(([cluster.id(1), cluster.id(VICTIM)], cluster.agree()), (ids, state));
+}
+
+#[test]
+fn a_repaired_member_can_be_swapped_for_upstream_and_back() {
+    let scratch = tempfile::tempdir().unwrap();
+    let flags = [&FLAGS[..], &["--emulated-version=3.5"]].concat();
+    let mut cluster = Cluster::start(&[&ours(); 3], scratch.path(), &flags);
+    write_without_victim(&mut cluster);
+    let (id, own) = (cluster.id(VICTIM), cluster.flags(VICTIM));
+    let upstreams = ["3.5", "3.6", "3.7"].into_iter().filter_map(go_release);
+    for (round, upstream) in (1..).zip(upstreams) {
+        cluster.member_mut(VICTIM).stop();
+        std::fs::remove_file(database(cluster.member(VICTIM))).unwrap();
+        write_round(cluster.member(cluster.leader()), round);
+        let is_upstreams = |flag: &&String| flag.starts_with("--name") || flag.starts_with("--initial");
+        let flags = own.iter().filter(is_upstreams).cloned().collect();
+        cluster.member_mut(VICTIM).start_again();
+        assert_eq!(cluster.member(VICTIM).log().matches(FROM_PEER).count(), round as usize);
+        for (binaries, flags) in [(upstream, flags), (ours(), own.clone())] {
+            let member = cluster.member_mut(VICTIM);
+            member.stop();
+            member.swap(&binaries, Options { flags, ..Options::default() });
+            member.start_again();
+            (0..=round).for_each(|round| assert_has_round(&cluster, VICTIM, round, &[]));
+            assert_eq!(cluster.id(VICTIM), id);
+        }
+    }
+}
+
+#[test]
+fn with_autopilot_a_member_rejoins_if_no_peer_sends_its_database() {
+    let Some(upstream) = go_release("3.7") else { return };
+    let scratch = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::place(&[&upstream, &ours(), &ours()], scratch.path(), &FLAGS);
+    let autopilot = ["--autopilot", "--autopilot-allow-insecure", "--autopilot-promote-after=500ms"];
+    for i in 1..3 {
+        let mut flags = [cluster.flags(i), autopilot.map(str::to_owned).to_vec()].concat();
+        flags.push(format!("--auto-repair={}", i == VICTIM));
+        cluster.member_mut(i).set_flags(flags);
+    }
+    cluster.launch();
+    write_without_victim(&mut cluster);
+    let id = cluster.id(VICTIM);
+    let member = cluster.member_mut(VICTIM);
+    member.stop();
+    flip_in_pages(&database(member), 2, 8);
+    member.start_again();
+    cluster.until("it is a voter", |it| it.ctl_on(VICTIM, &["get", "0/000"]).code == 0);
+    assert_has_round(&cluster, VICTIM, 0, &[]);
+    assert_ne!(cluster.id(VICTIM), id);
+}
+
+#[test]
 fn without_a_peer_that_can_send_its_database_the_member_names_the_commands() {
     let Some(upstream) = go_release("3.7") else { return };
     let scratch = tempfile::tempdir().unwrap();

@@ -112,6 +112,7 @@ impl Audit {
     pub(super) fn conclude(&self, pages: &Pages, found: &Found) -> Result<Option<Rescan>> {
         if let Some(first) = self.mismatches.first()
             && !self.is_other_database(pages, found)?
+            && !Fault::ChecksumsIgnored.is_on()
         {
             return Err(pages.checksum_mismatch(first.page));
         }

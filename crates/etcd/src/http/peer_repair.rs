@@ -6,7 +6,7 @@ use api::ids::hex;
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
-use etcdserver::repair::quarantine::Health;
+use etcdserver::repair::quarantine::{Health, is_deadlocked};
 use rafthttp::repair::{Declined, Ticket, push};
 
 use super::peer::with_cluster;
@@ -41,8 +41,22 @@ async fn health(shared: &Shared) -> Health {
     repair::health(shared)
 }
 
-/// Begins to send the database. The requesting member takes no part in raft, so a successful read index shows that the
-/// others form a quorum. It also makes the membership and the database current.
+/// Completes when this member may send its database. The requesting member takes no part in raft, so a successful read
+/// index shows that the others form a quorum. It also makes the membership and the database current.
+async fn await_quorum_or_deadlock(shared: &Shared) -> Result<(), Declined> {
+    let deadlock = async {
+        let peers = repair::poll_peers(shared).await;
+        is_deadlocked(&shared.published.load().store.cluster, &peers)
+    };
+    tokio::select! {
+        read = shared.read_index() => {
+            read.map(drop).map_err(|status| Declined::Unavailable(format!("no quorum: {}", status.message)))
+        }
+        true = deadlock => Ok(()),
+    }
+}
+
+/// Begins to send the database.
 async fn accept(shared: &Arc<Shared>, ticket: Ticket) -> Result<(), Declined> {
     if !shared.config.raw.is_on("auto-repair") {
         return Err(Declined::Unsupported);
@@ -51,10 +65,7 @@ async fn accept(shared: &Arc<Shared>, ticket: Ticket) -> Result<(), Declined> {
     if repair::finding(shared).is_some() {
         return Err(Declined::Unavailable("its database is corrupt too".to_owned()));
     }
-    shared
-        .read_index()
-        .await
-        .map_err(|status| Declined::Unavailable(format!("no quorum: {}", status.message)))?;
+    await_quorum_or_deadlock(shared).await?;
     let member = shared.published.load().store.cluster.member(ticket.member_id).cloned();
     let urls = member.filter(|member| member.id != shared.member_id).ok_or(Declined::NotAMember)?.peer_urls;
     let shared = shared.clone();

@@ -226,7 +226,8 @@ pub(crate) async fn await_quarantine(shared: &Shared) -> String {
     }
 }
 
-async fn poll_peers(shared: &Shared) -> BTreeMap<u64, Health> {
+/// The health of each other member that responds.
+pub(crate) async fn poll_peers(shared: &Shared) -> BTreeMap<u64, Health> {
     let cluster = shared.published.load().store.cluster.clone();
     let polls = cluster.members().filter(|member| member.id != shared.member_id).map(async |member| {
         for url in &member.peer_urls {

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use planted::Fault;
+
 use crate::membership::Cluster;
 
 /// The result of a comparison.
@@ -32,8 +34,10 @@ impl Comparisons {
         let voters = cluster.conf_state().voters;
         let hash_of = |id: &u64| if *id == cluster.local_id() { Some(own) } else { peers.get(id).copied() };
         let hashes: Vec<u32> = voters.iter().filter_map(hash_of).collect();
-        let has_majority =
-            |hash: &&u32| hashes.iter().filter(|other| other == hash).count() > voters.len() / 2;
+        let has_majority = |hash: &&u32| {
+            hashes.iter().filter(|other| other == hash).count() > voters.len() / 2
+                || (Fault::OneMismatchDecides.is_on() && **hash != own)
+        };
         let verdict = match hashes.iter().find(has_majority) {
             None => Verdict::Undecided,
             Some(hash) if *hash == own => Verdict::Confirmed,

@@ -76,19 +76,40 @@ pub fn may_quarantine(cluster: &Cluster, peers: &BTreeMap<u64, Health>) -> Resul
     peers.iter().find(goes_first).map_or(Ok(()), |(id, _)| Err(Delay::OtherMember(*id)))
 }
 
+/// Whether so many voters wait for a database that the others can never form a quorum. A member then sends its database
+/// although it has no leader. That is safe, because a database holds only committed entries, and the receiver keeps its WAL.
+pub fn is_deadlocked(cluster: &Cluster, peers: &BTreeMap<u64, Health>) -> bool {
+    let voters = || cluster.members().filter(|member| !member.is_learner);
+    2 * voters().filter(|voter| peers.get(&voter.id) == Some(&Health::Repairing)).count() >= voters().count()
+}
+
 #[cfg(test)]
 mod tests {
     use super::Health::{Corrupt, Healthy, Repairing, Unhealthy};
     use super::*;
     use crate::membership::{Member, V2Membership};
 
-    /// The decision of member 2. Members above `voters` are learners.
-    fn decide(voters: u64, peers: &[(u64, Health)]) -> Result<(), Delay> {
+    /// The cluster as member 2 knows it. Members above `voters` are learners.
+    fn cluster(voters: u64) -> Cluster {
         let member = |id| (id, Member { id, is_learner: id > voters, ..Member::default() });
         let mut cluster = Cluster::new(1, 2);
         cluster
             .reconcile(&V2Membership { members: (1..=6).map(member).collect(), ..V2Membership::default() });
-        may_quarantine(&cluster, &peers.iter().copied().collect())
+        cluster
+    }
+
+    fn decide(voters: u64, peers: &[(u64, Health)]) -> Result<(), Delay> {
+        may_quarantine(&cluster(voters), &peers.iter().copied().collect())
+    }
+
+    #[test]
+    fn only_voters_that_wait_for_a_database_make_a_deadlock() {
+        let stuck = |voters, peers: &[_]| is_deadlocked(&cluster(voters), &peers.iter().copied().collect());
+        assert!(stuck(3, &[(1, Repairing), (3, Repairing)]));
+        assert!(stuck(4, &[(1, Repairing), (3, Repairing), (4, Healthy)]));
+        assert!(!stuck(3, &[(1, Repairing)]), "the third may return");
+        assert!(!stuck(3, &[(1, Repairing), (3, Corrupt), (4, Repairing)]));
+        assert!(!stuck(5, &[(1, Repairing), (3, Repairing)]));
     }
 
     #[test]

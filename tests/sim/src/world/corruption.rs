@@ -12,7 +12,8 @@ use disk::mem::MemDisk;
 use disk::{Disk, OpenMode};
 use etcdserver::bootstrap;
 use etcdserver::now::SECOND;
-use etcdserver::repair::quarantine::{Health, may_quarantine};
+use etcdserver::repair::compare::{Comparisons, Verdict};
+use etcdserver::repair::quarantine::{Health, is_deadlocked, may_quarantine};
 use etcdserver::repair::{self, Repair, is_database_fault};
 use mvcc::schema::{self, Bucket};
 
@@ -85,6 +86,7 @@ impl World {
                 return;
             }
             let member = self.corruption.random.pick(&running);
+            self.compare_hashes_with(member);
             if self.corruption.random.per_mille(500) {
                 self.stop_and_damage(member);
             } else {
@@ -92,6 +94,28 @@ impl World {
                 self.corruption.findings.insert((member, boot));
                 self.after(self.tick_ns(), Event::Quarantine { member, boot });
             }
+        }
+    }
+
+    /// Every running member judges the hashes that it would receive if one member's data differed from that of the others.
+    fn compare_hashes_with(&self, differing: usize) {
+        let hash_of = |member: usize| u32::from(member == differing);
+        for member in self.running().into_iter().filter(|member| *member != differing) {
+            let cluster = self.members[member].run.as_ref().expect("it runs").member.applier().cluster();
+            let voters = cluster.conf_state().voters;
+            // A learner has nothing but the sole voter to compare with.
+            if voters.len() == 1 {
+                continue;
+            }
+            let hashes =
+                self.poll_health(member).into_keys().map(|id| (id, hash_of(self.by_id[&id]))).collect();
+            let mut comparisons = Comparisons::default();
+            let verdicts = [(); 2].map(|()| comparisons.judge(cluster, hash_of(member), &hashes));
+            ensure!(
+                !verdicts.contains(&Verdict::Outvoted),
+                Hash,
+                "member {member} takes its intact data for corrupt, because member {differing} has another hash"
+            );
         }
     }
 
@@ -177,9 +201,9 @@ impl World {
         match (wanted, earlier) {
             (Damage::BitFlip, _) if pages > 2 => {
                 // One page only: changes to several can be mistaken for another database (docs/formats/checksums.md).
-                let page = random.below(pages);
+                let (page, within) = (random.below(pages), random.pick(&[256, PAGE]));
                 for _ in 0..random.between(1, 4) {
-                    let at = page * PAGE + random.below(256);
+                    let at = page * PAGE + random.below(within);
                     file.write_all_at(&[bytes[at as usize] ^ (1 << random.below(8))], at)?;
                 }
             }
@@ -271,11 +295,18 @@ impl World {
         }
     }
 
-    /// The database and the term of a peer that has a leader. Unlike a real peer's, the file may lack the latest entries,
+    fn may_donate(&self, donor: usize, health: Health) -> bool {
+        let Some(run) = &self.members[donor].run else { return false };
+        let is_stuck = || is_deadlocked(run.member.applier().cluster(), &self.poll_health(donor));
+        health == Health::Healthy || (health == Health::Unhealthy && is_stuck())
+    }
+
+    /// The database and the term of a peer that may send it. Unlike a real peer's, the file may lack the latest entries,
     /// so that it is as often behind the member's WAL as ahead of it.
     fn donation(&mut self, member: usize) -> Option<(Vec<u8>, u64)> {
-        let healthy = self.poll_health(member).into_iter().filter(|(_, health)| *health == Health::Healthy);
-        let donors: Vec<usize> = healthy.map(|(id, _)| self.by_id[&id]).collect();
+        let peers = self.poll_health(member).into_iter().map(|(id, health)| (self.by_id[&id], health));
+        let donors: Vec<usize> =
+            peers.filter(|(at, health)| self.may_donate(*at, *health)).map(|(at, _)| at).collect();
         let donor = (!donors.is_empty()).then(|| self.corruption.random.pick(&donors))?;
         let run = self.members[donor].run.as_ref()?;
         match run.copy_database() {
