@@ -41,7 +41,7 @@ fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
 }
 
 /// The value of a key that a writer wrote.
-fn value_of(key: &str) -> String {
+pub fn value_of(key: &str) -> String {
     format!("value of {key}")
 }
 

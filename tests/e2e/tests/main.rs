@@ -20,6 +20,7 @@ mod cluster_rights;
 mod cluster_users;
 mod company;
 mod connections;
+mod corruption_loop;
 mod damage;
 mod docs;
 mod doctor;

@@ -1,13 +1,14 @@
 //! Members keep their databases below the quota, and clear only the alarms that they have raised themselves.
 
 use std::collections::BTreeSet;
+use std::ops::Deref;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use api::ErrorCode;
 use api::etcdserverpb as pb;
-use client::{Client, Config, Context, Credentials, Error, Rpc, TlsSettings};
-use harness::{Authority, Binaries, Cluster, LOOPBACK, Options, PATIENCE, go_release, ours};
+use e2e::secured::{SecuredCluster, until};
+use harness::{Binaries, go_release, ours};
 use pb::alarm_request::AlarmAction;
 
 const QUOTA_BYTES: i64 = 6_000_000;
@@ -18,110 +19,20 @@ const DISARM_WAIT: Duration = Duration::from_millis(2_500);
 const DISARMED: &str = "cleared this member's NOSPACE alarm";
 const COMPACTING: &str = "compacting the oldest history";
 
-/// A cluster with TLS on all ports and authentication enabled, and the root user's connection to each member.
-struct Secured {
-    clients: Vec<Client>,
-    runtime: tokio::runtime::Runtime,
-    cluster: Cluster,
-    flags: Vec<Vec<String>>,
-    config: Config,
-    scratch: tempfile::TempDir,
-}
+/// A cluster with a small quota.
+struct Secured(SecuredCluster);
 
-fn https(text: &str) -> String {
-    text.replace("http://", "https://")
-}
+impl Deref for Secured {
+    type Target = SecuredCluster;
 
-fn tls_flags(cluster: &Cluster, i: usize, authority: &Authority) -> Vec<String> {
-    let (member, files) = (cluster.member(i), authority.sign(&format!("m{i}"), LOOPBACK));
-    let mut flags = cluster.flags(i);
-    for flag in ["listen-client-urls", "advertise-client-urls"] {
-        flags.push(format!("--{flag}={}", member.client_url()));
-    }
-    for flag in ["listen-peer-urls", "initial-advertise-peer-urls"] {
-        flags.push(format!("--{flag}={}", member.peer_url()));
-    }
-    for side in ["", "peer-"] {
-        flags
-            .extend([format!("--{side}cert-file={}", files.cert), format!("--{side}key-file={}", files.key)]);
-    }
-    flags.extend([format!("--peer-trusted-ca-file={}", authority.cert()), "--peer-client-cert-auth".into()]);
-    flags.iter().map(|flag| https(flag)).collect()
-}
-
-fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds() {
-        assert!(Instant::now() < deadline, "not within {PATIENCE:?}: {what}");
-        std::thread::sleep(Duration::from_millis(50));
+    fn deref(&self) -> &SecuredCluster {
+        &self.0
     }
 }
 
 impl Secured {
     fn start(releases: &[&Binaries], flags: &[&str]) -> Secured {
-        let scratch = tempfile::tempdir().expect("scratch is writable");
-        let authority = Authority::new(scratch.path(), "ca");
-        let cluster =
-            Cluster::place(releases, scratch.path(), &[&[QUOTA, "--bcrypt-cost=4"], flags].concat());
-        let flags = (0..cluster.len()).map(|i| tls_flags(&cluster, i, &authority)).collect();
-        let tls = Some(TlsSettings { ca: Some(authority.cert().into()), ..TlsSettings::default() });
-        let config = Config { tls, ..Config::default() };
-        let mut this =
-            Secured { clients: Vec::new(), runtime: e2e::rpc::runtime(), cluster, flags, config, scratch };
-        this.restart(releases, &[]);
-        let (name, password) = ("root".to_owned(), "secret".to_owned());
-        this.ok(
-            0,
-            pb::AuthUserAddRequest { name: name.clone(), password: password.clone(), ..Default::default() },
-        );
-        this.ok(0, pb::AuthUserGrantRoleRequest { user: name.clone(), role: name.clone() });
-        this.ok(0, pb::AuthEnableRequest {});
-        this.config.credentials = Some(Credentials::Password { name, password });
-        this.connect();
-        this
-    }
-
-    /// Stops all members and starts these releases in their place. Only Mainstay's get the additional flags.
-    fn restart(&mut self, releases: &[&Binaries], additional: &[&str]) {
-        for i in 0..releases.len() {
-            if self.cluster.member(i).is_running() {
-                self.cluster.member_mut(i).kill();
-            }
-        }
-        for (i, binaries) in releases.iter().enumerate() {
-            let mut flags = self.flags[i].clone();
-            if binaries.etcd == ours().etcd {
-                flags.extend(additional.iter().map(ToString::to_string));
-            }
-            self.cluster.member_mut(i).swap(binaries, Options { flags, ..Options::default() });
-            self.cluster.member_mut(i).launch();
-        }
-        self.connect();
-    }
-
-    /// Waits until every member serves requests through the raft log.
-    fn connect(&mut self) {
-        self.clients.clear();
-        for i in 0..self.cluster.len() {
-            let endpoints = vec![https(&self.cluster.member(i).client_url())];
-            until("the member serves", || {
-                let config = Config { endpoints: endpoints.clone(), ..self.config.clone() };
-                let Ok(client) = self.runtime.block_on(Client::connect(config)) else { return false };
-                let listed =
-                    client.call(pb::AlarmRequest::default(), Context::timeout(Duration::from_secs(2)));
-                let serves = self.runtime.block_on(listed).is_ok();
-                self.clients.extend(serves.then_some(client));
-                serves
-            });
-        }
-    }
-
-    fn call<R: Rpc>(&self, i: usize, request: R) -> Result<R::Response, Error> {
-        self.runtime.block_on(self.clients[i].call(request, Context::timeout(PATIENCE)))
-    }
-
-    fn ok<R: Rpc>(&self, i: usize, request: R) -> R::Response {
-        self.call(i, request).expect("the request succeeds")
+        Secured(SecuredCluster::start(releases, &[&[QUOTA], flags].concat()))
     }
 
     /// Returns false if the write is rejected for lack of space. Other failures, as during an election, are retried.
@@ -195,7 +106,7 @@ impl Secured {
     }
 
     fn record(&self) -> PathBuf {
-        self.scratch.path().join("m0/member/mainstay/quota-alarm")
+        self.cluster.member(0).data_dir().join("member/mainstay/quota-alarm")
     }
 }
 
@@ -236,7 +147,7 @@ fn autopilot_frees_a_full_cluster_and_leaves_the_alarm_of_an_upstream_member() {
     let mut secured = Secured::start(&releases, &[]);
     secured.exhaust_quota(4);
     let upstream_id = secured.header(0).member_id;
-    secured.restart(&releases, &["--autopilot"]);
+    secured.0.restart(&releases, &["--autopilot"]);
     until("only the upstream member's alarm is left", || secured.alarms() == [upstream_id].into());
     assert!(!secured.put(1, 0, 1));
     until("the upstream member has compacted", || {
@@ -253,7 +164,7 @@ fn an_alarm_that_an_operator_raises_during_the_members_own_stays() {
     let mut secured = Secured::start(&[&ours], &[]);
     secured.exhaust_quota(1);
     secured.alarm(AlarmAction::Activate, secured.header(0).member_id);
-    secured.restart(&[&ours], &[]);
+    secured.0.restart(&[&ours], &[]);
     secured.compact();
     secured.assert_alarm_stays_after_defragmentation();
 }
@@ -264,9 +175,9 @@ fn an_alarm_stays_after_upstream_has_used_the_directory() {
     let mut secured = Secured::start(&[&ours], &[]);
     secured.exhaust_quota(1);
     until("the alarm is recorded", || secured.record().exists());
-    secured.restart(&[&upstream], &[]);
-    secured.cluster.member_mut(0).stop();
-    secured.restart(&[&ours], &[]);
+    secured.0.restart(&[&upstream], &[]);
+    secured.0.cluster.member_mut(0).stop();
+    secured.0.restart(&[&ours], &[]);
     secured.compact();
     secured.assert_alarm_stays_after_defragmentation();
 }
@@ -277,12 +188,12 @@ fn autopilot_keeps_history_that_is_too_young_or_frees_too_little() {
     let mut secured = Secured::start(&[&ours], &[]);
     assert!((0..3).all(|_| secured.put(0, 0, VALUE_BYTES)));
     secured.exhaust_quota(usize::MAX);
-    secured.restart(&[&ours], &["--autopilot"]);
+    secured.0.restart(&[&ours], &["--autopilot"]);
     let warnings = |secured: &Secured| secured.cluster.member(0).log().matches("cannot free enough").count();
     until("the member warns", || warnings(&secured) == 1);
     assert!(secured.is_readable(2));
 
-    secured.restart(&[&ours], &["--autopilot", "--autopilot-min-history=1h"]);
+    secured.0.restart(&[&ours], &["--autopilot", "--autopilot-min-history=1h"]);
     secured.ok(0, pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false });
     until("the member warns again", || warnings(&secured) == 2);
     std::thread::sleep(DISARM_WAIT);
@@ -290,7 +201,7 @@ fn autopilot_keeps_history_that_is_too_young_or_frees_too_little() {
 
     let port = harness::free_port();
     let listen = format!("--listen-metrics-urls=http://127.0.0.1:{port}");
-    secured.restart(&[&ours], &["--autopilot", "--autopilot-min-history=1s", &listen]);
+    secured.0.restart(&[&ours], &["--autopilot", "--autopilot-min-history=1s", &listen]);
     until("writes resume", || secured.put(0, 0, 1));
     let (_, page) = secured.cluster.member(0).http_on(port, "/metrics").expect("metrics are served");
     for action in ["compactions", "disarms"] {
