@@ -70,7 +70,7 @@ impl Collector {
                 self.replay.metadata = Bytes::copy_from_slice(record.data);
             }
             Kind::Entry => self.take_entry(decode(record.data, "entry")?)?,
-            Kind::State => self.replay.hard_state = decode(record.data, "hard state")?,
+            Kind::State => self.take_state(decode(record.data, "hard state")?)?,
             Kind::Snapshot => {
                 let snapshot: walpb::Snapshot = decode(record.data, "snapshot record")?;
                 let (index, term) = (snapshot.index.unwrap_or(0), snapshot.term.unwrap_or(0));
@@ -93,11 +93,25 @@ impl Collector {
         Ok(())
     }
 
+    /// The checksum does not cover a record's type, and one flipped bit turns an entry into a hard state. The entry's type,
+    /// 0 or 1, is then read as the term.
+    fn take_state(&mut self, state: HardState) -> std::result::Result<(), String> {
+        if state.term() <= 1 && state.term() < self.replay.hard_state.term() {
+            return Err(format!("the term decreases to {}", state.term()));
+        }
+        self.replay.hard_state = state;
+        Ok(())
+    }
+
     /// An entry replaces all that the log had from its index on, also if the snapshot covers it. What a deposed leader
     /// had left behind would otherwise come back after the snapshot: with its old term, this member would vote for
     /// somebody who lacks committed entries.
     fn take_entry(&mut self, entry: Entry) -> std::result::Result<(), String> {
         let index = entry.index.unwrap_or(0);
+        // This is how a hard state looks if a bit of its record's type has flipped. It would replace a committed entry.
+        if let (Some(kind @ 1..), None) = (entry.r#type, &entry.data) {
+            return Err(format!("entry {index} has type {kind}, but no data"));
+        }
         if index <= self.start {
             self.replace_all();
             self.term_at_start = (index == self.start).then(|| entry.term.unwrap_or(0));

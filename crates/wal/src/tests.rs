@@ -16,6 +16,7 @@ use crate::{EncodedEntry, Error, Options, PrepareJob, Replay, Wal};
 mod faults;
 mod hostile;
 mod model;
+mod record_types;
 mod snapshots;
 
 const DIR: &str = "/data/member/wal";

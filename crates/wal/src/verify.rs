@@ -181,10 +181,13 @@ impl Walk {
     }
 
     fn take_metadata(&mut self, data: &[u8]) -> Found {
-        let is_same = !self.has_metadata || self.report.metadata == data;
-        self.has_metadata = true;
-        self.report.metadata = Bytes::copy_from_slice(data);
-        expect(is_same, || "metadata differs from the metadata at the start of the WAL".to_owned())
+        // The first one is kept: a later record may be of another type, because the checksum does not cover that.
+        if !std::mem::replace(&mut self.has_metadata, true) {
+            self.report.metadata = Bytes::copy_from_slice(data);
+        }
+        expect(self.report.metadata == data, || {
+            "metadata differs from the metadata at the start of the WAL".to_owned()
+        })
     }
 
     fn take_entry(&mut self, entry: &Entry) -> Found {
