@@ -24,6 +24,7 @@ mod corruption_loop;
 mod damage;
 mod docs;
 mod doctor;
+mod earlier_directories;
 mod etcdctl;
 mod faults;
 mod full_disk;
