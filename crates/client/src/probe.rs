@@ -91,16 +91,23 @@ pub async fn probe(
     tls: Option<&TlsSettings>,
     until: Instant,
 ) -> Result<Reached, Failure> {
-    let probe = Probe { endpoint, until };
-    match endpoint.tls(tls) {
-        Some(tls) => probe.with_tls(&tls).await,
-        None => probe.plaintext().await,
+    let probe = Probe { endpoint, until, protocol: "h2" };
+    let Some(tls) = endpoint.tls(tls) else { return probe.plaintext().await };
+    match probe.with_tls(&tls).await {
+        // A member that waits for a repair offers only HTTP/1.1, and ends the handshake before any certificate is sent.
+        Err(Failure::NotGrpc) => match (Probe { protocol: "http/1.1", ..probe }).with_tls(&tls).await {
+            Ok(_) | Err(Failure::Silent) => Err(Failure::NotGrpc),
+            Err(failure) => Err(failure),
+        },
+        result => result,
     }
 }
 
 struct Probe<'a> {
     endpoint: &'a Endpoint,
     until: Instant,
+    /// What it offers in a TLS handshake (ALPN).
+    protocol: &'static str,
 }
 
 /// How one connection failed.
@@ -203,8 +210,9 @@ impl Probe<'_> {
         &self,
         tls: &TlsSettings,
     ) -> Result<(Box<dyn Stream>, Option<CertificateDer<'static>>), Attempt> {
-        let config =
-            tls.client_config("h2").map_err(|error| Attempt::Failed(Failure::Settings(error.to_string())))?;
+        let config = tls
+            .client_config(self.protocol)
+            .map_err(|error| Attempt::Failed(Failure::Settings(error.to_string())))?;
         let stream = self.connect().await.map_err(Attempt::Failed)?;
         let name = ServerName::try_from(self.server_name(tls))
             .map_err(|error| Attempt::Failed(Failure::Address(error.to_string())))?;

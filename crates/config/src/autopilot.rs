@@ -17,12 +17,24 @@ pub struct Autopilot {
     pub promote_after: Duration,
     /// How many members of the cluster may be replaced within an hour.
     pub replacements_per_hour: u64,
+    /// The flags that were given, but have no effect because `--autopilot` is off.
+    pub ignored_flags: Vec<String>,
 }
+
+const DEPENDENT_FLAGS: [&str; 4] = [
+    "autopilot-allow-insecure",
+    "autopilot-compaction",
+    "autopilot-min-history",
+    "autopilot-replacements-per-hour",
+];
 
 impl Autopilot {
     pub(super) fn of(raw: &RawConfig) -> Autopilot {
+        let is_enabled = raw.is_on("autopilot");
+        let ignored = DEPENDENT_FLAGS.iter().filter(|flag| !is_enabled && raw.is_set(flag));
         Autopilot {
-            is_enabled: raw.is_on("autopilot"),
+            is_enabled,
+            ignored_flags: ignored.map(|flag| format!("--{flag}")).collect(),
             allow_insecure: raw.is_on("autopilot-allow-insecure"),
             join: super::urls(raw, "join").iter().map(ToString::to_string).collect(),
             promote_after: raw.duration("autopilot-promote-after"),

@@ -68,8 +68,17 @@ pub(crate) struct WaitingStatus {
     pub(crate) is_empty: bool,
 }
 
+impl WaitingStatus {
+    /// Whether the member has its WAL, and only waits for a peer's database.
+    pub(crate) fn is_repairing(&self) -> bool {
+        self.waiting.reason == "repair"
+    }
+}
+
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Waiting {
+    #[serde(default)]
+    reason: String,
     pub(crate) message: String,
 }
 

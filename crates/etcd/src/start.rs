@@ -111,6 +111,7 @@ fn start(config: &Config, logger: &Logger, signals: &Early) -> Result<ExitCode, 
     let (traces, exporter) = Exporter::start(config, logger)?.unzip();
     let disk: Arc<dyn disk::Disk> = Arc::new(disk::os::OsDisk::new());
     let mut core = prepare(config, logger, &*disk, &mut listeners.dialer)?;
+    admission::warn_of_ineffective_flags(config, &listeners, logger);
     let autopilot = Arc::new(Autopilot::new(logger));
     let repairs = Arc::new(Repairs::new(config, logger));
     let applicant = Applicant { config, logger, disk: &*disk, listeners: &listeners, autopilot: &autopilot };

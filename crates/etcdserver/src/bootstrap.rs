@@ -82,6 +82,8 @@ pub struct Report {
     pub snapshot_index: u64,
     /// Index of a received database that has replaced the old one.
     pub swapped_database: Option<u64>,
+    /// Whether the database was missing, and is rebuilt from the WAL.
+    pub is_rebuilt: bool,
     /// The incomplete last write that was cut off the end of the log.
     pub log_repaired: Option<wal::Repair>,
     /// Revision of the store.
@@ -329,6 +331,7 @@ fn open_database(
     let consistent = consistent_index(&db)?;
     if is_lost && newest == 0 {
         report.warnings.push(rebuild::warning(config));
+        report.is_rebuilt = true;
     }
     if newest <= consistent {
         return Ok((db, keys));
@@ -341,6 +344,7 @@ fn open_database(
         && let Some(history) = rebuild::complete_history(&**disk, config, survey)?
     {
         report.warnings.push(rebuild::warning(config));
+        report.is_rebuilt = true;
         rebuild::build(disk, config, &options.db, history)?
     } else {
         return Err(Error::SnapshotDatabase { snapshot: newest, consistent });

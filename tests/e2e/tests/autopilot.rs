@@ -188,6 +188,12 @@ fn joins_need_autopilot_a_certificate_and_the_right_cluster() {
     let stranger = joiner(&cluster, dir.path(), "stranger", &["--initial-cluster-token=another"]);
     let applicant = joiner(&cluster, dir.path(), "applicant", &[]);
     await_waiting(&cluster, &stranger, "is expected");
+    let mut forced =
+        joiner(&cluster, dir.path(), "forced", &["--force-new-cluster", "--autopilot-min-history=1m"]);
+    assert_eq!(forced.wait(PATIENCE), Some(1));
+    for message in ["needs this member's existing data", "no effect without --autopilot"] {
+        assert!(forced.log().contains(message), "{}", forced.log());
+    }
     await_waiting(&cluster, &applicant, "runs with --autopilot");
     assert_eq!(post_join(cluster.member(0), "{}"), 404);
     assert_eq!(["/livez", "/readyz"].map(|path| applicant.http(path).expect("it serves").0), [200, 503]);
@@ -198,6 +204,7 @@ fn joins_need_autopilot_a_certificate_and_the_right_cluster() {
     cluster.member_mut(0).start_again();
     await_waiting(&cluster, &applicant, "no verified peer client certificate");
     assert_eq!(post_join(cluster.member(0), "{}"), 403);
+    assert!(cluster.member(0).log().contains("will reject joins and replacements"));
     assert_eq!((ids(cluster.member(0), "voters").len(), ids(cluster.member(0), "learners").len()), (3, 0));
 }
 

@@ -194,6 +194,8 @@ fn a_repair_waits_for_quorum_and_takes_only_the_database_that_it_requested() {
     assert_eq!((&status["waiting"]["reason"], &status["member_id"]), (&"repair".into(), &id.into()));
     assert!(post(member, "/mainstay/repair/database", &ticket(id)).starts_with("HTTP/1.1 403"));
     assert!(member.peer_http("/version").is_none() && archived(member).is_empty());
+    let report = cluster.ctl(&["doctor"]).stdout;
+    assert!(report.contains("Leave it running") && !report.contains("--autopilot"), "{report}");
 
     cluster.member_mut(1).launch();
     cluster.member_mut(VICTIM).wait_until_ready();
@@ -216,6 +218,44 @@ fn two_corrupt_members_of_three_are_repaired_from_the_third() {
     (1..3).for_each(|i| cluster.member_mut(i).wait_until_ready());
     assert!((1..3).all(|i| cluster.member(i).log().contains(FROM_PEER)));
     assert_eq!(([cluster.id(1), cluster.id(VICTIM)], cluster.agree()), (ids, state));
+}
+
+#[test]
+fn a_missing_database_that_the_wal_rebuilds_is_counted() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(&[&ours()], scratch.path(), &FLAGS);
+    write_round(cluster.member(0), 0);
+    cluster.member_mut(0).stop();
+    std::fs::remove_file(database(cluster.member(0))).unwrap();
+    cluster.member_mut(0).start_again();
+    assert_has_round(&cluster, 0, 0, &[]);
+    assert!(metric(cluster.member(0), "rebuilt"));
+}
+
+#[test]
+fn doctor_names_what_is_wrong_with_tls_to_a_waiting_member() {
+    let scratch = tempfile::tempdir().unwrap();
+    let ca = Authority::new(scratch.path(), "ca");
+    let files = ca.sign("member", LOOPBACK);
+    let mut cluster = Cluster::place(&[&ours(); 3], scratch.path(), &["--autopilot"]);
+    let url = cluster.member(0).client_url().replace("http://", "https://");
+    let mut flags = cluster.flags(0);
+    flags.extend([
+        format!("--listen-client-urls={url}"),
+        format!("--advertise-client-urls={url}"),
+        format!("--cert-file={}", files.cert),
+        format!("--key-file={}", files.key),
+        format!("--trusted-ca-file={}", ca.cert()),
+    ]);
+    cluster.member_mut(0).set_flags(flags);
+    cluster.member_mut(0).launch();
+    cluster.until("it waits", |it| it.member(0).log().contains("waiting to become a member"));
+    let arguments =
+        ["doctor", "--endpoints", &url, "--cacert", &ca.cert(), "--cert", &files.cert, "--key", &files.key];
+    for (given, advice) in [(3, "with --cacert"), (5, "Pass a client certificate"), (9, "[waiting]")] {
+        let report = harness::run(&ours().etcdctl, &arguments[..given]).stdout;
+        assert!(report.contains(advice), "{report}");
+    }
 }
 
 #[test]

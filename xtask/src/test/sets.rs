@@ -84,6 +84,7 @@ pub(super) const SECONDS: &[(&str, u32)] = &[
     ("parity/peers", 45),
     ("e2e/cluster", 40),
     ("e2e/connections", 40),
+    ("e2e/corruption_loop", 40),
     ("e2e/docs", 40),
     ("e2e/tls", 40),
     ("sim/seeds", 30),

@@ -107,6 +107,7 @@ fn missing(cluster: &Cluster) -> impl Iterator<Item = &Member> {
 /// Whether a member that did not respond accepts connections, or has a peer connection to a survivor.
 fn is_running(cluster: &Cluster, member: &Member) -> bool {
     matches!(member.contact, Contact::Failed(Problem::Connection(Failure::Silent) | Problem::Login(_)))
+        || matches!(&member.contact, Contact::Failed(Problem::Waiting(status)) if status.is_repairing())
         || cluster.is_connected(member) == Some(true)
 }
 
@@ -190,9 +191,18 @@ fn rebuild(cluster: &Cluster, survivors: &[Responder<'_>]) -> Vec<Step> {
     }
     let waiting =
         cluster.members.iter().filter(|member| is_waiting_empty(member) && !best.peer_urls.is_empty());
-    steps.extend(waiting.map(|member| join(member, best)));
+    let joins: Vec<Step> = waiting.map(|member| join(member, best)).collect();
+    let has_autopilot = !joins.is_empty();
+    steps.extend(joins);
+    if has_autopilot {
+        steps.push(Step::manual(format!(
+            "The cluster has a new id, so keep those two flags. Add them to the settings of {} as well, with another \
+             member's peer URL, so that it can rejoin if it ever loses its data.",
+            best.name
+        )));
+    }
     steps.push(Step::manual(
-        "Add new members with empty data directories to replace those that are still missing. Restart clients that \
+        "If members are still missing, replace them by new ones with empty data directories. Restart clients that \
          cache data, such as kube-apiserver.",
     ));
     steps

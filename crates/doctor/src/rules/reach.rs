@@ -126,14 +126,20 @@ fn not_serving(cluster: &Cluster, member: &Member) -> Finding {
 }
 
 fn waiting(cluster: &Cluster, status: &WaitingStatus) -> Finding {
+    if status.is_repairing() {
+        return error(Kind::Waiting, format!("it does not serve clients: {}", status.waiting.message)).advice(
+            "Leave it running, and start all other members. It then receives the database of one of them, and keeps its id.",
+        );
+    }
     let advice = if cluster.has_quorum() {
         "It continues by itself once that is resolved. Its log has the details."
     } else if cluster.responders().next().is_some() {
         "It continues by itself once the cluster has quorum. Do not start it without --autopilot: it could then form an \
          empty cluster."
     } else {
-        "Start every member that still has its data, add it to --endpoints, and run doctor again. If no member has data \
-         left, restore a backup. Do not start this member without --autopilot: it could then form an empty cluster."
+        "Start every member that still has its data, add it to --endpoints, and run doctor again. Only if the cluster has \
+         run before and no member has data left, restore a backup. Do not start this member without --autopilot: it could \
+         then form an empty cluster."
     };
     error(Kind::Waiting, format!("it has no usable data and waits: {}", status.waiting.message))
         .advice(advice)

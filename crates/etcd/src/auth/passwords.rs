@@ -199,7 +199,11 @@ mod tests {
         let hash: Bytes = hash("secret", 10).unwrap().into();
         let took = std::thread::scope(|scope| {
             for _ in 0..2 * std::thread::available_parallelism().unwrap().get() {
-                scope.spawn(|| while !is_done.load(Ordering::Relaxed) {});
+                scope.spawn(|| {
+                    while !is_done.load(Ordering::Relaxed) {
+                        std::hint::spin_loop();
+                    }
+                });
             }
             let began = std::time::Instant::now();
             let result = block_on(passwords.is_right("secret".into(), hash));

@@ -21,6 +21,7 @@ use futures_util::future::join_all;
 use rafthttp::autopilot::STATUS_PATH;
 use telemetry::logging::Logger;
 use telemetry::metrics::Page;
+use transport::tls::ServerTls;
 
 use super::join::{self, Failure};
 use super::{Listeners, lines, waiting};
@@ -39,6 +40,9 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
 const INCOMPATIBLE: &str = "incompatible with current running cluster";
 const REMOVED: &str = "the member has been permanently removed from the cluster, and does not rejoin while its old \
                        files are in the data directory. To add it again, start it on an empty directory";
+
+const NOTHING_TO_FORCE: &str = "--force-new-cluster needs this member's existing data, but the data directory has no WAL. \
+                                Check --data-dir and --wal-dir, or remove the flag to join the cluster";
 
 /// What a member needs to get admitted.
 pub(super) struct Applicant<'a> {
@@ -89,6 +93,10 @@ impl Applicant<'_> {
         if !self.config.autopilot.manages_membership() || self.config.special.force_new_cluster {
             if wal::exists(self.disk, &core.wal_path()).map_err(|error| error.to_string())? {
                 return Ok(Vec::new());
+            }
+            // The member would start an empty cluster beside the one that it is meant to be part of.
+            if self.config.autopilot.manages_membership() {
+                return Err(NOTHING_TO_FORCE.to_owned().into());
             }
             return join::before_first_start(self.config, &self.listeners.dialer, self.logger, core);
         }
@@ -259,6 +267,25 @@ impl Applicant<'_> {
             pages: Box::new(move || pages(&autopilot, &for_pages.borrow())),
             peer: Box::new(peer),
         }
+    }
+}
+
+/// Otherwise an operator would notice these mistakes only when a member has lost its data.
+pub(super) fn warn_of_ineffective_flags(config: &Config, listeners: &Listeners, logger: &Logger) {
+    let (autopilot, mut peer_tls) =
+        (&config.autopilot, listeners.peer.iter().filter_map(|it| it.tls.as_ref()));
+    if autopilot.is_enabled && !autopilot.allow_insecure && !peer_tls.any(ServerTls::verifies_clients) {
+        let remedy = "Use peer TLS with --peer-trusted-ca-file, or set --autopilot-allow-insecure";
+        logger.warn(
+            "this member will reject joins and replacements, because it does not verify peer certificates",
+            &[("remedy", remedy.into())],
+        );
+    }
+    if !autopilot.ignored_flags.is_empty() {
+        logger.warn(
+            "some flags have no effect without --autopilot",
+            &[("flags", autopilot.ignored_flags.clone().into())],
+        );
     }
 }
 

@@ -85,6 +85,9 @@ impl Opening<'_> {
     pub(super) fn recover(&self, options: &StorageOptions) -> Result<Recovered, bootstrap::Error> {
         let open = || directory::recover(self.disk, self.core, options, self.logger);
         let opened = open();
+        if opened.as_ref().is_ok_and(|recovered| recovered.report.is_rebuilt) {
+            [Step::Detected, Step::Rebuilt].into_iter().for_each(|step| self.repairs.count(step));
+        }
         if self.repairs.refusal().is_some() {
             return opened;
         }

@@ -78,8 +78,9 @@ impl fmt::Display for Wait {
                 "the cluster is new, but another initial member has not yet reached all others. Check its log",
             ),
             Wait::NoCluster(_) => f.write_str(
-                "no running member responds. Start the other members on their existing data. If a majority has lost \
-                 its data, stop all members and run etcdutl check on the data directories that are left",
+                "no running member responds. Check that --join and --initial-cluster name peer URLs, not client URLs, and \
+                 start the other members on their existing data. Only if a majority has lost its data, stop all members \
+                 and run etcdutl check on the data directories that are left",
             ),
             Wait::OtherCluster { expected, found } => write!(
                 f,
@@ -90,8 +91,8 @@ impl fmt::Display for Wait {
                 hex(*expected)
             ),
             Wait::NoSponsor => f.write_str(
-                "no voting member that responds runs with --autopilot. Enable it there, or run etcdctl member remove \
-                 for the old member and etcdctl member add, and start this one on an empty data directory",
+                "no voting member that responds runs with --autopilot. Enable it there, or run etcdctl member add and \
+                 start this one on an empty data directory. If it was a member before, run etcdctl member remove first",
             ),
             Wait::NotAdded => f.write_str(
                 "the cluster has no member with this peer URL. Start this member on an empty data directory with \

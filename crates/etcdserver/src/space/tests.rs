@@ -74,7 +74,7 @@ fn runs_that_release_nothing_become_rare_until_more_is_free() {
 #[test]
 fn during_an_alarm_a_futile_run_is_followed_at_once_by_one_without_a_size_limit() {
     let (mut defrag, stuck) = (Defrag::default(), usage(1_000, 500));
-    let alarmed = defrag::Conditions { has_alarm: true, ..quiet(stuck) };
+    let alarmed = Conditions { has_alarm: true, ..quiet(stuck) };
     assert!(defrag.begin(alarmed, u64::MAX).unwrap() < stuck.quota.unwrap());
     defrag.finished(0, stuck);
     assert!(!defrag.is_due(0, quiet(stuck)) && defrag.is_due(0, alarmed));

@@ -250,7 +250,8 @@ fn next_steps(config: &Config, plan: &Plan, identity: &Identity, destination: &D
         if plan.membership.members.iter().any(|member| Some(member.id) != local) {
             steps.push(Step::Text(
                 "Keep the former members stopped. Add them one at a time with `etcdctl member add`, each with an \
-                 empty data directory."
+                 empty data directory. With --autopilot, start each with --initial-cluster-state=existing and --join \
+                 instead."
                     .to_owned(),
             ));
         }

@@ -157,7 +157,9 @@ fn replacement(config: &Config, membership: &Membership, local: &Member) -> Vec<
     let others = membership.members.iter().filter(|member| member.id != local.id && !member.is_learner);
     let urls: Vec<&str> = others.flat_map(|member| &member.client_urls).map(String::as_str).collect();
     let intro = format!(
-        "This is one of {} members. If the others are healthy, replace it: they have all acknowledged writes.",
+        "This is one of {} members. If you have not tried to start it, do that first: Mainstay replaces a corrupt database \
+         by itself, and with --autopilot it also recovers from a corrupt WAL. Otherwise, if the others are healthy, \
+         replace it: they have all acknowledged writes.",
         membership.members.len()
     );
     if urls.is_empty() || local.name.is_empty() || local.peer_urls.is_empty() {

@@ -91,13 +91,13 @@ impl fmt::Display for Loss {
             }
             Loss::Records(what) => write!(f, "the {what} that are in unreadable pages"),
             Loss::UnverifiedPages => f.write_str(
-                "possibly other values: the database has no checksums, so corruption in readable pages is corrected \
-                 only where the WAL still has the original",
+                "possibly the correct keys and values in a corrupt page that is still readable: it is kept as it is, except \
+                 where the WAL still has the original. Prefer a backup if you have one",
             ),
             Loss::RaftState => f.write_str("the member's raft state (its ids, vote or membership), but no keys"),
             Loss::Quorum => f.write_str("any write that only the other members had received"),
             Loss::AuthUnknown => f.write_str(
-                "authentication, if one of the lost writes had enabled it; it is off in the recovered data",
+                "authentication, if it was enabled by a write that cannot be recovered; it is off in the recovered data",
             ),
             Loss::AuthDisabled => f.write_str(
                 "AUTHENTICATION: it was enabled, but the root user is lost. The repaired member accepts every client \
