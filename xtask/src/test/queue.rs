@@ -10,7 +10,7 @@ use super::catalog::Suite;
 use super::job::{Environment, Job};
 use super::report::{Outcome, Summary};
 use super::select::{Pattern, covers};
-use super::sets::{DEFAULT_SECONDS, EXCLUSIVE, MOSTLY_IDLE, NEEDS_RELEASE, SECONDS};
+use super::sets::{CLOCKLESS, DEFAULT_SECONDS, EXCLUSIVE, MOSTLY_IDLE, NEEDS_RELEASE, SECONDS};
 use crate::shell::{Background, Cmd, Doing, Finished, Result};
 
 /// An ordinary suite occupies this many slots, and a mostly idle one occupies one.
@@ -18,6 +18,10 @@ const SLOTS_PER_CPU: usize = 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// After this long without output, the running suites are named.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
+
+fn is_exclusive(suite: &Suite) -> bool {
+    covers(EXCLUSIVE, suite) && !covers(CLOCKLESS, suite)
+}
 
 /// Decides which suite starts next.
 struct Schedule {
@@ -30,12 +34,12 @@ impl Schedule {
     /// Exclusive suites come first, because later the slots are never all free at once.
     fn order(suite: &Suite) -> impl Ord + use<> {
         let known = SECONDS.iter().find(|(pattern, _)| Pattern(pattern).names(suite));
-        Reverse((covers(EXCLUSIVE, suite), known.map_or(DEFAULT_SECONDS, |(_, seconds)| *seconds)))
+        Reverse((is_exclusive(suite), known.map_or(DEFAULT_SECONDS, |(_, seconds)| *seconds)))
     }
 
     fn slots(&self, suite: &Suite) -> usize {
         match suite {
-            _ if covers(EXCLUSIVE, suite) => self.capacity,
+            _ if is_exclusive(suite) => self.capacity,
             _ if covers(MOSTLY_IDLE, suite) => 1,
             _ => SLOTS_PER_CPU,
         }
@@ -153,7 +157,7 @@ mod tests {
     #[test]
     fn unit_tests_run_alone() {
         let mut schedule = two_cpus();
-        let labels = ["wal/unit", "bolt/unit", "e2e/locks"];
+        let labels = ["wal/unit", "client/unit", "e2e/locks"];
         assert_eq!(labels.map(|label| schedule.admit(&suite(label))), [true, false, false]);
     }
 

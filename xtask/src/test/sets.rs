@@ -44,8 +44,9 @@ pub(super) const IN_PROCESS: &[&str] = &["unit", "e2e/faults"];
 /// The suites that test the output of `cargo xtask dist`.
 pub(super) const NEEDS_RELEASE: &[&str] = &["e2e/packages", "e2e/tarball"];
 
-/// Some unit tests have short timeouts, so nothing runs beside them.
+/// Some unit tests have short timeouts, so nothing runs beside them, except for those of [`CLOCKLESS`].
 pub(super) const EXCLUSIVE: &[&str] = &["unit"];
+pub(super) const CLOCKLESS: &[&str] = &["bolt/unit", "etcdserver/unit"];
 
 /// Suites that mostly wait for timeouts. Two of them run in place of one other suite.
 pub(super) const MOSTLY_IDLE: &[&str] = &[
@@ -87,6 +88,7 @@ pub(super) const SECONDS: &[(&str, u32)] = &[
     ("e2e/corruption_loop", 40),
     ("e2e/docs", 40),
     ("e2e/tls", 40),
+    ("bolt/unit", 30),
     ("sim/seeds", 30),
     ("e2e/cluster_guards", 25),
 ];
@@ -102,7 +104,8 @@ mod tests {
     #[test]
     fn every_entry_names_an_existing_suite() {
         let catalog = Catalog::load().unwrap();
-        let lists = [QUICK, NOT_QUICK, NEEDS_BINARIES, IN_PROCESS, NEEDS_RELEASE, EXCLUSIVE, MOSTLY_IDLE];
+        let lists =
+            [QUICK, NOT_QUICK, NEEDS_BINARIES, IN_PROCESS, NEEDS_RELEASE, EXCLUSIVE, CLOCKLESS, MOSTLY_IDLE];
         for entry in lists.into_iter().flatten().chain(SECONDS.iter().map(|(entry, _)| entry)) {
             assert!(catalog.suites().any(|suite| Pattern(entry).names(suite)), "{entry}");
         }
