@@ -56,6 +56,7 @@ pub(crate) struct RepairStatus {
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct ArchivedFiles {
     pub(crate) path: String,
+    pub(crate) unix_seconds: u64,
     pub(crate) bytes: u64,
 }
 

@@ -59,8 +59,12 @@ fn wipe(member: &mut Member) {
 }
 
 fn corrupt_wal(member: &mut Member) {
+    corrupt_wal_in(member, &member.data_dir().join("member/wal"));
+}
+
+fn corrupt_wal_in(member: &mut Member, wal_dir: &Path) {
     member.kill();
-    let path = member.data_dir().join("member/wal/0000000000000000-0000000000000000.wal");
+    let path = wal_dir.join("0000000000000000-0000000000000000.wal");
     let file = std::fs::File::options().read(true).write(true).open(path).expect("the first segment exists");
     let mut start = vec![0; 64 << 10];
     (&file).read_exact(&mut start).expect("segments are preallocated");
@@ -124,6 +128,25 @@ fn a_member_with_a_corrupt_wal_rejoins_with_tls_and_authentication() {
             .all(|step| metrics.contains(&format!("mainstay_autopilot_steps_total{{step=\"{step}\"}} 1")))
     });
     rejoin(&mut cluster, 2, wipe, &[USER]);
+}
+
+/// `doctor` omitted the files that were moved aside within a separate WAL directory.
+#[test]
+fn doctor_names_the_files_that_a_member_kept_in_both_of_its_directories() {
+    let dir = scratch();
+    let mut cluster = Cluster::place(&[&ours(); 3], dir.path(), &INSECURE);
+    let wal_dir = dir.path().join("wal");
+    let flags = [cluster.flags(1), vec![format!("--wal-dir={}", wal_dir.display())]].concat();
+    cluster.member_mut(1).set_flags(flags);
+    cluster.launch();
+    write_keys(&cluster);
+    let damage = |member: &mut Member| corrupt_wal_in(member, &member.data_dir().with_file_name("wal"));
+    rejoin(&mut cluster, 1, damage, &[]);
+    let report = cluster.ctl(&["doctor"]).stdout;
+    assert!(report.contains("the corrupt files of 1 automatic repair"), "{report}");
+    for parent in [wal_dir, cluster.member(1).data_dir().join("member/mainstay")] {
+        assert!(report.contains(&format!("{}/corrupt/0001-", parent.display())), "{report}");
+    }
 }
 
 #[test]

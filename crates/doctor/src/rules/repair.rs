@@ -1,5 +1,7 @@
 //! Members that know that their database is corrupt, and those that have repaired it.
 
+use std::collections::BTreeSet;
+
 use super::replace::{check_files, replace};
 use crate::facts::{Cluster, Member, Responder};
 use crate::finding::{Finding, Kind, Severity, Step};
@@ -36,7 +38,9 @@ fn corrupt(cluster: &Cluster, member: &Member, status: &RepairStatus) -> Finding
 fn repaired(status: &RepairStatus) -> Option<Finding> {
     let kept: Vec<_> = status.archived.iter().flatten().filter(|entry| entry.bytes > 0).collect();
     let paths: Vec<&str> = kept.iter().map(|entry| entry.path.as_str()).collect();
-    let what = format!("it has kept the corrupt files of {}", count(paths.len(), "automatic repair"));
+    // With a separate WAL directory, one repair leaves two directories that have the same time.
+    let times: BTreeSet<u64> = kept.iter().map(|entry| entry.unix_seconds).collect();
+    let what = format!("it has kept the corrupt files of {}", count(times.len(), "automatic repair"));
     let advice =
         format!("Check its disk and memory for errors. Then move the files elsewhere: {}", paths.join(", "));
     (!paths.is_empty()).then(|| Finding::new(Severity::Note, Kind::Repaired, what).advice(advice))

@@ -64,7 +64,13 @@ pub(super) async fn status(shared: &Shared) -> Response {
 /// The state of repairs. The text of a finding is only logged, because it may name a key.
 async fn repair(shared: &Shared) -> Value {
     let (disk, core) = (shared.disk.clone(), shared.core.clone());
-    let entries = tokio::task::spawn_blocking(move || Archive::of(&*disk, &core).entries());
+    let entries = tokio::task::spawn_blocking(move || -> disk::Result<_> {
+        let mut entries = Archive::of(&*disk, &core).entries()?;
+        if let Some(wal_dir) = &core.wal_dir {
+            entries.extend(Archive::in_wal_dir(&*disk, wal_dir).entries()?);
+        }
+        Ok(entries)
+    });
     // Null if the disk is stalled or failing, which must not hide the rest of the status.
     let entries =
         tokio::time::timeout(ARCHIVE_TIMEOUT, entries).await.ok().and_then(|listed| listed.ok()?.ok());

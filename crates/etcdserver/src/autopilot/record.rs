@@ -120,7 +120,7 @@ impl Record {
                 let names = disk.read_dir(dir)?.into_iter().filter(|name| name.contains(".wal"));
                 let segments: Vec<PathBuf> = names.map(|name| dir.join(name)).collect();
                 if !segments.is_empty() {
-                    moved.push(Archive::at(disk, dir.join("corrupt")).store(now, &segments)?);
+                    moved.push(Archive::in_wal_dir(disk, dir).store(now, &segments)?);
                 }
             }
             Some(_) => {}

@@ -56,8 +56,12 @@ impl<'a> Archive<'a> {
         Archive::at(disk, config.derived_dir().join("corrupt"))
     }
 
-    /// An archive elsewhere, for files on another file system.
-    pub fn at(disk: &'a dyn Disk, dir: PathBuf) -> Archive<'a> {
+    /// The archive in a separate WAL directory, which may be on another file system.
+    pub fn in_wal_dir(disk: &'a dyn Disk, wal_dir: &Path) -> Archive<'a> {
+        Archive::at(disk, wal_dir.join("corrupt"))
+    }
+
+    fn at(disk: &'a dyn Disk, dir: PathBuf) -> Archive<'a> {
         Archive { disk, dir, older_bytes_max: OLDER_BYTES_MAX }
     }
 
