@@ -17,6 +17,7 @@ const VALUE_BYTES: usize = 16_000;
 /// A member clears its alarm after one second, so one that is still active after this time is going to stay.
 const DISARM_WAIT: Duration = Duration::from_millis(2_500);
 const DISARMED: &str = "cleared this member's NOSPACE alarm";
+const STAYS: &str = "the NOSPACE alarm stays although";
 const COMPACTING: &str = "compacting the oldest history";
 
 /// A cluster with a small quota.
@@ -103,6 +104,9 @@ impl Secured {
         until("the file shrinks", || self.status(0).db_size < QUOTA_BYTES / 2);
         std::thread::sleep(DISARM_WAIT);
         assert!(!self.put(0, 0, 1), "the alarm was cleared");
+        let log = self.cluster.member(0).log();
+        let explained: Vec<&str> = log.lines().filter(|line| line.contains(STAYS)).collect();
+        assert!(matches!(explained[..], [line] if line.contains("`etcdctl alarm disarm`")), "{explained:?}");
     }
 
     fn record(&self) -> PathBuf {
@@ -123,7 +127,10 @@ fn writes_resume_once_a_late_compaction_has_freed_space() {
         assert!(
             secured.has_logged(i, "starting automatic defragmentation") && secured.has_logged(i, DISARMED)
         );
+        assert!(!secured.has_logged(i, STAYS));
     }
+    secured.alarm(AlarmAction::Activate, 0);
+    until("an alarm that belongs to no member is explained", || secured.has_logged(0, STAYS));
 }
 
 #[test]

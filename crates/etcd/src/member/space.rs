@@ -85,6 +85,14 @@ pub(super) fn report(shared: &Shared, report: &Report) {
                 &usage_fields(usage),
             );
         }
+        Report::AlarmStays(usage) => {
+            let reason =
+                "the alarm was raised through the API, or its origin is unknown, so it may be intentional";
+            let remedy = "to accept writes again, run `etcdctl alarm disarm`";
+            let mut fields = usage_fields(usage);
+            fields.extend([("reason", reason.into()), ("remedy", remedy.into())]);
+            logger.warn("the NOSPACE alarm stays although the database is below its quota", &fields);
+        }
         Report::Rearming => {
             logger.warn(
                 "raising the NOSPACE alarm again; a client raised it while this member was clearing it",

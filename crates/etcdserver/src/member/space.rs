@@ -23,6 +23,8 @@ pub(super) struct Space {
     history: History,
     /// The commit index at the last tick, if there was a leader.
     committed: Option<u64>,
+    /// Whether the log already explains why the present alarm stays.
+    is_alarm_explained: bool,
 }
 
 impl Member {
@@ -133,6 +135,20 @@ impl Member {
         if may_disarm && self.has_caught_up() && self.space.alarm.may_disarm(now.mono_ns, self.usage()) {
             let origin = Origin { proposer: Proposer::Quota, applied: self.applier.applied().0 };
             self.propose_for_space(now, alarm::proposal(AlarmAction::Deactivate, self.id, origin))?;
+        }
+        // Operators often raise the alarm for an id that no member has, such as 0.
+        let has_no_owner = |alarm: &pb::AlarmMember| self.applier.cluster().member(alarm.member_id).is_none();
+        let usage = self.usage();
+        if !self.space.alarm.needs_operator() && !self.applier.alarms().list(NOSPACE).iter().any(has_no_owner)
+        {
+            self.space.is_alarm_explained = false;
+        } else if may_disarm
+            && self.has_caught_up()
+            && usage.total <= usage.percent(space::DISARM_AT)
+            && !self.space.is_alarm_explained
+        {
+            self.space.is_alarm_explained = true;
+            self.report_space(space::Report::AlarmStays(usage));
         }
         Ok(())
     }

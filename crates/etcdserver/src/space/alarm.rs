@@ -109,6 +109,11 @@ impl OwnAlarm {
             && self.may_propose(now_ns)
     }
 
+    /// Whether the alarm is active, and an operator may have raised it.
+    pub(crate) fn needs_operator(&self) -> bool {
+        self.cause == Cause::Other
+    }
+
     fn may_propose(&mut self, now_ns: u64) -> bool {
         let is_due = now_ns >= self.not_before_ns;
         if is_due {

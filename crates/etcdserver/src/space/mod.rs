@@ -29,7 +29,7 @@ const COMPACT_TO: u64 = 60;
 /// The `EtcdQuotaLow` alert and `doctor` warn about a larger file. A compaction that would leave more in use does not help.
 const HIGH: u64 = 80;
 /// The alarm is cleared when the file is no larger. It is above [`HIGH`] because defragmentation leaves some gaps.
-const DISARM_AT: u64 = 85;
+pub(crate) const DISARM_AT: u64 = 85;
 /// From here on, work is not postponed.
 const CRITICAL: u64 = 90;
 /// Work that is not urgent must free this much.
@@ -66,7 +66,7 @@ impl Usage {
     }
 
     /// This percentage of the quota. Without a quota, no size reaches it.
-    fn percent(&self, percent: u64) -> u64 {
+    pub(crate) fn percent(&self, percent: u64) -> u64 {
         self.quota.map_or(u64::MAX, |quota| (u128::from(quota) * u128::from(percent) / 100) as u64)
     }
 }
@@ -110,6 +110,8 @@ pub enum Report {
     },
     /// The member's own quota alarm has been cleared.
     Disarmed(Usage),
+    /// There is space, but no member will clear the alarm, because an operator may have raised it.
+    AlarmStays(Usage),
     /// Clearing the member's own alarm has also cleared one that was raised through the API just before. It is raised again.
     Rearming,
     /// A compaction is proposed.
