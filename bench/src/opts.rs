@@ -107,6 +107,29 @@ pub(crate) struct Gets {
     pub(crate) no_prefill: bool,
 }
 
+/// What a noisy client does.
+#[derive(Clone, Copy, ValueEnum)]
+pub(crate) enum Noise {
+    /// Request the 10 most recently modified keys, repeatedly
+    Sorted,
+    /// Filter all keys by a revision that none has, repeatedly
+    Filtered,
+    /// Read all keys without a limit and discard the response, repeatedly
+    FullRanges,
+    /// Create --count watchers at the first revision, and receive the 10 versions of each one's key
+    Watchers,
+    /// Send --count puts of 100 kB to 1 MB
+    LargePuts,
+    /// Send one transaction with a put and 127 ranges over all keys
+    Txn,
+    /// Delete all keys in one request
+    Delete,
+    /// Grant --count leases with one key each, and exit when they are about to expire together
+    GrantLeases,
+    /// Count the keys until none is left
+    AwaitExpiry,
+}
+
 #[derive(Subcommand, Clone)]
 pub(crate) enum Workload {
     /// Put one key per operation
@@ -214,8 +237,18 @@ pub(crate) enum Workload {
     },
     /// Ask for the current revision
     Revision,
-    /// Compare Go etcd with ours, row by row
-    Compare(crate::compare::Options),
+    /// Act as a noisy client on the keys under --prefix, for at most --duration
+    Noise {
+        #[arg(value_enum)]
+        kind: Noise,
+        #[command(flatten)]
+        keys: Keys,
+        /// Watchers, puts or leases
+        #[arg(long, default_value_t = 1000)]
+        count: u64,
+    },
+    /// Compare upstream etcd with Mainstay, row by row
+    Compare(Box<crate::compare::Options>),
 }
 
 impl Workload {
@@ -239,6 +272,7 @@ impl Workload {
             Workload::Defrag => "defrag",
             Workload::Compact { .. } => "compact",
             Workload::Revision => "revision",
+            Workload::Noise { .. } => "noise",
             Workload::Compare(_) => "compare",
         }
     }

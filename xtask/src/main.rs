@@ -36,6 +36,8 @@ usage: cargo xtask VERB
   peers [VERSION]  build the upstream etcd releases that tests compare against, outside the source tree
   bench [ARGS]     build release binaries, benchmark them against upstream etcd and write docs/bench.md;
                    with arguments, run only what they select (see `cargo xtask bench --help`)
+  bench --quick --write docs/bench.md
+                   write the complete page from shorter measurements, in about 15 minutes
   sim [ARGS]       run the simulator: --seed N, --seeds A..B, --mutants, --mutant NAME --seed N
   fuzz [ARGS]      fuzz the parsers of external input with AFL++: [--minutes N] [TARGET...] (default: an hour each)
   profile          record a profile of the release binaries for profile-guided optimization

@@ -1,17 +1,20 @@
-//! How clients get at a server: over TLS with certificates, as users with a token, by JSON, through proxies.
+//! The workloads on one member, and the ways to reach it: plaintext, TLS, authentication, JSON and proxies.
 
+use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
 use harness::{Authority, Binaries, CLIENT, LOOPBACK, Process, free_port, run};
 
-use super::rows::{ACCESS_ROWS, GATEWAY_ROWS, GRPC_PROXY_ROWS, JSON_ROWS};
-use super::server::{Measured, Result, Server, Target, empty_directory, finish, measured};
-use super::{Options, Pair, measure_rows};
+use super::error::{Error, Result};
+use super::rounds::{MAINSTAY, Rounds, Series};
+use super::rows::{GATEWAY_ROWS, GRPC_PROXY_ROWS, JSON_ROWS, ROWS, Row};
+use super::server::{Measured, Server, Target, abort, empty_directory, finish, measured};
+use super::{Options, Pair, start_both};
 
 /// What the clients of a server have to show.
-pub(super) struct Access {
-    pub(super) title: &'static str,
+struct Access {
+    title: &'static str,
     tls: bool,
     users: bool,
 }
@@ -20,70 +23,111 @@ const fn access(title: &'static str, tls: bool, users: bool) -> Access {
     Access { title, tls, users }
 }
 
-/// The plain one comes first, because the others are compared with it.
-static KINDS: &[Access] = &[
-    access("plaintext", false, false),
-    access("TLS", true, false),
-    access("authentication", false, true),
-    access("TLS and authentication", true, true),
-];
+static PLAINTEXT: Access = access("plaintext", false, false);
+static TLS: Access = access("TLS", true, false);
+static AUTHENTICATION: Access = access("authentication", false, true);
+static TLS_AND_AUTHENTICATION: Access = access("TLS and authentication", true, true);
 
 /// Everything that was measured about access.
+#[derive(Default)]
 pub(super) struct Measurements {
-    pub(super) kinds: Vec<(&'static Access, Vec<Pair>)>,
+    /// With TLS, authentication or both.
+    pub(super) secured: Vec<Pair>,
     pub(super) json: Vec<Pair>,
-    /// Gets alone and beside logins, one value per round: first Go, then ours.
-    pub(super) logins: [Vec<[Measured; 2]>; 2],
+    pub(super) logins: Option<Series<Logins>>,
     /// Behind `etcd grpc-proxy`, then behind `etcd gateway`; the CPU is the proxy's.
     pub(super) proxies: Vec<Pair>,
 }
 
 impl Measurements {
     pub(super) fn is_empty(&self) -> bool {
-        self.kinds.iter().all(|(_, pairs)| pairs.is_empty())
-            && self.json.is_empty()
-            && self.logins.iter().all(Vec::is_empty)
-            && self.proxies.is_empty()
+        self.secured.is_empty() && self.json.is_empty() && self.logins.is_none() && self.proxies.is_empty()
+    }
+}
+
+/// The p99 of gets in milliseconds, without and with concurrent logins.
+pub(super) struct Logins {
+    pub(super) alone: f64,
+    pub(super) beside: f64,
+}
+
+impl fmt::Display for Logins {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "p99 {:.2} ms alone, {:.2} ms during logins", self.alone, self.beside)
     }
 }
 
 /// Longest wait for a proxy to listen.
 const PROXY_LIMIT: Duration = Duration::from_secs(30);
 
-pub(super) fn measure(options: &Options, binaries: &[Binaries]) -> Result<Measurements> {
-    let mut kinds = Vec::new();
-    for kind in KINDS {
-        let pairs = measure_rows(options, binaries, ACCESS_ROWS, |binaries| {
-            let (server, target) = guarded(binaries, &options.data, kind)?;
-            Ok(move |load: &str| {
-                // The server ends with this closure.
-                let _server = &server;
-                target.load(load, options.seconds)
-            })
-        })?;
-        kinds.push((kind, pairs));
-    }
-    let json = measure_rows(options, binaries, JSON_ROWS, |binaries| {
-        let server = Server::start(binaries, &options.data)?;
-        Ok(move |load: &str| server.load(load, options.seconds))
-    })?;
-    let logins = beside_logins(options, binaries)?;
-    let mut proxies = Vec::new();
-    for (kind, rows) in [("grpc-proxy", GRPC_PROXY_ROWS), ("gateway", GATEWAY_ROWS)] {
-        if !rows.iter().any(|row| options.wants(row.name)) {
-            continue;
+/// Returns the plaintext rows of one member, and the rows of the section about access.
+pub(super) fn measure(rounds: &Rounds<'_>, binaries: &[Binaries; 2]) -> Result<(Vec<Pair>, Measurements)> {
+    let options = rounds.options;
+    let (mut plaintext, mut results) = (Vec::new(), Measurements::default());
+    for row in ROWS {
+        let kinds = variants(row, options);
+        for (kind, series) in kinds.iter().zip(measure_variants(rounds, binaries, row, &kinds)?) {
+            if kind.tls || kind.users {
+                results.secured.push(Pair { title: format!("{}: {}", row.title, kind.title), series });
+            } else {
+                plaintext.push(Pair { title: row.title.to_owned(), series });
+            }
         }
-        // One server stands behind both proxies.
-        let server = Server::start(&binaries[1], &options.data)?;
-        proxies.extend(measure_rows(options, binaries, rows, |binaries| {
-            let (proxy, target) = in_front(binaries, kind, &server)?;
-            Ok(move |load: &str| {
-                let _proxy = &proxy;
-                target.load(load, options.seconds)
-            })
-        })?);
     }
-    Ok(Measurements { kinds, json, logins, proxies })
+    for row in JSON_ROWS.iter().filter(|row| options.wants(row.name)) {
+        let series = measure_variants(rounds, binaries, row, &[&PLAINTEXT])?.remove(0);
+        results.json.push(Pair { title: row.title.to_owned(), series });
+    }
+    if options.wants("logins") {
+        let logins = |side: usize, _: &mut _| beside_logins(options, &binaries[side]);
+        results.logins = Some(rounds.measure("logins", options.rounds, logins)?);
+    }
+    for (kind, rows) in [("grpc-proxy", GRPC_PROXY_ROWS), ("gateway", GATEWAY_ROWS)] {
+        for row in rows.iter().filter(|row| options.wants(row.name)) {
+            // One server stands behind both proxies.
+            let server = Server::start(&binaries[MAINSTAY], &options.data)?;
+            let mut proxies = start_both(options, |side| in_front(&binaries[side], kind, &server))?;
+            let load = |side, _: &mut _| proxies.side(side).1.load(row.load, options.seconds);
+            let series = rounds.measure(row.name, options.rounds, load)?;
+            results.proxies.push(Pair { title: row.title.to_owned(), series });
+        }
+    }
+    Ok((plaintext, results))
+}
+
+/// The selected variants of a workload.
+fn variants(row: &Row, options: &Options) -> Vec<&'static Access> {
+    let mut kinds = Vec::new();
+    if !options.access && options.wants(row.name) {
+        kinds.push(&PLAINTEXT);
+    }
+    if row.access_name.is_some_and(|name| options.wants(name)) {
+        if !options.quick {
+            kinds.extend([&TLS, &AUTHENTICATION]);
+        }
+        kinds.push(&TLS_AND_AUTHENTICATION);
+    }
+    kinds
+}
+
+/// Every variant gets new servers, so that no row depends on the data of earlier ones. The variants are interleaved,
+/// because otherwise a change in the machine's speed would look like the cost of TLS.
+fn measure_variants(
+    rounds: &Rounds<'_>,
+    binaries: &[Binaries; 2],
+    row: &Row,
+    kinds: &[&Access],
+) -> Result<Vec<Series<Measured>>> {
+    let (options, mut servers, mut names) = (rounds.options, Vec::new(), Vec::new());
+    for (at, kind) in kinds.iter().enumerate() {
+        let data = options.data.join(at.to_string());
+        servers.push(start_both(options, |side| guarded(&binaries[side], &data, kind))?);
+        names.push(format!("{} ({})", row.name, kind.title));
+    }
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    rounds.interleave(&names, options.rounds, |at, side, _| {
+        servers[at].side(side).1.load(row.load, options.seconds.max(row.min_seconds))
+    })
 }
 
 /// Gets at a rate that leaves the machine time for passwords.
@@ -92,28 +136,16 @@ const GETS: &str = "range --clients 16 --conns 4 --rate 2000 --prefix /kv/";
 const LOGINS: &str = "login --clients 1000 --conns 8 --timeout 600 --warmup 0 --duration";
 
 /// How long gets take while a thousand clients want to log in. The logins are stopped at the end.
-fn beside_logins(options: &Options, binaries: &[Binaries]) -> Result<[Vec<[Measured; 2]>; 2]> {
-    let mut sides = [Vec::new(), Vec::new()];
-    if !options.wants("logins") {
-        return Ok(sides);
-    }
-    let users = access("users", false, true);
-    for round in 1..=options.rounds {
-        for (side, binaries) in binaries.iter().enumerate().filter(|(side, _)| options.measures(*side)) {
-            let (_server, target) = guarded(binaries, &options.data, &users)?;
-            let alone = target.load(GETS, options.seconds)?;
-            // Its own login is over before the others begin, and they wait in line before it measures.
-            let gets = target.begin(&format!("{GETS} --duration {} --warmup 4", options.seconds))?;
-            std::thread::sleep(Duration::from_secs(2));
-            let mut logins = target.begin(&format!("{LOGINS} {}", options.seconds + 60.0))?;
-            let beside = finish(gets);
-            logins.kill().and_then(|()| logins.wait()).map_err(|e| e.to_string())?;
-            let beside = measured(&beside?);
-            eprintln!("round {round} {:>6} logins {alone}; beside them {beside}", binaries.label);
-            sides[side].push([alone, beside]);
-        }
-    }
-    Ok(sides)
+fn beside_logins(options: &Options, binaries: &Binaries) -> Result<Logins> {
+    let (_server, target) = guarded(binaries, &options.data, &AUTHENTICATION)?;
+    let alone = target.load(GETS, options.seconds)?.p99;
+    // Its own login is over before the others begin, and they wait in line before it measures.
+    let gets = target.begin(&format!("{GETS} --no-prefill --duration {} --warmup 2", options.seconds))?;
+    std::thread::sleep(Duration::from_secs(1));
+    let logins = target.begin(&format!("{LOGINS} {}", options.seconds + 60.0))?;
+    let beside = finish(gets);
+    abort(logins)?;
+    Ok(Logins { alone, beside: measured(&beside?).p99 })
 }
 
 /// A server that asks its clients for certificates, for tokens, or for both.
@@ -171,7 +203,7 @@ fn turn_users_on(binaries: &Binaries, endpoint: &str) -> Result<()> {
         let arguments: Vec<&str> = std::iter::once(endpoint.as_str()).chain(command.split(' ')).collect();
         let output = run(&binaries.etcdctl, &arguments);
         if output.code != 0 {
-            return Err(format!("etcdctl {command}: {}", output.stderr));
+            return Err(Error::Etcdctl { command, stderr: output.stderr });
         }
     }
     Ok(())

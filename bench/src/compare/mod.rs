@@ -1,80 +1,53 @@
-//! Go etcd and ours, side by side: each workload on both in turn, round by round, each server started afresh with the
-//! same command line and syncing to the same disk. What counts is the ratio within one run.
+//! Compares upstream etcd with Mainstay. The servers alternate within each workload, with the same command line and
+//! the same disk. Only ratios within one run are meaningful.
 //!
-//! Reading order: `rows` (what is measured and what it must show), `server` (processes and single loads), `store`
-//! (memory, start, compaction, defragmentation), `cluster` (three members), `access` (TLS, users, JSON, proxies),
-//! `report` (the tables).
+//! Reading order: `options`, `rows` (the workloads), `rounds` and `disturbance` (the method), `server` (processes and
+//! single loads), `access` (one member, with TLS, authentication, JSON and proxies), `store` (memory and maintenance),
+//! `cluster` (three members), `bad_days` with `probe`, `slow_disk` and `relay` (faults), `report` (the page).
 
 mod access;
+mod bad_days;
 mod cluster;
+mod disturbance;
+mod error;
+mod options;
+mod probe;
+mod relay;
 mod report;
+mod rounds;
 mod rows;
 mod server;
+mod slow_disk;
 mod store;
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::Args;
 use harness::Binaries;
 
-use self::cluster::Three;
-use self::rows::{CLUSTER_ROWS, ROWS, Row};
-use self::server::{Measured, Result, Server};
-use crate::procfs::Ticks;
+use self::cluster::Setup;
+use self::disturbance::Meter;
+use self::error::{Error, Result};
+pub(crate) use self::options::Options;
+use self::rounds::{Rounds, Series};
+use self::rows::{CLOUD_ROWS, CLUSTER_ROWS};
+use self::server::Measured;
 
-/// How to compare.
-#[derive(Args, Clone)]
-pub(crate) struct Options {
-    /// Rounds: each row is run so often on each server, and medians are shown
-    #[arg(long, default_value_t = 3)]
-    rounds: usize,
-    /// Measured seconds per row and round
-    #[arg(long, default_value_t = 3.0)]
-    seconds: f64,
-    /// Only rows whose name contains one of these
-    #[arg(long, value_delimiter = ',')]
-    only: Vec<String>,
-    /// Only this server: go or ours
-    #[arg(long)]
-    side: Option<String>,
-    /// Leave out the rows about a large store
-    #[arg(long)]
-    no_store: bool,
-    /// How often the leader of three members is killed
-    #[arg(long, default_value_t = 20)]
-    kills: usize,
-    /// Keys in the large store
-    #[arg(long, default_value_t = 1_000_000)]
-    keys: u64,
-    /// Seconds before memory is read
-    #[arg(long, default_value_t = 60)]
-    settle: u64,
-    /// Where data directories go; on the disk that is to be measured
-    #[arg(long, default_value = "target/bench-data")]
-    data: PathBuf,
-    /// Only the section about TLS, users, the JSON gateway and proxies; --write then replaces just that section
-    #[arg(long)]
-    access: bool,
-    /// Write the report to this file too; what it has from the section about large stores on is kept
-    #[arg(long)]
-    write: Option<PathBuf>,
-}
-
-impl Options {
-    fn measures(&self, side: usize) -> bool {
-        self.side.as_ref().is_none_or(|wanted| wanted == ["go", "ours"][side])
-    }
-
-    fn wants(&self, name: &str) -> bool {
-        self.only.is_empty() || self.only.iter().any(|part| name.contains(part.as_str()))
-    }
-}
-
-/// What was measured of one row: first Go, then ours, one value per round.
+/// One row of a table of workloads.
 struct Pair {
-    row: &'static Row,
-    sides: [Vec<Measured>; 2],
+    title: String,
+    series: Series<Measured>,
+}
+
+/// Everything that a run measured.
+#[derive(Default)]
+struct Results {
+    single: Vec<Pair>,
+    store: Option<Series<store::Store>>,
+    cluster: Vec<Pair>,
+    cloud: Vec<Pair>,
+    failover: Option<Series<cluster::Outage>>,
+    bad_days: bad_days::Results,
+    access: access::Measurements,
 }
 
 pub(crate) fn run(options: &Options) -> ExitCode {
@@ -88,81 +61,64 @@ pub(crate) fn run(options: &Options) -> ExitCode {
 }
 
 fn compare(options: &Options) -> Result<()> {
-    let go = harness::go_release("3.7").ok_or("Go etcd 3.7.5 is missing: run `cargo xtask peers`")?;
-    let binaries = [go, harness::ours()];
-    let at_start = Ticks::now()?;
-    let machine = || Ticks::now().map(|now| report::machine(now.stolen_since(at_start)));
-    if options.access {
-        let access = access::measure(options, &binaries)?;
-        let section = report::access(options, &machine()?, &access);
-        print!("{section}");
-        return match &options.write {
-            Some(path) => report::replace_access(path, &section),
-            None => Ok(()),
-        };
-    }
-    let pairs = measure_rows(options, &binaries, ROWS, |binaries| {
-        let server = Server::start(binaries, &options.data)?;
-        Ok(move |load: &str| server.load(load, options.seconds))
-    })?;
-    let cluster_pairs = measure_rows(options, &binaries, CLUSTER_ROWS, |binaries| {
-        let three = Three::start(binaries, options)?;
-        Ok(move |load: &str| three.load(load, options.seconds))
-    })?;
-    let mut leaderless = Vec::new();
-    if options.wants("leaderless") {
-        for (side, server) in binaries.iter().enumerate() {
-            if options.measures(side) {
-                // The same client asks both.
-                let passed = Three::start(server, options)?.leaderless(options.kills, &binaries[1])?;
-                eprintln!("leaderless {:>6} {passed:.0?} ms", server.label);
-                leaderless.push(passed);
-            }
-        }
-    }
-    let mut stores = Vec::new();
-    if !options.no_store && options.wants("store") {
-        for (side, binaries) in binaries.iter().enumerate() {
-            if options.measures(side) {
-                stores.push(store::measure(binaries, options)?);
-            }
-        }
-    }
-    let access = access::measure(options, &binaries)?;
-    let machine = machine()?;
-    let mut text = report::write(options, &machine, &pairs, &stores, &cluster_pairs, &leaderless);
-    if !access.is_empty() {
-        text.push_str(&report::access(options, &machine, &access));
-    }
+    let binaries = [harness::go_release("3.7").ok_or(Error::UpstreamMissing)?, harness::ours()];
+    let meter = Meter::start()?;
+    let results = measure(&Rounds::new(options), &binaries)?;
+    let machine = report::machine(meter.read()?);
+    let text = if options.access {
+        report::access(options, Some(&machine), &results.access)
+    } else {
+        report::page(options, &binaries[0].label, &machine, &results)
+    };
     print!("{text}");
     match &options.write {
-        Some(path) => report::replace(path, &text),
-        None => Ok(()),
+        Some(path) if options.access => report::replace_access(path, &text)?,
+        Some(path) => report::replace(path, &text)?,
+        None => {}
+    }
+    match results.bad_days.failed {
+        0 => Ok(()),
+        count => Err(Error::ScenariosFailed(count)),
     }
 }
 
-/// All rows that are wanted, round by round, on both in turn. `start` gives what runs a load on a server just started,
-/// which ends with it.
-fn measure_rows<F: Fn(&str) -> Result<Measured>>(
-    options: &Options,
-    binaries: &[Binaries],
-    rows: &'static [Row],
-    start: impl Fn(&Binaries) -> Result<F>,
-) -> Result<Vec<Pair>> {
-    let wanted = rows.iter().filter(|row| options.wants(row.name));
-    let mut pairs: Vec<Pair> = wanted.map(|row| Pair { row, sides: [Vec::new(), Vec::new()] }).collect();
-    for round in 1..=options.rounds {
-        for (side, binaries) in binaries.iter().enumerate() {
-            if pairs.is_empty() || !options.measures(side) {
-                continue;
-            }
-            let load = start(binaries)?;
-            for pair in &mut pairs {
-                let measured = load(pair.row.load)?;
-                eprintln!("round {round} {:>6} {:<16} {}", binaries.label, pair.row.name, measured);
-                pair.sides[side].push(measured);
-            }
-        }
+fn measure(rounds: &Rounds<'_>, binaries: &[Binaries; 2]) -> Result<Results> {
+    let options = rounds.options;
+    let mut results = Results::default();
+    (results.single, results.access) = access::measure(rounds, binaries)?;
+    if options.access {
+        return Ok(results);
     }
-    Ok(pairs)
+    results.cluster = cluster::measure(rounds, binaries, CLUSTER_ROWS, Setup::THREE)?;
+    results.cloud = cluster::measure(rounds, binaries, CLOUD_ROWS, Setup::CLOUD)?;
+    if options.kills > 0 && (options.wants("failover") || options.wants("leaderless")) {
+        results.failover = Some(cluster::failover(rounds, binaries)?);
+    }
+    if !options.no_bad_days {
+        results.bad_days = bad_days::measure(rounds, binaries);
+    }
+    if !options.no_store && options.wants("store") {
+        results.store = Some(rounds.measure("store", 1, |side, _| store::measure(&binaries[side], options))?);
+    }
+    Ok(results)
+}
+
+/// Starts something for each measured server. Most of a start is spent waiting, so they run concurrently.
+fn start_both<T: Send>(options: &Options, start: impl Fn(usize) -> Result<T> + Sync) -> Result<Both<T>> {
+    let start = |side| options.measures(side).then(|| start(side)).transpose();
+    std::thread::scope(|scope| {
+        let upstream = scope.spawn(|| start(rounds::UPSTREAM));
+        let mainstay = start(rounds::MAINSTAY);
+        let upstream = upstream.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        Ok(Both([upstream?, mainstay?]))
+    })
+}
+
+/// One value for each server that `--side` selects.
+struct Both<T>([Option<T>; 2]);
+
+impl<T> Both<T> {
+    fn side(&mut self, side: usize) -> &mut T {
+        self.0[side].as_mut().expect("rounds run only on the selected servers")
+    }
 }

@@ -4,137 +4,300 @@ use std::fmt::Write;
 use std::path::Path;
 
 use super::access::Measurements;
-use super::server::{Kind, Measured, Result};
-use super::store::Store;
-use super::{Options, Pair};
+use super::bad_days::{Outcome, Scenario};
+use super::cluster::Outage;
+use super::disturbance::Disturbance;
+use super::error::{Error, Result};
+use super::probe::{DEADLINE, LEASE_TTL, RATE};
+use super::rounds::{MAINSTAY, Series, UPSTREAM, median, spread};
+use super::server::Measured;
+use super::store::{Store, watcher_lag};
+use super::{Options, Pair, Results};
 
-const HEAD: &str = "\
-     | Workload | Upstream CPU (µs) | Mainstay CPU (µs) | Ratio | Spread | Operations/s | p50 (ms) | p99 (ms) |\n\
-     |---|---|---|---|---|---|---|---|\n";
 /// The two sides of every measurement, in their order.
 const SERVERS: [&str; 2] = ["Upstream etcd", "Mainstay"];
+const ACCESS: &str = "## TLS, authentication, the JSON API and proxies\n";
 
-pub(super) fn write(
-    options: &Options,
-    machine: &str,
-    pairs: &[Pair],
-    stores: &[Store],
-    cluster_pairs: &[Pair],
-    leaderless: &[Vec<f64>],
-) -> String {
+/// The whole page. `upstream` is the version that was measured.
+pub(super) fn page(options: &Options, upstream: &str, machine: &str, results: &Results) -> String {
     let mut text = format!(
-        "# Benchmarks\n\n`cargo xtask bench` writes this page. It compares the release build of Mainstay \
-         with upstream etcd 3.7.5. The two servers take turns on the same disk and cores, which they share \
-         with the load generator. Each starts with an empty data directory and has fsync enabled. Each \
-         figure is the median of {} rounds of {} s.\n\n\
-         Machine: {machine}.\n\n- *CPU* is the server's user and system time per operation.\n\
-         - *Ratio* is upstream's CPU time divided by Mainstay's, and *spread* is the range of that ratio \
-         over the rounds.\n- A cell with two figures shows upstream etcd first and Mainstay second.\n\
+        "# Benchmarks\n\n\
+         `cargo xtask bench` writes this page. It compares the release build of Mainstay with upstream etcd \
+         {upstream}. Both use the same disk and cores, which they share with the load generator, and have fsync \
+         enabled. Each workload starts with empty data directories and runs for {} of {} s. In each round, the \
+         two servers run it one directly after the other.\n\n\
+         Machine: {machine}.\n\n\
+         - Each figure is the median of the rounds. Parentheses show the *spread*, which is the lowest and the \
+         highest value of a round.\n\
+         - A cell with two figures shows upstream etcd first and Mainstay second.\n\
+         - *CPU* is the server's user and system time per operation.\n\
+         - Ratios are calculated for each round. A ratio above 1 means that Mainstay uses less CPU time or has \
+         the higher throughput.\n\
+         - A round is repeated if steal time exceeds {}% of CPU time or unrelated processes use more than {}%. \
+         A dagger (†) marks a row that still includes such a round, and is therefore less reliable.\n\
          - Puts and gets use values of 256 bytes.\n",
-        options.rounds, options.seconds
+        rounds(options.rounds),
+        options.seconds,
+        options.max_steal,
+        options.max_foreign
     );
-    if !pairs.is_empty() {
-        text.push_str("\n## One member\n\n");
-        text.push_str(HEAD);
-        pairs.iter().for_each(|pair| row(&mut text, pair.row.title, pair));
-        pairs.iter().filter(|pair| pair.row.name == "mixed").for_each(|pair| kinds(&mut text, pair));
-        crowd(&mut text, pairs);
+    table(&mut text, "## One member", &results.single);
+    results.single.iter().for_each(|pair| request_kinds(&mut text, pair));
+    if let Some(series) = &results.store {
+        store(&mut text, options, series);
     }
-    if let [go, ours] = stores {
-        store(&mut text, options, go, ours);
+    cluster(&mut text, results);
+    if !results.bad_days.rows.is_empty() {
+        bad_days(&mut text, options, &results.bad_days.rows);
     }
-    if !cluster_pairs.is_empty() || !leaderless.is_empty() {
-        cluster(&mut text, cluster_pairs, leaderless);
+    if !results.access.is_empty() {
+        text.push_str(&access(options, None, &results.access));
     }
     text
 }
 
-fn cluster(text: &mut String, pairs: &[Pair], leaderless: &[Vec<f64>]) {
-    text.push_str(
-        "\n## Three members\n\nAll members run on the same machine, and the clients are spread over them. \
-         CPU time is the sum of the three.\n",
-    );
-    if !pairs.is_empty() {
-        text.push('\n');
-        text.push_str(HEAD);
-        pairs.iter().for_each(|pair| row(text, pair.row.title, pair));
-        text.push_str(
-            "\nThis table shows how often a thread of any member slept and was woken, per operation:\n\n\
-             | Workload | Upstream etcd | Mainstay |\n\
-             |---|---|---|\n",
-        );
-        for pair in pairs {
-            let [go, ours] = [0, 1].map(|side| pair.median(side, |m| m.sleeps));
-            let _ = writeln!(text, "| {} | {go:.2} | {ours:.2} |", pair.row.title);
-        }
+fn rounds(count: usize) -> String {
+    if count == 1 { "1 round".to_owned() } else { format!("{count} rounds") }
+}
+
+/// A number with thousands separators.
+pub(super) fn grouped(number: u64) -> String {
+    if number < 1000 {
+        number.to_string()
+    } else {
+        format!("{},{:03}", grouped(number / 1000), number % 1000)
     }
-    if let [go, _] = leaderless {
-        let _ = write!(
-            text,
-            "\n### Failover\n\nThe leader is killed with `kill -9` and restarted, {} times. The time is \
-             measured from the kill to the first write that the other members accept.\n\n\
-             | Server | Median (ms) | Maximum (ms) |\n\
-             |---|---|---|\n",
-            go.len()
-        );
-        for (name, times) in SERVERS.iter().zip(leaderless) {
-            let _ = writeln!(text, "| {name} | {:.0} | {:.0} |", median(times), longest(times));
+}
+
+/// A figure, or a dash if it was not measured.
+fn figure(value: f64, decimals: usize) -> String {
+    if value.is_finite() { format!("{value:.decimals$}") } else { "-".to_owned() }
+}
+
+fn both(values: [f64; 2], decimals: usize) -> String {
+    values.map(|value| figure(value, decimals)).join(" / ")
+}
+
+/// The median of the rounds, with their spread if there are several.
+fn with_spread(values: &[f64], decimals: usize) -> String {
+    let middle = figure(median(values), decimals);
+    let [lowest, highest] = spread(values).map(|value| figure(value, decimals));
+    if values.len() > 1 { format!("{middle} ({lowest}-{highest})") } else { middle }
+}
+
+fn marked<T>(title: &str, series: &Series<T>) -> String {
+    if series.disturbed { format!("{title} †") } else { title.to_owned() }
+}
+
+fn line(text: &mut String, cells: &[String]) {
+    let _ = writeln!(text, "| {} |", cells.join(" | "));
+}
+
+fn head(text: &mut String, introduction: &str, columns: &[&str]) {
+    let _ =
+        writeln!(text, "\n{introduction}\n\n| {} |\n|{}", columns.join(" | "), "---|".repeat(columns.len()));
+}
+
+/// A table of workloads below its introduction, unless there are none.
+fn table(text: &mut String, introduction: &str, pairs: &[Pair]) {
+    if pairs.is_empty() {
+        return;
+    }
+    let columns =
+        ["Workload", "CPU (µs)", "CPU ratio", "Operations/s", "Throughput ratio", "p50 (ms)", "p99 (ms)"];
+    head(text, introduction, &columns);
+    pairs.iter().for_each(|pair| row(text, pair));
+    for pair in pairs {
+        for (server, rounds) in SERVERS.iter().zip(&pair.series.sides) {
+            let errors: u64 = rounds.iter().map(|round| round.errors).sum();
+            if errors > 0 {
+                let _ =
+                    writeln!(text, "\n{server} failed {} requests in \"{}\".", grouped(errors), pair.title);
+            }
         }
     }
 }
 
-const ACCESS: &str = "## TLS, authentication, the JSON API and proxies\n";
+fn row(text: &mut String, Pair { title, series }: &Pair) {
+    let cells = [
+        marked(title, series),
+        both(series.medians(|m| m.cpu), 1),
+        with_spread(&series.ratios(|m| m.cpu), 1),
+        both(series.medians(|m| m.throughput), 0),
+        with_spread(&series.ratios(|m| 1.0 / m.throughput), 1),
+        both(series.medians(|m| m.p50), 2),
+        both(series.medians(|m| m.p99), 1),
+    ];
+    line(text, &cells);
+}
 
-/// The section about how clients get at a server.
-pub(super) fn access(options: &Options, machine: &str, measured: &Measurements) -> String {
-    let mut text = format!("\n{ACCESS}\n");
-    let _ = write!(
+/// The latency of each kind of request, if the workload has more than a request and its watch event.
+fn request_kinds(text: &mut String, Pair { title, series }: &Pair) {
+    let Some(first) = series.sides.iter().flatten().next().filter(|first| first.kinds.len() > 2) else {
+        return;
+    };
+    head(
         text,
-        "`cargo xtask bench --access` writes this section, using the same method with {} rounds of {} \
-         s.\n\nMachine: {machine}.\n",
-        options.rounds, options.seconds
+        &format!("The workload \"{title}\" consists of these operations:"),
+        &["Operation", "p50 (ms)", "p99 (ms)"],
     );
-    if measured.kinds.iter().any(|(_, pairs)| !pairs.is_empty()) {
-        text.push_str(
-            "\n### TLS and authentication\n\n\
-             With TLS, the server requires client certificates (`--client-cert-auth`). With \
-             authentication, every request carries the token of a user whose role covers the keys.\n\n",
+    for (at, kind) in first.kinds.iter().enumerate() {
+        let p50 = series.medians(|m: &Measured| m.kinds[at].p50);
+        line(text, &[kind.name.clone(), both(p50, 2), both(series.medians(|m| m.kinds[at].p99), 1)]);
+    }
+}
+
+fn cluster(text: &mut String, results: &Results) {
+    if results.cluster.is_empty() && results.cloud.is_empty() && results.failover.is_none() {
+        return;
+    }
+    text.push_str(
+        "\n## Three members\n\nAll members run on the same machine. Clients are spread over them, and a single \
+         client connects to the leader. CPU time is the sum of the three.\n",
+    );
+    table(
+        text,
+        "### Typical disk and network latency\n\nEvery sync is delayed by 2 ms, and traffic between members by 1 ms \
+         each way. This resembles network-attached disks in three availability zones.",
+        &results.cloud,
+    );
+    table(text, "### No added latency", &results.cluster);
+    if let Some(series) = &results.failover {
+        let kills = series.sides.iter().map(Vec::len).max().unwrap_or(0);
+        let introduction = format!(
+            "### Failover\n\nThe leader is killed with `kill -9` and restarted, for {}. The time is measured from the \
+             kill to the first write that the other members accept.",
+            rounds(kills)
         );
-        text.push_str(HEAD);
-        for at in 0..measured.kinds[0].1.len() {
-            for (kind, pairs) in &measured.kinds {
-                row(&mut text, &format!("{}: {}", pairs[at].row.title, kind.title), &pairs[at]);
-            }
+        head(text, &introduction, &["Server", "Time (ms)"]);
+        for (side, server) in SERVERS.iter().enumerate() {
+            let times = series.values(side, |outage: &Outage| outage.0.as_secs_f64() * 1000.0);
+            line(text, &[marked(server, series), with_spread(&times, 0)]);
         }
     }
-    if measured.logins.iter().all(|rounds| !rounds.is_empty()) {
-        text.push_str(
-            "\n### Reads during logins\n\n\
+}
+
+fn bad_days(text: &mut String, options: &Options, rows: &[(Scenario, Series<Outcome>)]) {
+    let _ = writeln!(
+        text,
+        "\n## Faults and noisy clients\n\n\
+         These tables show what a well-behaved client experiences. It sends {RATE} puts per second to one member \
+         without waiting for responses, and keeps a lease with a TTL of {} s alive. Each scenario runs for {} of \
+         {} s, and every round starts a new cluster.\n\n\
+         - Latency is measured from the time at which a put was due. A put times out after {} s, and failed puts \
+         are included with the time that they took.\n\
+         - *Errors* is the number of failed puts in the worst round.\n\
+         - *Write gap* is the longest time without a successful put.\n\
+         - *Memory* is the peak anonymous memory of one member. A member that exceeds {} MiB is killed.",
+        LEASE_TTL.as_secs(),
+        rounds(options.fault_rounds),
+        options.fault_seconds,
+        DEADLINE.as_secs(),
+        grouped(options.memory_limit)
+    );
+    let faults = "### A faulty member or link\n\nIn the disk scenarios, the client connects to the member with the \
+         faulty disk. In the others, it connects to a follower. The cluster has three members unless the scenario says otherwise.";
+    let noise = "### Noisy clients\n\nBoth clients connect to the leader. Noisy clients that only read run against one \
+         member, and the others against three. A scenario stops early when the noisy client has finished. *Noisy \
+         client* shows its result in the round with the median p99.";
+    for (introduction, is_noise) in [(faults, false), (noise, true)] {
+        let mut selected = rows.iter().filter(|(scenario, _)| scenario.is_noise() == is_noise).peekable();
+        let mut columns =
+            vec!["Scenario", "p50 (ms)", "p99 (ms)", "Errors", "Write gap (ms)", "Memory (MiB)"];
+        columns.extend(is_noise.then_some("Noisy client"));
+        columns.push("Incidents");
+        if selected.peek().is_some() {
+            head(text, introduction, &columns);
+        }
+        selected.for_each(|(scenario, series)| scenario_row(text, options, scenario, series));
+    }
+}
+
+fn scenario_row(text: &mut String, options: &Options, scenario: &Scenario, series: &Series<Outcome>) {
+    let sides = |cell: &dyn Fn(usize) -> String| [UPSTREAM, MAINSTAY].map(cell).join(" / ");
+    let worst = |of: fn(&Outcome) -> f64| sides(&|side| figure(spread(&series.values(side, of))[1], 0));
+    let length = if scenario.long { format!(" ({} s)", 2.0 * options.fault_seconds) } else { String::new() };
+    let mut cells = vec![
+        marked(&format!("`{}`: {}{length}", scenario.name, scenario.title), series),
+        both(series.medians(|o| o.probe.p50), 1),
+        sides(&|side| with_spread(&series.values(side, |o| o.probe.p99), 1)),
+        worst(|o| o.probe.errors as f64),
+        both(series.medians(|o| o.probe.write_gap), 0),
+        worst(|o| o.peak_mib as f64),
+    ];
+    if scenario.is_noise() {
+        cells.push(sides(&|side| {
+            let mut rounds = series.sides[side].clone();
+            rounds.sort_by(|a, b| a.probe.p99.total_cmp(&b.probe.p99));
+            rounds
+                .get(rounds.len() / 2)
+                .and_then(|o| o.noise)
+                .map_or("-".to_owned(), |noise| noise.to_string())
+        }));
+    }
+    cells.push(sides(&|side| incident(&series.sides[side]).to_owned()));
+    line(text, &cells);
+}
+
+/// The most serious incident of any round.
+fn incident(rounds: &[Outcome]) -> &'static str {
+    if rounds.is_empty() {
+        "-"
+    } else if rounds.iter().any(|round| round.crashed) {
+        "crash"
+    } else if rounds.iter().any(|round| round.out_of_memory) {
+        "out of memory"
+    } else if rounds.iter().any(|round| round.probe.lease_lost) {
+        "lease lost"
+    } else {
+        "none"
+    }
+}
+
+/// The section about how clients reach a server. It names the machine if it was measured on its own.
+pub(super) fn access(options: &Options, machine: Option<&str>, measured: &Measurements) -> String {
+    let mut text = format!("\n{ACCESS}");
+    if let Some(machine) = machine {
+        let _ = writeln!(
+            text,
+            "\nThis section was measured separately by `cargo xtask bench --access`, with {} of {} s.\n\n\
+             Machine: {machine}.",
+            rounds(options.rounds),
+            options.seconds
+        );
+    }
+    table(
+        &mut text,
+        "### TLS and authentication\n\n\
+         With TLS, the server requires client certificates (`--client-cert-auth`). With authentication, every \
+         request carries the token of a user whose role covers the keys. The plaintext figures are under \
+         [One member](#one-member).",
+        &measured.secured,
+    );
+    if let Some(series) = &measured.logins {
+        head(
+            &mut text,
+            "### Reads during logins\n\n\
              Clients send 2,000 gets per second, first alone and then while 1,000 other clients wait for \
-             their passwords to be verified. Each login uses a different password.\n\n\
-             | Server | p99 alone (ms) | p99 during logins (ms) | Ratio |\n\
-             |---|---|---|---|\n",
+             their passwords to be verified. Each login uses a different password.",
+            &["Server", "p99 alone (ms)", "p99 during logins (ms)"],
         );
-        for (name, rounds) in SERVERS.iter().zip(&measured.logins) {
-            let p99 = |at: usize| median(&rounds.iter().map(|round| round[at].p99).collect::<Vec<_>>());
-            let _ = writeln!(text, "| {name} | {:.2} | {:.2} | {:.1} |", p99(0), p99(1), p99(1) / p99(0));
+        for (side, server) in SERVERS.iter().enumerate() {
+            let (alone, beside) = (series.values(side, |l| l.alone), series.values(side, |l| l.beside));
+            line(&mut text, &[marked(server, series), with_spread(&alone, 1), with_spread(&beside, 1)]);
         }
     }
-    if !measured.json.is_empty() {
-        text.push_str(
-            "\n### JSON API\n\nEach of 256 clients uses its own persistent HTTP/1.1 connection.\n\n",
-        );
-        text.push_str(HEAD);
-        measured.json.iter().for_each(|pair| row(&mut text, pair.row.title, pair));
-    }
-    if !measured.proxies.is_empty() {
-        text.push_str(
-            "\n### Proxies\n\nUpstream's proxies and Mainstay's take turns in front of the same Mainstay \
-             server. CPU time is that of the proxy only.\n\n",
-        );
-        text.push_str(HEAD);
-        measured.proxies.iter().for_each(|pair| row(&mut text, pair.row.title, pair));
-    }
+    table(
+        &mut text,
+        "### JSON API\n\nEach of 256 clients uses its own persistent HTTP/1.1 connection.",
+        &measured.json,
+    );
+    table(
+        &mut text,
+        "### Proxies\n\nUpstream's proxies and Mainstay's alternate in front of the same Mainstay server. CPU time \
+         is that of the proxy only.",
+        &measured.proxies,
+    );
     text
 }
 
@@ -149,12 +312,11 @@ pub(super) fn replace(path: &Path, report: &str) -> Result<()> {
 }
 
 fn rewrite(path: &Path, change: impl FnOnce(&str) -> String) -> Result<()> {
-    let failed = |e| format!("{}: {e}", path.display());
     let old = match std::fs::read_to_string(path) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => String::new(),
-        read => read.map_err(failed)?,
+        read => read.map_err(Error::io(path.display()))?,
     };
-    std::fs::write(path, change(&old)).map_err(failed)
+    std::fs::write(path, change(&old)).map_err(Error::io(path.display()))
 }
 
 /// The sections at the end of a report that no run writes. A new run keeps them.
@@ -171,124 +333,43 @@ fn with_section(report: &str, section: &str) -> String {
     format!("{before}{section}{after}")
 }
 
-pub(super) fn median(values: &[f64]) -> f64 {
-    let mut values = values.to_vec();
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
-}
-
-fn longest(values: &[f64]) -> f64 {
-    values.iter().copied().fold(f64::NAN, f64::max)
-}
-
-impl Pair {
-    fn median(&self, side: usize, of: fn(&Measured) -> f64) -> f64 {
-        median(&self.sides[side].iter().map(of).collect::<Vec<_>>())
-    }
-
-    /// Go's CPU per operation over ours.
-    fn ratio(&self) -> f64 {
-        self.median(0, |m| m.cpu) / self.median(1, |m| m.cpu)
-    }
-
-    /// The lowest and the highest ratio of a single round.
-    fn spread(&self) -> (f64, f64) {
-        let [go, ours] = &self.sides;
-        let ratios = go.iter().zip(ours).map(|(go, ours)| go.cpu / ours.cpu);
-        ratios.fold((f64::NAN, f64::NAN), |(lowest, highest), ratio| (lowest.min(ratio), highest.max(ratio)))
-    }
-}
-
-fn row(text: &mut String, title: &str, pair: &Pair) {
-    let both = |of: fn(&Measured) -> f64| (pair.median(0, of), pair.median(1, of));
-    let (cpu, ops) = (both(|m| m.cpu), both(|m| m.throughput));
-    let (p50, p99) = (both(|m| m.p50), both(|m| m.p99));
-    let (ratio, (lowest, highest)) = (pair.ratio(), pair.spread());
-    let _ = writeln!(
-        text,
-        "| {} | {:.2} | {:.2} | {ratio:.1} | {lowest:.1}-{highest:.1} | {:.0} / {:.0} | {:.2} / {:.2} | {:.1} / {:.1} |",
-        title, cpu.0, cpu.1, ops.0, ops.1, p50.0, p50.1, p99.0, p99.1
-    );
-}
-
-/// What is left of the throughput when there are many more clients.
-fn crowd(text: &mut String, pairs: &[Pair]) {
-    let of = |name: &str| pairs.iter().find(|pair| pair.row.name == name);
-    let (Some(few), Some(many)) = (of("put-each-1000"), of("put-each-16000")) else { return };
-    let kept = [0, 1].map(|side| many.median(side, |m| m.throughput) / few.median(side, |m| m.throughput));
-    let _ = write!(
-        text,
-        "\nDividing the put throughput with 16,000 connections by that with 1,000 gives {:.2} for upstream \
-         etcd and {:.2} for Mainstay. With 16,000 connections, upstream etcd rejects some requests with \
-         `too many requests`.\n",
-        kept[0], kept[1]
-    );
-}
-
-/// Each kind of call in a mixed load.
-fn kinds(text: &mut String, pair: &Pair) {
-    text.push_str(
-        "\nThe mixed Kubernetes load consists of these requests:\n\n\
-         | Request | p50 (ms) | p99 (ms) |\n\
-         |---|---|---|\n",
-    );
-    let Some(first) = pair.sides.iter().flatten().next() else { return };
-    for (at, kind) in first.kinds.iter().enumerate() {
-        let of = |side: usize, value: fn(&Kind) -> f64| {
-            median(&pair.sides[side].iter().map(|measured| value(&measured.kinds[at])).collect::<Vec<_>>())
-        };
-        let [p50, p99] =
-            [|kind: &Kind| kind.p50, |kind: &Kind| kind.p99].map(|value| (of(0, value), of(1, value)));
-        let _ =
-            writeln!(text, "| {} | {:.2} / {:.2} | {:.1} / {:.1} |", kind.name, p50.0, p50.1, p99.0, p99.1);
-    }
-}
-
-fn store(text: &mut String, options: &Options, go: &Store, ours: &Store) {
-    let keys = options.keys;
-    let _ = write!(
-        text,
-        "\n## Memory and maintenance\n\n\
-         The store has {keys} keys of 32 bytes. Each figure is from a single run.\n\n\
+fn store(text: &mut String, options: &Options, series: &Series<Store>) {
+    let introduction = format!(
+        "## Memory and maintenance\n\n\
+         The store has {} keys of 32 bytes. Each figure is from a single round.\n\n\
          - Anonymous memory is `RssAnon`, {} s after the last write. The mapped database file is page \
          cache and is not included.\n\
-         - The compaction removes 90% of {} revisions while 64 clients send puts. The speed of the disk \
-         varies from minute to minute, so the throughput during the compaction can exceed the baseline.\n\
-         - The defragmentation follows a second compaction, and runs during 200 puts and 200 gets per \
-         second.\n\n| Measurement | Upstream etcd | Mainstay |\n\
-         |---|---|---|\n",
+         - The compaction follows five writes of every key. It removes the oldest 90% of the revisions while 64 \
+         clients send puts.\n\
+         - The defragmentation follows a second compaction, and runs during 200 puts and 200 gets per second.",
+        grouped(options.keys),
         options.settle,
-        keys * 6,
     );
-    let mut line = |what: &str, of: fn(&Store) -> f64, unit: &str| {
-        let _ = writeln!(text, "| {what} | {:.1} {unit} | {:.1} {unit} |", of(go), of(ours));
+    head(text, &introduction, &["Measurement", SERVERS[UPSTREAM], SERVERS[MAINSTAY]]);
+    let mut row = |what: &str, of: fn(&Store) -> f64, unit: &str| {
+        let [upstream, mainstay] = series.medians(of).map(|value| format!("{} {unit}", figure(value, 1)));
+        line(text, &[marked(what, series), upstream, mainstay]);
     };
-    line("resident memory, empty store", |s| s.fresh_rss, "MiB");
-    line("anonymous memory, empty store", |s| s.fresh, "MiB");
-    line("anonymous memory, a tenth of the keys", |s| s.tenth, "MiB");
-    line("anonymous memory, all keys", |s| s.full, "MiB");
-    line("anonymous memory per additional key", |s| s.bytes_per_key, "B");
-    line("startup, until the first linearizable read", |s| s.start, "s");
-    line("snapshot save", |s| s.snapshot, "MB/s");
-    line("compaction, until all records are deleted", |s| s.compaction, "s");
-    line("puts before and after the compaction (baseline)", |s| s.puts_alone, "/s");
-    line("puts during the compaction", |s| s.puts_during, "/s");
-    line(
-        "puts during the compaction, relative to the baseline",
-        |s| 100.0 * s.puts_during / s.puts_alone,
-        "%",
-    );
-    line("p99 of 2,000 puts per second", |s| s.p99_alone, "ms");
-    line("the same while a watcher catches up on 500,000 revisions", |s| s.p99_beside, "ms");
-    line("increase of the p99 caused by that watcher", |s| 100.0 * (s.p99_beside / s.p99_alone - 1.0), "%");
-    line("defragmentation", |s| s.defragment, "s");
-    line("space freed by the defragmentation", |s| s.freed, "MiB");
-    line("slowest request during the defragmentation", |s| s.pause, "ms");
+    row("resident memory, empty store", |s| s.fresh_rss, "MiB");
+    row("anonymous memory, empty store", |s| s.fresh, "MiB");
+    row("anonymous memory, a tenth of the keys", |s| s.tenth, "MiB");
+    row("anonymous memory, all keys", |s| s.full, "MiB");
+    row("anonymous memory per additional key", |s| s.bytes_per_key, "B");
+    row("startup, until the first linearizable read", |s| s.start, "s");
+    row("snapshot save", |s| s.snapshot, "MB/s");
+    row("compaction, until all records are deleted", |s| s.compaction, "s");
+    row("puts before and after the compaction", |s| s.puts_alone, "/s");
+    row("puts during the compaction", |s| s.puts_during, "/s");
+    row("p99 of 2,000 puts per second", |s| s.p99_alone, "ms");
+    let lag = grouped(watcher_lag(options));
+    row(&format!("p99 of those puts while a watcher catches up on {lag} revisions"), |s| s.p99_beside, "ms");
+    row("defragmentation", |s| s.defragment, "s");
+    row("space freed by the defragmentation", |s| s.freed, "MiB");
+    row("slowest request during the defragmentation", |s| s.pause, "ms");
 }
 
-/// Cores, memory and kernel, and the share of the processor time that the host of a virtual machine took. Work that
-/// waits for the disk or for other threads suffers most from that.
-pub(super) fn machine(stolen: f64) -> String {
+/// Cores, memory and kernel, and how disturbed the run was.
+pub(super) fn machine(disturbance: Disturbance) -> String {
     let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let memory: u64 =
@@ -296,33 +377,65 @@ pub(super) fn machine(stolen: f64) -> String {
     let kernel = read("/proc/sys/kernel/osrelease");
     let kernel: Vec<&str> = kernel.trim().splitn(3, '.').collect();
     format!(
-        "{cores} cores, {} GiB, Linux {}, with {:.1}% of CPU time stolen by the hypervisor during the run",
+        "{cores} cores, {} GiB, Linux {}. Over the whole run, steal time was {:.1}% of CPU time, and unrelated \
+         processes used {:.1}%",
         memory >> 20,
         kernel[..kernel.len().min(2)].join("."),
-        100.0 * stolen
+        disturbance.steal,
+        disturbance.foreign
     )
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{ACCESS, Measured, Pair, replace, row, with_section};
-    use crate::compare::rows::ROWS;
+    use super::*;
+    use crate::compare::bad_days::{Progress, scenarios};
+    use crate::compare::probe::Observed;
+
+    fn workload_row(cpu: [&[f64]; 2], disturbed: bool) -> String {
+        let round = |&cpu: &f64| Measured { cpu, throughput: 3600.0 / cpu, ..Measured::default() };
+        let sides = cpu.map(|rounds| rounds.iter().map(round).collect());
+        let mut text = String::new();
+        row(&mut text, &Pair { title: "put".into(), series: Series { sides, disturbed } });
+        text
+    }
 
     #[test]
-    fn a_row_shows_the_ratio_of_the_medians_and_the_spread_of_the_rounds() {
-        let round = |cpu| Measured {
-            cpu,
-            throughput: 1.0,
-            p50: 1.0,
-            p99: 1.0,
-            max: 1.0,
-            sleeps: 0.0,
-            kinds: Vec::new(),
+    fn a_row_shows_the_median_and_the_spread_of_the_ratios() {
+        let text = workload_row([&[100.0, 120.0, 90.0], &[10.0, 8.0, 12.0]], false);
+        assert!(
+            text.starts_with("| put | 100.0 / 10.0 | 10.0 (7.5-15.0) | 36 / 360 | 10.0 (7.5-15.0) |"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn a_disturbed_row_is_marked_and_a_missing_server_is_a_dash() {
+        let text = workload_row([&[], &[10.0]], true);
+        assert!(text.starts_with("| put † | - / 10.0 | - | - / 360 | - |"), "{text}");
+    }
+
+    #[test]
+    fn a_scenario_row_shows_the_errors_and_incidents_of_the_worst_round() {
+        let options = Options::from_flags("--only costly-delete");
+        let round = |p99, errors| Outcome {
+            probe: Observed { p99, errors, lease_lost: errors > 0, ..Observed::default() },
+            noise: Some(Progress::Finished { seconds: p99 }),
+            ..Outcome::default()
         };
-        let sides = [[100.0, 120.0, 90.0], [10.0, 8.0, 12.0]].map(|rounds| rounds.map(round).to_vec());
+        let sides = [Vec::new(), vec![round(9.0, 7), round(1.0, 0), round(2.0, 0)]];
         let mut text = String::new();
-        row(&mut text, "put", &Pair { row: &ROWS[0], sides });
-        assert!(text.starts_with("| put | 100.00 | 10.00 | 10.0 | 7.5-15.0 | 1 / 1 |"), "{text}");
+        scenario_row(
+            &mut text,
+            &options,
+            &scenarios(&options).next().unwrap(),
+            &Series { sides, disturbed: false },
+        );
+        assert_eq!(
+            text,
+            "| `costly-delete`: one request deletes 500,000 keys | - / 0.0 | - / 2.0 (1.0-9.0) | - / 7 | - / 0 | - / 0 \
+             | - / finished in 2.00 s | - / lease lost |\n"
+        );
     }
 
     #[test]

@@ -8,10 +8,24 @@ pub(super) struct Row {
     pub(super) title: &'static str,
     /// Arguments of the load generator.
     pub(super) load: &'static str,
+    /// The name of its variants with TLS and authentication, if it has them.
+    pub(super) access_name: Option<&'static str>,
+    /// The shortest round that is meaningful, in seconds.
+    pub(super) min_seconds: f64,
 }
 
 const fn row(name: &'static str, title: &'static str, load: &'static str) -> Row {
-    Row { name, title, load }
+    Row { name, title, load, access_name: None, min_seconds: 0.0 }
+}
+
+impl Row {
+    const fn at_least(self, min_seconds: f64) -> Row {
+        Row { min_seconds, ..self }
+    }
+
+    const fn with_access(self, name: &'static str) -> Row {
+        Row { access_name: Some(name), ..self }
+    }
 }
 
 const PUT: &str = "put --clients 64 --conns 8 --prefix /kv/";
@@ -24,37 +38,40 @@ const KEEPALIVE: &str = "lease-keepalive --leases 1000 --clients 100 --conns 8";
 
 pub(super) static ROWS: &[Row] = &[
     row("put-1", "put, 1 client", "put --clients 1 --conns 1 --prefix /kv/"),
-    row("put-64", "put, 64 clients", PUT),
-    row("put-256", "put, 256 clients", PUT_256),
+    row("put-64", "put, 64 clients", PUT).with_access("access-put"),
+    row("put-256", "put, 256 clients", PUT_256).with_access("access-put-256"),
     row("put-1000", "put, 1,000 clients", "put --clients 1000 --conns 50 --prefix /kv/"),
     row(
         "put-each-1000",
         "put, 1,000 clients with one connection each",
         "put --clients 1000 --conns 1000 --prefix /kv/",
     ),
-    // Go refuses some of them with `too many requests`.
+    // Upstream rejects some with `too many requests`, and takes about 2 s for the others.
     row(
         "put-each-16000",
-        "put, 16,000 clients with one connection each",
+        "put, 16,000 clients with one connection each (rounds of at least 3 s)",
         "put --clients 16000 --conns 16000 --allow-errors --prefix /kv/",
-    ),
-    row("get-serializable", "serializable get, 64 clients", GET_SERIALIZABLE),
-    row("get-linearizable", "linearizable get, 64 clients", GET_LINEARIZABLE),
-    row("list", "range of 10,000 keys with 1 KiB values", LIST),
+    )
+    .at_least(3.0),
+    row("get-serializable", "serializable get, 64 clients", GET_SERIALIZABLE)
+        .with_access("access-serializable"),
+    row("get-linearizable", "linearizable get, 64 clients", GET_LINEARIZABLE)
+        .with_access("access-linearizable"),
+    row("list", "range of 10,000 keys with 1 KiB values", LIST).with_access("access-list"),
     row(
         "pages",
-        "the same range in pages of 500, 8 clients",
+        "range of 10,000 keys in pages of 500, 8 clients",
         "list --clients 8 --conns 4 --limit 500 --prefix /list/ --key-space-size 10000 --val-size 1024",
     ),
     row("txn-64", "compare-and-swap transaction, 64 clients", "txn --clients 64 --conns 8 --prefix /txn/"),
     row("mixed", "mixed Kubernetes load, 64 clients", "mixed-k8s --clients 64 --conns 8"),
-    row("watch-10", "watch event, 1,000 watchers on 10 streams", WATCH),
+    row("watch-10", "watch event, 1,000 watchers on 10 streams", WATCH).with_access("access-watch"),
     row(
         "watch-1000",
         "watch event, 1,000 watchers on 1,000 streams",
         "watch-fanout --watchers 1000 --streams 1000 --rate 100 --conns 8 --prefix /w3/",
     ),
-    row("keepalive", "lease keepalive, 1,000 leases", KEEPALIVE),
+    row("keepalive", "lease keepalive, 1,000 leases", KEEPALIVE).with_access("access-lease"),
     row(
         "open-1000",
         "put at a fixed rate of 1,000/s",
@@ -84,15 +101,11 @@ pub(super) static CLUSTER_ROWS: &[Row] = &[
     ),
 ];
 
-/// With and without TLS and users.
-pub(super) static ACCESS_ROWS: &[Row] = &[
-    row("access-put", "put, 64 clients", PUT),
-    row("access-put-256", "put, 256 clients", PUT_256),
-    row("access-serializable", "serializable get, 64 clients", GET_SERIALIZABLE),
-    row("access-linearizable", "linearizable get, 64 clients", GET_LINEARIZABLE),
-    row("access-list", "range of 10,000 keys with 1 KiB values", LIST),
-    row("access-watch", "watch event, 1,000 watchers on 10 streams", WATCH),
-    row("access-lease", "lease keepalive, 1,000 leases", KEEPALIVE),
+/// On three members with the sync and network latency of a typical cloud deployment.
+pub(super) static CLOUD_ROWS: &[Row] = &[
+    row("cloud-put-1", "put, 1 client", "put --clients 1 --conns 1 --prefix /kv/"),
+    row("cloud-put-64", "put, 64 clients", "put --clients 64 --conns 9 --prefix /kv/"),
+    row("cloud-put-256", "put, 256 clients", "put --clients 256 --conns 18 --prefix /kv/"),
 ];
 
 /// By the JSON gateway.

@@ -8,12 +8,11 @@ use std::time::{Duration, Instant};
 use harness::{Binaries, Member};
 use serde_json::Value;
 
+use super::error::{Error, Result};
 use crate::procfs;
 
-pub(super) type Result<T> = std::result::Result<T, String>;
-
 /// What one load showed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Measured {
     /// Server CPU per operation, microseconds.
     pub(super) cpu: f64,
@@ -25,6 +24,8 @@ pub(super) struct Measured {
     pub(super) max: f64,
     /// How often a thread of the server went to sleep, per operation.
     pub(super) sleeps: f64,
+    /// Failed requests, in a load that allows them.
+    pub(super) errors: u64,
     /// Of a mixed load, each kind of call.
     pub(super) kinds: Vec<Kind>,
 }
@@ -41,8 +42,8 @@ impl fmt::Display for Measured {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{:9.1} us CPU/op {:9.0} op/s  p50 {:.2} p99 {:.2} max {:.1} ms",
-            self.cpu, self.throughput, self.p50, self.p99, self.max
+            "{:9.1} us CPU/op {:9.0} op/s  p50 {:.2} p99 {:.2} max {:.1} ms, {:.2} sleeps/op",
+            self.cpu, self.throughput, self.p50, self.p99, self.max, self.sleeps
         )
     }
 }
@@ -73,7 +74,6 @@ impl Server {
         flags.extend(more(&dir, &member.client_url()));
         member.set_flags(flags);
         member.start_again();
-        std::thread::sleep(Duration::from_secs(1));
         Ok(Server { member, dir })
     }
 
@@ -82,7 +82,7 @@ impl Server {
         match self.member.stop() {
             // Go ends by the signal itself.
             Some(0) | None => {}
-            Some(code) => return Err(format!("the server ended with {code}")),
+            Some(code) => return Err(Error::ServerExited(code)),
         }
         let from = Instant::now();
         self.member.start_again();
@@ -91,7 +91,7 @@ impl Server {
 
     /// Memory now.
     pub(super) fn memory(&self) -> Result<procfs::Sample> {
-        procfs::sample(&[self.member.pid()])
+        procfs::sample(&[self.member.pid()]).map_err(Error::Procfs)
     }
 
     /// Where its files are, until it is dropped.
@@ -112,11 +112,6 @@ impl Server {
     /// Runs a load to its end; the load generator's JSON.
     pub(super) fn run(&self, arguments: &str) -> Result<Value> {
         finish(self.begin(arguments)?)
-    }
-
-    /// One row.
-    pub(super) fn load(&self, arguments: &str, seconds: f64) -> Result<Measured> {
-        self.target().load(arguments, seconds)
     }
 }
 
@@ -140,10 +135,10 @@ pub(super) const FLAGS: [&str; 3] =
 pub(super) fn empty_directory(data: &Path, binaries: &Binaries) -> Result<PathBuf> {
     let dir = data.join(&binaries.label);
     match std::fs::remove_dir_all(&dir) {
-        Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(format!("{}: {e}", dir.display())),
+        Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(Error::io(dir.display())(e)),
         _ => {}
     }
-    std::fs::create_dir_all(&dir).map_err(|e| format!("{}: {e}", dir.display()))?;
+    std::fs::create_dir_all(&dir).map_err(Error::io(dir.display()))?;
     Ok(dir)
 }
 
@@ -159,29 +154,35 @@ pub(super) struct Target {
 impl Target {
     /// Starts a load.
     pub(super) fn begin(&self, arguments: &str) -> Result<Child> {
-        let mut command = Command::new(std::env::current_exe().map_err(|e| e.to_string())?);
+        let mut command = Command::new(std::env::current_exe().map_err(Error::io("load generator"))?);
         command.args(arguments.split(' ')).arg(format!("--endpoints={}", self.endpoints));
         command.args(&self.credentials);
         for pid in &self.pids {
             command.arg(format!("--server-pid={pid}"));
         }
         command.args(["--json", "-"]).stdin(Stdio::null()).stderr(Stdio::null()).stdout(Stdio::piped());
-        command.spawn().map_err(|e| e.to_string())
+        command.spawn().map_err(Error::io("load generator"))
     }
 
     /// One row, for so many seconds.
     pub(super) fn load(&self, arguments: &str, seconds: f64) -> Result<Measured> {
-        let load = self.begin(&format!("{arguments} --duration {seconds} --warmup 0.5"))?;
+        let warmup = (seconds / 4.0).min(0.5);
+        let load = self.begin(&format!("{arguments} --duration {seconds} --warmup {warmup}"))?;
         Ok(measured(&finish(load)?))
     }
 }
 
 /// Waits for a load that was begun.
 pub(super) fn finish(child: Child) -> Result<Value> {
-    let output = child.wait_with_output().map_err(|e| e.to_string())?;
+    let output = child.wait_with_output().map_err(Error::io("load generator"))?;
     let text = String::from_utf8_lossy(&output.stdout);
-    let values: Value = serde_json::from_str(&text).map_err(|e| format!("a load failed: {e}: {text}"))?;
-    if output.status.success() { Ok(values) } else { Err(format!("a load failed: {}", values["errors"])) }
+    let values: Value = serde_json::from_str(&text).map_err(|e| Error::Load(format!("{e}: {text}")))?;
+    if output.status.success() { Ok(values) } else { Err(Error::Load(values["errors"].to_string())) }
+}
+
+/// Kills a process whose result is not needed.
+pub(super) fn abort(mut child: Child) -> Result<()> {
+    child.kill().and_then(|()| child.wait()).map(drop).map_err(Error::io("stopping a client"))
 }
 
 /// The figures of a load.
@@ -198,6 +199,7 @@ pub(super) fn measured(values: &Value) -> Measured {
         p99: latency("p99"),
         max: latency("max"),
         sleeps: number(&values["server"]["sleeps"]) / number(&values["ops"]),
+        errors: values["error_count"].as_u64().unwrap_or(0),
         kinds: classes
             .map(|(name, class)| Kind {
                 name: name.clone(),

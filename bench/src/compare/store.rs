@@ -1,12 +1,14 @@
 //! What a large store costs: memory, start, snapshot, and what clients feel during compaction and defragmentation.
 
+use std::fmt;
 use std::time::{Duration, Instant};
 
 use harness::Binaries;
 
 use super::Options;
-use super::report::median;
-use super::server::{Result, Server, finish, measured};
+use super::error::{Error, Result};
+use super::rounds::median;
+use super::server::{Server, abort, finish, measured};
 
 /// Figures of one server. Memory in MiB, times in seconds, rates per second.
 #[derive(Clone, Copy, Debug, Default)]
@@ -32,9 +34,18 @@ pub(super) struct Store {
     pub(super) freed: f64,
 }
 
+impl fmt::Display for Store {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:.0} MiB, startup {:.1} s", self.full, self.start)
+    }
+}
+
+/// How many revisions the slow watcher is behind.
+pub(super) fn watcher_lag(options: &Options) -> u64 {
+    options.keys / 2
+}
+
 const MIB: f64 = 1024.0;
-/// How long puts alone are measured, before and after a compaction.
-const ALONE: Duration = Duration::from_secs(20);
 const SPACE: &str = "--prefix /store/ --key-size 32 --val-size 256";
 
 pub(super) fn measure(binaries: &Binaries, options: &Options) -> Result<Store> {
@@ -63,14 +74,14 @@ pub(super) fn measure(binaries: &Binaries, options: &Options) -> Result<Store> {
     store.snapshot = snapshot["classes"]["op"]["mb_per_s"].as_f64().unwrap_or(f64::NAN);
     say(&format!("start {starts:.2?} s, snapshot {:.0} MB/s", store.snapshot));
 
-    compact(&server, options, &mut store)?;
+    let compacted = compact(&server, options, &mut store)?;
     say(&format!(
         "compaction {:.1} s, puts {:.0} alone, {:.0} beside it",
         store.compaction, store.puts_alone, store.puts_during
     ));
-    watch_behind(&server, &mut store)?;
+    watch_behind(&server, options, compacted, &mut store)?;
     say(&format!("puts' p99 {:.2} ms, {:.2} ms beside a watcher", store.p99_alone, store.p99_beside));
-    defragment(&server, &mut store)?;
+    defragment(&server, options, &mut store)?;
     say(&format!(
         "defragment {:.1} s, longest wait {:.0} ms, freed {:.0} MiB",
         store.defragment, store.pause, store.freed
@@ -102,18 +113,17 @@ fn fill(server: &Server, keys: u64) -> Result<()> {
 
 /// Rewrites every key four times, then compacts what is older than the newest tenth of the revisions, beside puts. What
 /// the puts reach without it is measured before and after: a disk that has been written to for minutes is slower than it
-/// was, whoever writes.
-fn compact(server: &Server, options: &Options, store: &mut Store) -> Result<()> {
+/// was, whoever writes. Returns the compacted revision.
+fn compact(server: &Server, options: &Options, store: &mut Store) -> Result<i64> {
     for _ in 0..4 {
         fill(server, options.keys)?;
     }
     std::thread::sleep(Duration::from_secs(options.settle));
     let space = format!("{SPACE} --key-space-size {}", options.keys);
-    let mut puts =
-        server.begin(&format!("put {space} --clients 64 --conns 8 --duration 900 --allow-errors"))?;
+    let puts = server.begin(&format!("put {space} --clients 64 --conns 8 --duration 900 --allow-errors"))?;
     std::thread::sleep(Duration::from_secs(2));
     let alone = || {
-        std::thread::sleep(ALONE);
+        std::thread::sleep(Duration::from_secs_f64(options.baseline_seconds));
         Ok(())
     };
     let before = put_rate(server, alone)?;
@@ -124,8 +134,8 @@ fn compact(server: &Server, options: &Options, store: &mut Store) -> Result<()> 
     store.compaction = from.elapsed().as_secs_f64();
     let after = put_rate(server, alone)?;
     store.puts_alone = f64::midpoint(before, after);
-    puts.kill().and_then(|()| puts.wait()).map_err(|e| e.to_string())?;
-    Ok(())
+    abort(puts)?;
+    Ok(at)
 }
 
 /// Puts per second while something is done.
@@ -137,23 +147,29 @@ fn put_rate(server: &Server, work: impl FnOnce() -> Result<()>) -> Result<f64> {
 
 fn revision(server: &Server) -> Result<f64> {
     let answer = server.run("revision")?;
-    answer["extra"]["revision"].as_f64().ok_or_else(|| "no revision in the answer".to_string())
+    answer["extra"]["revision"].as_f64().ok_or_else(|| Error::Load("the response has no revision".into()))
 }
 
-/// Puts at a steady rate, alone and while a watcher receives the last 500,000 revisions over and over. They take turns,
+/// Puts at a steady rate, alone and while a watcher receives the revisions that it missed over and over. They take turns,
 /// because the disk is not always equally quick.
-fn watch_behind(server: &Server, store: &mut Store) -> Result<()> {
-    const PUTS: &str =
-        "put --clients 64 --conns 8 --rate 2000 --duration 5 --prefix /beside/ --key-space-size 100";
+fn watch_behind(server: &Server, options: &Options, compacted: i64, store: &mut Store) -> Result<()> {
+    const PUTS: &str = "put --clients 64 --conns 8 --prefix /beside/ --key-space-size 100";
+    let lag = watcher_lag(options) as i64;
+    // After a short compaction, the watcher would start at a compacted revision.
+    let missing = compacted + lag + 1 - revision(server)? as i64;
+    if missing > 0 {
+        server.run(&format!("{PUTS} --total {missing} --warmup 0"))?;
+    }
+    let puts = format!("{PUTS} --rate 2000 --duration {}", options.baseline_seconds / 4.0);
     let (mut alone, mut beside) = (Vec::new(), Vec::new());
     for _ in 0..3 {
-        alone.push(measured(&server.run(PUTS)?).p99);
-        let mut watcher = server.begin("watch-behind --behind 500000 --clients 1 --duration 900")?;
-        beside.push(measured(&server.run(PUTS)?).p99);
-        if let Some(status) = watcher.try_wait().map_err(|e| e.to_string())? {
-            return Err(format!("the watcher ended early: {status}"));
+        alone.push(measured(&server.run(&puts)?).p99);
+        let mut watcher = server.begin(&format!("watch-behind --behind {lag} --clients 1 --duration 900"))?;
+        beside.push(measured(&server.run(&puts)?).p99);
+        if let Some(status) = watcher.try_wait().map_err(Error::io("watcher"))? {
+            return Err(Error::LoadExitedEarly(status));
         }
-        watcher.kill().and_then(|()| watcher.wait()).map_err(|e| e.to_string())?;
+        abort(watcher)?;
     }
     (store.p99_alone, store.p99_beside) = (median(&alone), median(&beside));
     Ok(())
@@ -161,10 +177,12 @@ fn watch_behind(server: &Server, store: &mut Store) -> Result<()> {
 
 /// Defragments beside a put and a get every five milliseconds, due whether or not earlier ones were answered. All history
 /// goes first: what the puts after the compaction wrote fills the room that it made.
-fn defragment(server: &Server, store: &mut Store) -> Result<()> {
+fn defragment(server: &Server, options: &Options, store: &mut Store) -> Result<()> {
     server.run(&format!("compact --physical --revision {}", revision(server)?))?;
-    let beside =
-        "--clients 64 --conns 4 --rate 200 --duration 25 --warmup 1 --allow-errors --prefix /beside/";
+    let seconds = options.baseline_seconds + 5.0;
+    let beside = format!(
+        "--clients 64 --conns 4 --rate 200 --duration {seconds} --warmup 1 --allow-errors --prefix /beside/"
+    );
     let puts = server.begin(&format!("put {beside} --key-space-size 100"))?;
     let gets = server.begin(&format!("range {beside} --key-space-size 100"))?;
     std::thread::sleep(Duration::from_secs(3));

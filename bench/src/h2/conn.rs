@@ -174,6 +174,20 @@ impl Streaming {
         self.conn.0.borrow_mut().send(self.id, msg, true);
     }
 
+    /// Drops the response as it arrives, for responses too large to buffer. Returns its size.
+    pub(crate) async fn discard(&self) -> Result<usize, RpcError> {
+        let mut size = 0;
+        poll_fn(|cx| {
+            let st = &mut *self.conn.0.borrow_mut();
+            let s = st.streams.get_mut(&self.id).expect("forgotten only on drop");
+            size += s.body.len();
+            s.body.clear();
+            s.waker = Some(cx.waker().clone());
+            s.outcome.clone().map_or(Poll::Pending, |outcome| Poll::Ready(outcome.map(|()| size)))
+        })
+        .await
+    }
+
     /// Waits for messages and gives `f` every one that has arrived whole.
     /// Returns false once the server has ended the stream with status OK.
     pub(crate) async fn next(&self, mut f: impl FnMut(&[u8])) -> Result<bool, RpcError> {

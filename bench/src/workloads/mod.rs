@@ -6,6 +6,7 @@ mod kv;
 mod lease;
 mod login;
 mod maintenance;
+mod noise;
 mod values;
 mod watch;
 
@@ -60,6 +61,7 @@ pub(crate) async fn run(ctx: &Rc<Ctx>) -> Result<()> {
         Workload::WatchBehind { prefix, behind } => watch::catch_up(ctx, &prefix, behind).await,
         Workload::LeaseKeepalive { leases, ttl } => lease::keepalive(ctx, leases, ttl).await,
         Workload::LeaseGrant { ttl } => lease::grant(ctx, ttl).await,
+        Workload::Noise { kind, keys, count } => noise::run(ctx, kind, keys, count).await,
         Workload::Login => login::login(ctx).await,
         Workload::Status => maintenance::status(ctx).await,
         w @ (Workload::Snapshot | Workload::Defrag | Workload::Compact { .. } | Workload::Revision) => {

@@ -1,0 +1,59 @@
+//! Why a comparison failed.
+
+use std::process::ExitStatus;
+use std::time::Duration;
+use std::{fmt, io};
+
+pub(super) type Result<T> = std::result::Result<T, Error>;
+
+#[derive(Debug)]
+pub(super) enum Error {
+    UpstreamMissing,
+    /// `subject` is a path or an action.
+    Io {
+        subject: String,
+        source: io::Error,
+    },
+    Procfs(String),
+    Seccomp(io::Error),
+    /// What the load generator reported.
+    Load(String),
+    LoadExitedEarly(ExitStatus),
+    Probe(String),
+    Etcdctl {
+        command: &'static str,
+        stderr: String,
+    },
+    ServerExited(i32),
+    NoWriteAccepted(Duration),
+    ScenariosFailed(usize),
+}
+
+impl Error {
+    /// For `map_err`.
+    pub(super) fn io(subject: impl fmt::Display) -> impl FnOnce(io::Error) -> Error {
+        move |source| Error::Io { subject: subject.to_string(), source }
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::UpstreamMissing => write!(f, "upstream etcd is missing: run `cargo xtask peers`"),
+            Error::Io { subject, source } => write!(f, "{subject}: {source}"),
+            Error::Procfs(message) => write!(f, "{message}"),
+            Error::Seccomp(source) => {
+                write!(f, "cannot delay syncs, which requires seccomp and Linux 5.19 or newer: {source}")
+            }
+            Error::Load(message) => write!(f, "the load generator failed: {message}"),
+            Error::LoadExitedEarly(status) => write!(f, "a background load exited early: {status}"),
+            Error::Probe(message) => write!(f, "the probe failed: {message}"),
+            Error::Etcdctl { command, stderr } => write!(f, "etcdctl {command}: {stderr}"),
+            Error::ServerExited(code) => write!(f, "the server exited with code {code}"),
+            Error::NoWriteAccepted(limit) => write!(f, "no write was accepted for {limit:?}"),
+            Error::ScenariosFailed(count) => {
+                write!(f, "{count} scenarios failed and are missing from the report: see the messages above")
+            }
+        }
+    }
+}
