@@ -1,16 +1,22 @@
-//! Reads whatever is left of a corrupt file, for offline tools. Pages have no checksums, so the caller must judge
-//! the entries: this only guarantees that they lie within well-formed pages.
+//! Reads whatever is left of a corrupt file, for offline tools. Only [`Salvage::suspects`] uses checksums, so the caller
+//! must judge the entries: this only guarantees that they lie within well-formed pages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 
 use disk::{Disk, OpenMode};
 
+use crate::alloc::Extent;
+use crate::checksums::{self, Checksums};
 use crate::db::Options;
 use crate::error::{Error, Result};
 use crate::meta;
 use crate::page::{HEIGHT_MAX, Page, Pages, Root};
 use crate::read::Entry;
+
+/// Each leaf that fails its checksum costs another pass over the rest of the bucket, so the search ends after this many.
+const CORRUPT_LEAVES_MAX: usize = 16;
 
 /// A file that is opened without any check of its trees.
 #[derive(Debug)]
@@ -27,6 +33,15 @@ pub struct PartialBucket<'a> {
     pub entries: BTreeMap<&'a [u8], &'a [u8]>,
     /// For each unreadable place, the key before it; empty if there is none.
     pub holes: BTreeSet<&'a [u8]>,
+}
+
+/// The contents of the leaves that are well-formed, but do not match their checksums.
+#[derive(Clone, Debug, Default)]
+pub struct Suspects<'a> {
+    /// The entries. Any of their keys and values may be wrong.
+    pub entries: Vec<Entry<'a>>,
+    /// Whether there are more such leaves than were collected.
+    pub is_partial: bool,
 }
 
 /// The buckets of one state of the file, by name.
@@ -73,6 +88,53 @@ impl Salvage {
             (0..leaf.count()).filter(move |i| !is_zeroed(leaf, *i)).filter_map(move |i| leaf.element(i).ok())
         });
         elements.filter(|element| !element.bucket).map(|element| (element.key, element.value))
+    }
+
+    /// Compares the current leaves of the bucket `name` with the checksum files in `dir`. Finds nothing if those do not
+    /// cover this state of the file, or if the file is truncated.
+    pub fn suspects(&self, disk: &Arc<dyn Disk>, dir: &Path, name: &[u8]) -> Result<Suspects<'_>> {
+        let mut suspects = Suspects::default();
+        let file = disk.open(&self.pages.path, OpenMode::Read, 0)?;
+        let found = match meta::find(&*file, &self.pages.path, file.len()?) {
+            Err(Error::Corrupt(_)) => return Ok(suspects),
+            found => found?,
+        };
+        let leaves = self.stored_leaves(found.meta.root, name);
+        let mut rest = &leaves[..];
+        for nth in 0..=CORRUPT_LEAVES_MAX {
+            let mut audit = checksums::audit(&**disk, dir, &*file, &found)?;
+            rest.iter().for_each(|(extent, _)| audit.visit(&self.pages, *extent));
+            // An audit reports only the first mismatch among the leaves that it has visited.
+            let page = match Checksums::open(disk, dir, audit, &self.pages, &found) {
+                Ok(_) => break,
+                Err(Error::Corrupt(corruption)) => corruption.offset / self.pages.page_size as u64,
+                Err(error) => return Err(error),
+            };
+            let at = rest.iter().position(|(extent, _)| (extent.start..extent.end()).contains(&page));
+            let Some(at) = at.filter(|_| nth < CORRUPT_LEAVES_MAX) else {
+                suspects.is_partial = true;
+                break;
+            };
+            suspects.entries.extend(collect(vec![Some(rest[at].1)]).entries);
+            rest = &rest[at + 1..];
+        }
+        Ok(suspects)
+    }
+
+    /// The readable leaves of a bucket, each with the pages that hold it. An inline bucket lies in its parent's leaf.
+    fn stored_leaves(&self, root: u64, name: &[u8]) -> Vec<(Extent, Page<'_>)> {
+        let extent = |page: Page<'_>| Extent { start: page.id(), pages: page.span() };
+        let bucket = self.tree(root).into_iter().flatten().find_map(|parent| {
+            let index = (0..parent.count()).find(|i| parent.key(*i).is_ok_and(|key| key == name))?;
+            Some((parent, parent.bucket(index).ok()?.root))
+        });
+        match bucket {
+            Some((_, Root::Tree(root))) => {
+                self.tree(root).into_iter().flatten().map(|leaf| (extent(leaf), leaf)).collect()
+            }
+            Some((parent, Root::Inline(leaf))) => vec![(extent(parent), leaf)],
+            None => Vec::new(),
+        }
     }
 
     fn leaves(&self) -> impl Iterator<Item = Page<'_>> {
@@ -166,6 +228,39 @@ mod tests {
 
     const KEYS: u32 = 600;
     const PAGE: u64 = 4096;
+
+    #[test]
+    fn suspects_are_the_entries_of_the_leaves_that_fail_their_checksums() {
+        // An inline bucket, an intact file, two corrupt leaves, and more than the limit.
+        for (keys, flipped) in
+            [(1, vec![0]), (KEYS, vec![]), (KEYS, vec![5, 400]), (2 * KEYS, (0..2 * KEYS).collect())]
+        {
+            let (disk, path, dir): (Arc<dyn Disk>, _, _) =
+                (Arc::new(MemDisk::new()), Path::new("/db"), Path::new("/sums"));
+            let options = Options { leaf_pages: 1, checksums: Some(dir.into()), ..Options::default() };
+            let value = |n: u32| format!("value {n:074}").into_bytes();
+            let mut writer = BulkWriter::create(&*disk, path, &options).unwrap();
+            writer
+                .bucket(b"key", 0, &mut |push| (0..keys).try_for_each(|n| push(&n.to_be_bytes(), &value(n))))
+                .unwrap();
+            let mut bytes = vec![0; writer.finish(1).unwrap() as usize];
+            crate::Db::open(&disk, path, options).unwrap().close().unwrap();
+            let file = disk.open(path, OpenMode::ReadWrite, 0).unwrap();
+            file.read_exact_at(&mut bytes, 0).unwrap();
+            let places = bytes.windows(6).enumerate().filter(|(_, text)| text == b"value ");
+            for (_, (at, _)) in (0..).zip(places).filter(|(n, _)| flipped.contains(n)) {
+                file.write_all_at(b"V", at as u64).unwrap();
+            }
+            let salvage = Salvage::open(&*disk, path).unwrap();
+            let Suspects { entries, is_partial } = salvage.suspects(&disk, dir, b"key").unwrap();
+            assert_eq!(is_partial, keys > KEYS);
+            if !is_partial {
+                assert_eq!(entries.iter().filter(|(_, value)| value[0] == b'V').count(), flipped.len());
+                assert!(entries.len() <= 41 * flipped.len());
+            }
+            assert!(salvage.suspects(&disk, Path::new("/none"), b"key").unwrap().entries.is_empty());
+        }
+    }
 
     #[test]
     fn a_zeroed_page_costs_only_its_own_entries() {

@@ -12,7 +12,7 @@ pub fn check_and_repair(data_dir: &Path, wal_dir: Option<&Path>) -> String {
     let arguments = format!("{}{wal_flag}", quoted(data_dir));
     format!(
         "Do not delete any files. Run `etcdutl check {arguments}` to see what is intact, and \
-         `etcdutl repair {arguments}` to recover the data"
+         `etcdutl repair {arguments} --in-place` to recover the data"
     )
 }
 
@@ -24,6 +24,6 @@ mod tests {
     fn commands_name_both_directories_quoted() {
         let text = check_and_repair(Path::new("/my data"), Some(Path::new("/wal")));
         assert!(text.contains("`etcdutl check '/my data' --wal-dir /wal`"), "{text}");
-        assert!(text.contains("`etcdutl repair '/my data' --wal-dir /wal`"), "{text}");
+        assert!(text.contains("`etcdutl repair '/my data' --wal-dir /wal --in-place`"), "{text}");
     }
 }

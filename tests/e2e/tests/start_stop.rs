@@ -212,7 +212,7 @@ fn a_wal_that_ends_too_early_is_reported_and_left_alone() {
         let log = member.log();
         let last = log.lines().last().unwrap_or_default();
         assert!(
-            last.contains(text) && last.contains(&format!("`etcdutl repair {}`", data.display())),
+            last.contains(text) && last.contains(&format!("`etcdutl repair {} --in-place`", data.display())),
             "{log}"
         );
         assert!(std::fs::read(&segment).expect("the WAL exists") == bytes, "{flag} changes the WAL");

@@ -1,5 +1,6 @@
 //! What a repair loses, or cannot prove that it keeps.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use mvcc::schema::Bucket;
@@ -30,6 +31,12 @@ pub(crate) enum Loss {
     /// Records of a small bucket, by the name that users know them by.
     Records(&'static str),
     UnverifiedPages,
+    /// Keys with a record in a page that is kept although it fails its checksum. All are listed, because the user must
+    /// check each; the search for such pages has a limit.
+    SuspectKeys {
+        keys: BTreeSet<Vec<u8>>,
+        is_partial: bool,
+    },
     /// The member's ids, term, vote or view of the membership cannot be proven.
     RaftState,
     /// The other members are given up.
@@ -93,6 +100,13 @@ impl fmt::Display for Loss {
             Loss::UnverifiedPages => f.write_str(
                 "possibly the correct keys and values in a corrupt page that is still readable: it is kept as it is, except \
                  where the WAL still has the original. Prefer a backup if you have one",
+            ),
+            Loss::SuspectKeys { keys, is_partial } => write!(
+                f,
+                "possibly the correct names or values of these keys, which are in pages that fail their checksums; \
+                 check them after the repair: {}{}",
+                keys.iter().map(|key| gotext::quote(key)).collect::<Vec<_>>().join(", "),
+                if *is_partial { ", and the keys of further corrupt pages" } else { "" }
             ),
             Loss::RaftState => f.write_str("the member's raft state (its ids, vote or membership), but no keys"),
             Loss::Quorum => f.write_str("any write that only the other members had received"),

@@ -73,12 +73,23 @@ pub(super) fn readable_pages(directory: &Directory) -> Result<Option<Base>, Exit
     lost_changes += incomplete.len() as u64 * RECORDS_PER_HOLE;
     losses.extend(incomplete.into_iter().filter_map(Loss::of_bucket));
     losses.push(Loss::UnverifiedPages);
+    losses.extend(suspect_keys(directory, &file)?);
     let mut db = write(&buckets)?;
     // A key whose tombstone is lost may name a revoked lease, and would never expire without it.
     crate::history::grant_missing_leases(&mut db)?;
     correct(directory, &mut db)?;
     let base = Base::new(Origin::ReadablePages, db.reader().view(), applied);
     Ok(Some(Base { keys_applied, losses, lost_changes, refill, ..base }))
+}
+
+/// The keys that are kept although their page fails its checksum, if there are any.
+fn suspect_keys(directory: &Directory, file: &Salvage) -> Result<Option<Loss>, Exit> {
+    let suspects =
+        file.suspects(&disk(), &directory.config.derived_dir(), Bucket::Key.name()).map_err(Exit::error)?;
+    let records = suspects.entries.iter().filter_map(|(key, value)| parse(key, value));
+    let keys: BTreeSet<Vec<u8>> =
+        records.map(|record| record.kv.key.to_vec()).filter(|key| !key.is_empty()).collect();
+    Ok((!keys.is_empty()).then_some(Loss::SuspectKeys { keys, is_partial: suspects.is_partial }))
 }
 
 fn number(bucket: &PartialBucket<'_>, key: &[u8]) -> u64 {

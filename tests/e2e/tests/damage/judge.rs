@@ -115,9 +115,9 @@ fn judge_verdict(damaged: &Damaged<'_>, site: &Site, verdict: &Verdict) {
         Start::Exits { code, last_line } => {
             assert!(!verdict.starts && !verdict.ok, "{last_line}\nbut check says: {}", verdict.json);
             assert_eq!(code, Some(1), "{last_line}");
-            for command in ["check", "repair"] {
+            for (command, flags) in [("check", ""), ("repair", " --in-place")] {
                 assert!(
-                    last_line.contains(&format!("`etcdutl {command} {}`", copy.display())),
+                    last_line.contains(&format!("`etcdutl {command} {}{flags}`", copy.display())),
                     "{last_line}"
                 );
             }

@@ -5,7 +5,7 @@ use harness::{Member, ours};
 
 use super::Case;
 use super::damage::{Damage, Damaged, Harm, Target};
-use super::fixture::{Fixture, Origin, applied_index};
+use super::fixture::{Fixture, MARKED_KEY, Origin, applied_index};
 use super::image::{DB, Image};
 use super::judge::{Site, assert_new_cluster, must_serve};
 use super::server::{Served, Start, options, start};
@@ -26,6 +26,7 @@ pub(crate) fn cases<'a>(own: &'a [Fixture], upstream: &'a [Fixture]) -> Vec<Case
         case("repaired twice", of(Origin::Stopped), repaired_directory_loses_its_database),
         case("separate WAL directory", of(Origin::Killed), separate_wal_directory),
         case("forgotten WAL directory", of(Origin::Stopped), forgotten_wal_directory),
+        case("keys in a corrupt page", of(Origin::Purged), keys_in_a_corrupt_page),
         case("corrupt backup", of(Origin::Purged), corrupt_backup),
     ]);
     let (purged, other) = (of(Origin::Purged), of(Origin::Stopped));
@@ -137,15 +138,25 @@ fn separate_wal_directory(fixture: &Fixture, tally: &Tally) {
     let mut member = Member::spawn(&ours(), &site.data_dir, options(&[&flag]));
     assert_eq!(member.wait(harness::PATIENCE), Some(1));
 
-    // The server's own message is followed, with the flag that makes the usual settings work afterwards.
+    // The server's own message is followed as printed, and the usual settings must work afterwards.
     let fatal: serde_json::Value = serde_json::from_str(member.log().lines().last().unwrap()).unwrap();
     let repair = fatal["error"].as_str().unwrap().split('`').find(|part| part.starts_with("etcdutl repair"));
-    execute(&format!("{} --in-place", repair.unwrap()));
+    execute(repair.unwrap());
     assert!(check_all(&[&site.data_dir], &[&flag])[0].findings.is_empty());
     member.start_again();
     let served = Served::read(&member).unwrap();
     assert!(served.keys == *fixture.final_keys() && served.identity == fixture.identity);
     tally.count("repaired without loss");
+}
+
+/// A repair kept a page that failed its checksum, and did not name the keys whose values may be wrong.
+fn keys_in_a_corrupt_page(fixture: &Fixture, tally: &Tally) {
+    let site = Site::new(&Damaged::new(fixture, &[Damage(Target::Database, Harm::Flipped)]).image);
+    let plan = execute(&repair_line(&site, "--dry-run"));
+    let listed = plan.lines().find(|line| line.contains("check them after the repair")).expect(&plan);
+    assert!(listed.contains(&format!("{MARKED_KEY:?}")), "{plan}");
+    assert!(fixture.final_keys().keys().any(|key| !listed.contains(&format!("{key:?}"))), "{plan}");
+    tally.count("keys in a corrupt page listed");
 }
 
 /// Returns the error of a repair that must reject this snapshot.
