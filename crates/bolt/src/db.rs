@@ -14,15 +14,14 @@ use planted::Fault;
 
 use crate::alloc::{Extent, FreePages};
 use crate::batch::Reserve;
-use crate::checksums::{self, Checksums};
-use crate::directory::Directory;
+use crate::checksums::Checksums;
 use crate::error::{Error, Result};
 use crate::meta::{self, Found, META_PAGE_USED, Meta, PAGE_SIZE_MAX, PAGE_SIZE_MIN};
 use crate::moves::{Moves, Rest};
 use crate::page::{FLAG_FREELIST, FLAG_LEAF, HEADER, Header, Pages};
 use crate::read::Bucket;
+use crate::scan::{Scan, Scanned};
 use crate::view::{Reader, Shared, Sizes, State};
-use crate::walk::{OnEntry, Visitors, Walk};
 
 /// Sizes of the address space that are tried for the mapping, largest first. A file that grows within it
 /// needs no new mapping.
@@ -63,6 +62,9 @@ pub struct Options {
     pub reserve_bytes: u64,
     /// The directory of the checksum files. Without one, pages are not verified.
     pub checksums: Option<PathBuf>,
+    /// Enables the [index checkpoint](crate::checkpoint), which also needs checksums. The number should be random: it
+    /// tells this file's checkpoints from those of earlier files. A commit without it makes a checkpoint stale.
+    pub checkpoint_seed: Option<u64>,
 }
 
 impl Default for Options {
@@ -77,6 +79,7 @@ impl Default for Options {
             directory_bucket: None,
             reserve_bytes: 8 << 20,
             checksums: None,
+            checkpoint_seed: None,
         }
     }
 }
@@ -120,17 +123,17 @@ pub struct Db {
 impl Db {
     /// Opens the file, or creates it with the layout that Go gives a new one.
     pub fn open(disk: &Arc<dyn Disk>, path: &Path, options: Options) -> Result<Db> {
-        Db::open_and_read(disk, path, options, None)
+        Db::open_and_read(disk, path, options, |(), _, _| ()).map(|(db, ())| db)
     }
 
-    /// The same, and passes the entries of the directory's bucket to `on_entry`, in order. They are valid
-    /// only if this succeeds.
-    pub fn open_and_read(
+    /// The same, and collects the entries of the directory's bucket with `read`, in order. Values that come from an
+    /// index checkpoint are abridged.
+    pub fn open_and_read<T: Default>(
         disk: &Arc<dyn Disk>,
         path: &Path,
         options: Options,
-        on_entry: Option<OnEntry<'_>>,
-    ) -> Result<Db> {
+        read: impl Fn(&mut T, &[u8], &[u8]),
+    ) -> Result<(Db, T)> {
         let size = options.page_size;
         assert!(
             size.is_power_of_two() && (PAGE_SIZE_MIN..=PAGE_SIZE_MAX).contains(&size),
@@ -152,37 +155,24 @@ impl Db {
         if !options.read_only {
             make_durable(&*file, &found)?;
         }
-        Db::load(disk, file, path, options, (found, len), on_entry)
+        Db::load(disk, file, path, options, (found, len), read)
     }
 
-    fn load(
+    fn load<T: Default>(
         disk: &Arc<dyn Disk>,
         file: Arc<dyn File>,
         path: &Path,
         options: Options,
         (found, len): (Found, u64),
-        on_entry: Option<OnEntry<'_>>,
-    ) -> Result<Db> {
+        read: impl Fn(&mut T, &[u8], &[u8]),
+    ) -> Result<(Db, T)> {
         let Found { meta, slot, other } = found;
         let (mapping, map_bytes) = map(&*file, len)?;
         let high_water = meta.high_water;
         let page_size = meta.page_size as usize;
         let mut pages = Pages { mapping, page_size, high_water, path: path.into(), checksums: None };
-        let dir = options.checksums.as_deref();
-        let mut audit = dir.map(|dir| checksums::audit(&**disk, dir, &*file, &found)).transpose()?;
-        let mut on_extent = |extent| audit.iter_mut().for_each(|audit| audit.visit(&pages, extent));
-        let visitors = Visitors {
-            on_entry: on_entry.map(|on_entry| on_entry as OnEntry<'_>),
-            on_extent: Some(&mut on_extent),
-        };
-        let walk = Walk::run(&pages, &meta, options.directory_bucket, false, visitors)?;
-        let free = walk.free_pages();
-        let directory = Directory::new(&walk.places);
-        drop(walk);
-        let checksums = dir
-            .zip(audit)
-            .map(|(dir, audit)| Checksums::open(disk, dir, audit, &pages, &found))
-            .transpose()?;
+        let scan = Scan { disk, file: &*file, pages: &pages, found: &found, options: &options };
+        let (Scanned { free, directory, checksums }, entries) = scan.run(read)?;
         pages.checksums = checksums.as_ref().map(|checksums| checksums.table.clone());
         let used = (high_water - free.count()) * u64::from(meta.page_size);
         let sizes = Sizes {
@@ -193,7 +183,7 @@ impl Db {
         };
         let directory_bucket = options.directory_bucket;
         let state = Arc::new(State { meta, pages, directory_bucket, directory, sizes });
-        Ok(Db {
+        let db = Db {
             disk: disk.clone(),
             shared: Arc::new(Shared::new(file, state.clone())),
             state,
@@ -215,7 +205,8 @@ impl Db {
             lowering: false,
             cutting: false,
             checksums,
-        })
+        };
+        Ok((db, entries))
     }
 
     /// A handle that makes views, for other threads.

@@ -10,12 +10,14 @@
 //! Reading order: `page.rs`, `meta.rs`, `read.rs`, `view.rs` (how a file is read); `batch.rs`, `rebuild.rs`,
 //! `new_pages.rs`, `alloc.rs`, `commit.rs`, `db.rs` (how it is changed); `directory.rs` (gets without branch pages);
 //! `moves.rs`, `join.rs` (defragmentation); `walk.rs`, `check.rs` (what a valid file is); `bulk.rs` (whole files at
-//! once); `checksums/` (detecting corruption); `salvage.rs` (corrupt files). The bytes are in `docs/formats/bolt.md`.
+//! once); `checksums/` (detecting corruption); `scan.rs`, `checkpoint/` (opening without reading every leaf);
+//! `salvage.rs` (corrupt files). The bytes are in `docs/formats/bolt.md`.
 
 mod alloc;
 mod batch;
 pub mod bulk;
 pub mod check;
+pub mod checkpoint;
 mod checksums;
 mod commit;
 mod db;
@@ -29,6 +31,7 @@ mod page;
 mod read;
 mod rebuild;
 pub mod salvage;
+mod scan;
 mod view;
 mod walk;
 
@@ -44,4 +47,3 @@ pub use moves::Progress;
 pub use page::KEY_MAX;
 pub use read::{Bucket, Cursor, Entry, Leaf, Leaves};
 pub use view::{Near, Reader, Sizes, View};
-pub use walk::OnEntry;

@@ -24,6 +24,9 @@ pub(crate) const HEIGHT_MAX: usize = 32;
 /// `count` is 16 bits; Go reads 0xFFFF as "count is elsewhere" in free lists, so leaves and branches stay below.
 pub(crate) const COUNT_MAX: usize = 0xFFFE;
 
+/// Pages assumed per leaf when reading ahead, as its length is known only after reading it.
+pub(crate) const LEAF_SPAN: u64 = 4;
+
 pub(crate) const FLAG_BRANCH: u16 = 0x01;
 pub(crate) const FLAG_LEAF: u16 = 0x02;
 pub(crate) const FLAG_META: u16 = 0x04;
@@ -157,18 +160,19 @@ impl Pages {
     /// Asks the kernel to read the leaves below a branch page, nearby ones together. The children of the page
     /// must be leaves.
     pub(crate) fn read_ahead(&self, branch: &Page<'_>) {
-        /// Pages assumed per leaf, as its length is known only after reading it.
-        const SPAN: u64 = 4;
-        let mut ids: Vec<u64> =
-            (0..branch.count()).filter_map(|i| branch.child(i).ok().map(|c| c.1)).collect();
+        self.read_ahead_at(branch.children(), LEAF_SPAN);
+    }
+
+    /// Asks the kernel to read `span` pages from each of `ids`, nearby ones together.
+    pub(crate) fn read_ahead_at(&self, mut ids: Vec<u64>, span: u64) {
         ids.retain(|id| (2..self.high_water).contains(id));
         ids.sort_unstable();
         let mut i = 0;
         while i < ids.len() {
             let start = ids[i];
-            let mut end = start + SPAN;
-            while i < ids.len() && ids[i] <= end + SPAN {
-                end = ids[i] + SPAN;
+            let mut end = start + span;
+            while i < ids.len() && ids[i] <= end + span {
+                end = ids[i] + span;
                 i += 1;
             }
             let end = end.min(self.high_water);
@@ -309,6 +313,11 @@ impl<'a> Page<'a> {
     pub(crate) fn child(&self, index: usize) -> Result<(&'a [u8], u64)> {
         assert!(!self.leaf, "child of a leaf");
         Ok((self.key(index)?, le64(&self.elements[index], 8)))
+    }
+
+    /// The pages of a branch's children, without those whose elements are invalid.
+    pub(crate) fn children(&self) -> Vec<u64> {
+        (0..self.count()).filter_map(|i| self.child(i).ok().map(|(_, page)| page)).collect()
     }
 
     /// Number of elements whose key is less than `key`, or not greater if `or_equal`. Keys are assumed to be

@@ -105,7 +105,7 @@ impl Salvage {
             let mut audit = checksums::audit(&**disk, dir, &*file, &found)?;
             rest.iter().for_each(|(extent, _)| audit.visit(&self.pages, *extent));
             // An audit reports only the first mismatch among the leaves that it has visited.
-            let page = match Checksums::open(disk, dir, audit, &self.pages, &found) {
+            let page = match Checksums::open(disk, dir, audit, &self.pages, &found, None) {
                 Ok(_) => break,
                 Err(Error::Corrupt(corruption)) => corruption.offset / self.pages.page_size as u64,
                 Err(error) => return Err(error),

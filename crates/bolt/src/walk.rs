@@ -8,10 +8,11 @@
 //! error.
 
 use crate::alloc::{Extent, FreePages};
+use crate::checkpoint::Summary;
 use crate::directory::{Place, head};
 use crate::error::{Corruption, Error, Result};
 use crate::meta::{Meta, NO_FREELIST};
-use crate::page::{BucketValue, HEIGHT_MAX, KEY_MAX, Page, Pages, Root};
+use crate::page::{BucketValue, HEIGHT_MAX, KEY_MAX, LEAF_SPAN, Page, Pages, Root};
 
 /// Most violations that a full walk collects.
 const VIOLATIONS_MAX: usize = 100;
@@ -39,16 +40,21 @@ pub struct Report {
 
 /// Called with each entry of the directory's bucket, in order, while the file is walked. A file that is
 /// larger than memory is thus read once, not twice.
-pub type OnEntry<'a> = &'a mut dyn FnMut(&[u8], &[u8]);
+pub(crate) type OnEntry<'a> = &'a mut dyn FnMut(&[u8], &[u8]);
 
 /// Called once with each leaf, branch and stored free list, before its entries are read.
 pub(crate) type OnExtent<'a> = &'a mut dyn FnMut(Extent);
+
+/// Called with the key and page of leaves of the directory's bucket, in order. If it returns a summary, the leaf is
+/// neither read nor passed to [`OnExtent`].
+pub(crate) type FindSummary<'a> = &'a mut dyn FnMut(&[u8], u64) -> Option<Summary>;
 
 /// Those who are told what a walk passes.
 #[derive(Default)]
 pub(crate) struct Visitors<'e> {
     pub(crate) on_entry: Option<OnEntry<'e>>,
     pub(crate) on_extent: Option<OnExtent<'e>>,
+    pub(crate) find_summary: Option<FindSummary<'e>>,
 }
 
 /// A bucket whose tree is still to be walked.
@@ -211,6 +217,9 @@ impl<'p, 'e> Walk<'p, 'e> {
         range: Range<'p>,
         leaf_level: &mut Option<usize>,
     ) -> Result<()> {
+        let has_checkpoint = bucket.directory && self.visitors.find_summary.is_some();
+        let mut summaries = None;
+        let mut are_branches_requested = false;
         let mut next = page.child(0)?;
         for i in 0..page.count() {
             let (key, child) = next;
@@ -223,19 +232,29 @@ impl<'p, 'e> Walk<'p, 'e> {
                 let what = format!("branch page {}: key {i} out of order", page.id());
                 return Err(self.pages.corrupt(page.offset(), what));
             }
-            // While one page's leaves are walked, the disk reads those of the next.
-            if *leaf_level == Some(level + 2) {
+            if has_checkpoint {
+                if *leaf_level == Some(level + 1) && summaries.is_none() {
+                    summaries = Some(self.find_summaries(page, i)?.into_iter());
+                }
+                if *leaf_level == Some(level + 2) && !std::mem::replace(&mut are_branches_requested, true) {
+                    self.pages.read_ahead_at(page.children(), 1);
+                }
+            } else if *leaf_level == Some(level + 2) {
+                // While one page's leaves are walked, the disk reads those of the next.
                 self.read_ahead(child);
                 if i + 1 < page.count() {
                     self.read_ahead(next.1);
                 }
             }
             let low = if level == 0 && i == 0 { range.low } else { key };
-            let result = self.node(bucket, child, level + 1, Range { low, high }, leaf_level);
+            let result = match summaries.as_mut().and_then(Iterator::next).flatten() {
+                Some(summary) => self.summarized_leaf(child, &summary),
+                None => self.node(bucket, child, level + 1, Range { low, high }, leaf_level),
+            };
             self.note(result)?;
             // The level of the leaves is known once the first leaf has been walked.
             if *leaf_level == Some(level + 1) {
-                if i == 0 {
+                if i == 0 && !has_checkpoint {
                     self.read_ahead(page.id());
                 }
                 if bucket.directory {
@@ -243,6 +262,26 @@ impl<'p, 'e> Walk<'p, 'e> {
                 }
             }
         }
+        Ok(())
+    }
+
+    /// The summaries of a branch's leaves, from child `from` on. The leaves that have none are read ahead.
+    fn find_summaries(&mut self, branch: &Page<'p>, from: usize) -> Result<Vec<Option<Summary>>> {
+        let (mut summaries, mut missing) = (Vec::new(), Vec::new());
+        for index in from..branch.count() {
+            let (key, child) = branch.child(index)?;
+            let summary = self.visitors.find_summary.as_mut().and_then(|find| find(key, child));
+            missing.extend(summary.is_none().then_some(child));
+            summaries.push(summary);
+        }
+        self.pages.read_ahead_at(missing, LEAF_SPAN);
+        Ok(summaries)
+    }
+
+    fn summarized_leaf(&mut self, id: u64, summary: &Summary) -> Result<()> {
+        self.mark(Extent { start: id, pages: summary.span })?;
+        self.report.leaves += 1;
+        summary.entries().for_each(|(key, value)| self.entry(true, key, value));
         Ok(())
     }
 

@@ -2,6 +2,7 @@
 //! the first ticks after a start, and telling clients that there is no leader.
 
 mod by_age;
+pub(crate) mod checkpoint;
 pub(crate) mod scrub;
 
 use std::sync::Arc;

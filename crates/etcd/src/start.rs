@@ -173,7 +173,8 @@ fn run_until_stopped(
         tls::say_starting("starting with client TLS", info, config, logger);
     }
     let local = tokio::task::LocalSet::new();
-    local.spawn_local(chores::scrub::run(shared.clone(), lanes.wal.end()));
+    local.spawn_local(chores::scrub::run(shared.clone(), lanes.wal.end(), lanes.db.skipped_pages()));
+    local.spawn_local(chores::checkpoint::run(shared.clone()));
     let threads = spawn_lanes(shared, lanes);
     let runtime = runtime::of_one_thread()?;
     let end = local.block_on(&runtime, serve(shared.clone(), listeners, signals));
@@ -230,7 +231,7 @@ fn open(opening: &Opening<'_>, start: Instant) -> Result<(Lanes, Authority), Fai
     let &Opening { disk, core, config, logger, listeners: Listeners { dialer, .. }, .. } = opening;
     let options = StorageOptions {
         wal: wal::Options { sync: !config.no_fsync, ..wal::Options::default() },
-        ..StorageOptions::default()
+        db: checksums::database_options(core),
     };
     lines::say_limits(config, logger);
     let began = Instant::now();

@@ -375,9 +375,7 @@ pub(crate) fn open_and_read(
     path: &Path,
     options: &bolt::Options,
 ) -> Result<(Db, KeyReader), bolt::Error> {
-    let mut keys = KeyReader::default();
-    let db = Db::open_and_read(disk, path, options.clone(), Some(&mut |key, value| keys.read(key, value)))?;
-    Ok((db, keys))
+    Db::open_and_read(disk, path, options.clone(), KeyReader::read)
 }
 
 fn consistent_index(db: &Db) -> Result<u64, Error> {

@@ -79,7 +79,7 @@ pub(crate) fn hash_kv(state: &State, asked: i64) -> Result<HashKv> {
     let kept = kept(state, revision);
     let records = state.records();
     let mut hasher = KvHasher::new();
-    records.walk(Revision::default(), &mut |stored| {
+    records.walk_all(&mut |stored| {
         if stored.revision.main > revision {
             return false;
         }

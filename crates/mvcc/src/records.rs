@@ -67,7 +67,26 @@ impl<'a> Records<'a> {
     /// Visits all records from `from` on in revision order, including dead ones that are not deleted yet,
     /// until the visitor returns false.
     pub(crate) fn walk(&self, from: Revision, visit: &mut dyn FnMut(Stored<'a>) -> bool) -> Result<()> {
-        if !walk_file(self.file, from, visit)? {
+        let cursor = self.file.bucket(Bucket::Key.name())?.map(|bucket| bucket.cursor());
+        self.walk_with(cursor, from, visit)
+    }
+
+    /// [`Records::walk`] from the first record, with read-ahead: a start from the index checkpoint leaves the file
+    /// uncached.
+    pub(crate) fn walk_all(&self, visit: &mut dyn FnMut(Stored<'a>) -> bool) -> Result<()> {
+        let cursor = self.file.bucket(Bucket::Key.name())?.map(|bucket| bucket.cursor().reading_ahead());
+        self.walk_with(cursor, Revision::default(), visit)
+    }
+
+    fn walk_with(
+        &self,
+        cursor: Option<bolt::Cursor<'a>>,
+        from: Revision,
+        visit: &mut dyn FnMut(Stored<'a>) -> bool,
+    ) -> Result<()> {
+        if let Some(cursor) = cursor
+            && !walk_file(cursor, from, visit)?
+        {
             return Ok(());
         }
         for buffer in self.frozen.into_iter().chain([self.active]) {
@@ -106,12 +125,10 @@ pub(crate) fn stored<'a>(key: &[u8], value: &'a [u8]) -> Result<Stored<'a>> {
 
 /// Visits the records of a file from `from` on; false when the visitor returned false.
 fn walk_file<'a>(
-    file: &'a bolt::View,
+    mut cursor: bolt::Cursor<'a>,
     from: Revision,
     visit: &mut dyn FnMut(Stored<'a>) -> bool,
 ) -> Result<bool> {
-    let Some(bucket) = file.bucket(Bucket::Key.name())? else { return Ok(true) };
-    let mut cursor = bucket.cursor();
     let mut entry = cursor.seek(&from.key())?;
     while let Some((key, value)) = entry {
         if !visit(stored(key, value)?) {

@@ -8,6 +8,7 @@ use crate::compaction::Compactor;
 use crate::error::{Error, Result};
 use crate::event::Arena;
 use crate::key_index::Restorer;
+use crate::kv::KeyValue;
 use crate::range::decode;
 use crate::records::{Stored, stored, walk_whole_file};
 use crate::schema::{self, Bucket};
@@ -187,6 +188,15 @@ impl KeyReader {
     pub fn read(&mut self, key: &[u8], value: &[u8]) {
         if self.failed.is_none() {
             self.failed = stored(key, value).and_then(|stored| self.take(stored)).err();
+        }
+    }
+
+    /// Appends what [`KeyReader::read`] needs of a record, for the index checkpoint: all but the value. An invalid
+    /// record is kept as it is, so that it is still rejected.
+    pub fn abridge(record: &[u8], out: &mut Vec<u8>) {
+        match KeyValue::decode(record) {
+            Ok(kv) => KeyValue { value: &[], ..kv }.encode(out),
+            Err(_) => out.extend_from_slice(record),
         }
     }
 

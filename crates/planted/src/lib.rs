@@ -190,6 +190,8 @@ faults! {
     SendUnverified = "db-sent-unverified",
     /// Corruption of a page that is no longer in use is reported.
     FreePagesVerified = "db-free-pages-verified",
+    /// The index checkpoint is used for a leaf that has been rewritten in the same place.
+    StaleSummaryUsed = "db-stale-summary-used",
 }
 
 #[cfg(debug_assertions)]

@@ -17,6 +17,7 @@ use super::format::{Record, StateId, Stored};
 use super::table::{NONE, Table, checksum};
 use super::{Rescan, RescanReason};
 use crate::alloc::Extent;
+use crate::checkpoint::Epoch;
 use crate::error::Result;
 use crate::meta::{Found, Meta};
 use crate::page::Pages;
@@ -54,6 +55,8 @@ pub(crate) struct Audit {
     mismatches: Vec<Mismatch>,
     /// Live pages that have no recorded checksum, or another one.
     unverified: u64,
+    /// Live pages that were not read, because the index checkpoint covers them.
+    pub(super) skipped: u64,
 }
 
 impl Audit {
@@ -84,7 +87,38 @@ impl Audit {
         }
         let mut table = Table::default();
         table.grow(found.meta.high_water);
-        Ok(Audit { stored, state, relation, record, expected, table, mismatches: Vec::new(), unverified: 0 })
+        Ok(Audit {
+            stored,
+            state,
+            relation,
+            record,
+            expected,
+            table,
+            mismatches: Vec::new(),
+            unverified: 0,
+            skipped: 0,
+        })
+    }
+
+    /// The epoch that the database is still in, as far as the pages visited so far show. There is none unless the
+    /// recorded checksums are certain to describe every page that has one, and both meta pages are valid.
+    pub(crate) fn recorded_epoch(&self) -> Option<Epoch> {
+        let is_covered =
+            self.relation != Relation::Unknown && self.state.previous_meta != 0 && self.mismatches.is_empty();
+        self.compared()?.epoch.filter(|_| is_covered)
+    }
+
+    /// The recorded checksum of a page. A page that the last, unrecorded transaction wrote has none.
+    pub(crate) fn expected(&self, page: u64) -> Option<u32> {
+        self.expected.get(page as usize).copied().filter(|checksum| *checksum != NONE)
+    }
+
+    /// Takes over the recorded checksums of a leaf without reading it. Its first reader verifies it.
+    pub(crate) fn skip(&mut self, extent: Extent) {
+        for page in extent.start..extent.end() {
+            self.table.set(page, self.expected[page as usize]);
+        }
+        self.skipped += extent.pages;
     }
 
     /// Computes and compares the checksums of one live leaf, branch or free list.
@@ -111,7 +145,7 @@ impl Audit {
     /// The verdict, once all live pages have been visited: an error, or what was accepted without a checksum.
     pub(super) fn conclude(&self, pages: &Pages, found: &Found) -> Result<Option<Rescan>> {
         if let Some(first) = self.mismatches.first()
-            && !self.is_other_database(pages, found)?
+            && (self.skipped > 0 || !self.is_other_database(pages, found)?)
             && !Fault::ChecksumsIgnored.is_on()
         {
             return Err(pages.checksum_mismatch(first.page));

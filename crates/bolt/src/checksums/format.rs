@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 
 use disk::{Disk, OpenMode};
 
+use crate::checkpoint::Epoch;
+
 const MAGIC: [u8; 8] = *b"MSTYSUM1";
 const HEADER: usize = 16;
 /// Bytes of a record before its body: length and CRC.
@@ -63,6 +65,7 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
 pub(super) struct Record {
     pub(super) state: StateId,
     pub(super) is_trusted: bool,
+    pub(super) epoch: Option<Epoch>,
     pub(super) runs: Runs,
 }
 
@@ -74,7 +77,8 @@ impl Record {
         buffer.extend_from_slice(&self.state.meta.to_le_bytes());
         buffer.extend_from_slice(&self.state.previous_meta.to_le_bytes());
         buffer.extend_from_slice(&self.state.previous_root.to_le_bytes());
-        buffer.extend_from_slice(&u32::from(self.is_trusted).to_le_bytes());
+        let flags = self.epoch.map_or(0, Epoch::encode) << 1 | u32::from(self.is_trusted);
+        buffer.extend_from_slice(&flags.to_le_bytes());
         buffer.extend_from_slice(&self.runs.0);
         let (frame, body) = buffer[start..].split_at_mut(FRAME);
         let crc = crc32c::crc32c_append(crc, body);
@@ -96,8 +100,9 @@ impl Record {
             previous_meta: u64::from_le_bytes(take(&mut body)?),
             previous_root: u32::from_le_bytes(take(&mut body)?),
         };
-        let is_trusted = u32::from_le_bytes(take(&mut body)?) & 1 == 1;
-        Some(Record { state, is_trusted, runs: Runs(body.to_vec()) })
+        let flags = u32::from_le_bytes(take(&mut body)?);
+        let (is_trusted, epoch) = (flags & 1 == 1, Epoch::decode(flags >> 1));
+        Some(Record { state, is_trusted, epoch, runs: Runs(body.to_vec()) })
     }
 }
 

@@ -22,15 +22,16 @@ use std::sync::Arc;
 
 use disk::{Disk, File};
 
+pub(crate) use audit::Audit;
 pub(crate) use table::Table;
 
 use crate::alloc::Extent;
+use crate::checkpoint::Epoch;
 use crate::db::Db;
 use crate::error::Result;
 use crate::meta::{Found, Meta};
 use crate::new_pages::Built;
 use crate::page::Pages;
-use audit::Audit;
 use format::{Record, Runs, StateId};
 use journal::Journal;
 
@@ -80,6 +81,7 @@ pub(crate) struct Checksums {
     unrecorded: Option<Runs>,
     is_trust_recorded: bool,
     rescan: Option<Rescan>,
+    skipped_pages: u64,
 }
 
 impl Checksums {
@@ -90,8 +92,14 @@ impl Checksums {
         audit: Audit,
         pages: &Pages,
         found: &Found,
+        checkpoint_seed: Option<u64>,
     ) -> Result<Checksums> {
         let rescan = audit.conclude(pages, found)?;
+        if let Some(seed) = checkpoint_seed {
+            audit
+                .table
+                .set_epoch(audit.recorded_epoch().unwrap_or_else(|| Epoch::begin(seed, audit.state.meta)));
+        }
         Ok(Checksums {
             journal: Journal::new(disk.clone(), dir.to_path_buf(), &audit.stored),
             table: audit.table,
@@ -99,6 +107,7 @@ impl Checksums {
             unrecorded: None,
             is_trust_recorded: false,
             rescan,
+            skipped_pages: audit.skipped,
         })
     }
 
@@ -144,6 +153,11 @@ impl Db {
         self.checksums.as_ref()?.rescan
     }
 
+    /// Pages that opening has neither read nor verified, because the index checkpoint covered them.
+    pub fn skipped_pages(&self) -> u64 {
+        self.checksums.as_ref().map_or(0, |checksums| checksums.skipped_pages)
+    }
+
     /// Makes the last commit and its checksums durable. If this is not called after opening, the first commit does
     /// it. An error is one of the database; see [`Db::take_checksum_error`].
     pub fn save_checksums(&mut self) -> Result<()> {
@@ -164,7 +178,8 @@ impl Db {
         if self.options.read_only || self.durable != self.state.meta.txid {
             return;
         }
-        let (state, is_trusted) = (checksums.state, checksums.table.is_trusted());
+        let (state, is_trusted, epoch) =
+            (checksums.state, checksums.table.is_trusted(), checksums.table.epoch());
         let checkpoint = || {
             let mut live: Vec<u32> =
                 (0..self.state.meta.high_water).map(|id| checksums.table.get(id)).collect();
@@ -173,16 +188,17 @@ impl Db {
             }
             let mut runs = Runs::default();
             runs.push(0, live.into_iter());
-            Record { state, is_trusted, runs }
+            Record { state, is_trusted, epoch, runs }
         };
         let runs = checksums.unrecorded.take();
         if !checksums.journal.is_started() {
             checksums.journal.start(&checkpoint());
         } else {
             if runs.is_some() || is_trusted != checksums.is_trust_recorded {
-                checksums
-                    .journal
-                    .record(&Record { state, is_trusted, runs: runs.unwrap_or_default() }, &checkpoint);
+                checksums.journal.record(
+                    &Record { state, is_trusted, epoch, runs: runs.unwrap_or_default() },
+                    &checkpoint,
+                );
             }
             if durability == Durability::Synced {
                 checksums.journal.sync(&checkpoint);

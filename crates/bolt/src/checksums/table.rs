@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use crate::alloc::Extent;
+use crate::checkpoint::Epoch;
 use crate::error::Corruption;
 
 /// The entry of a page without a checksum.
@@ -27,12 +28,15 @@ struct Chunk {
     checksums: [AtomicU32; CHUNK_PAGES],
     /// One bit per page: the leaf or branch that begins there has been verified since it was written.
     verified: [AtomicU64; CHUNK_PAGES / 64],
+    /// One bit per page: it is in use, and was written or read at opening since the last index checkpoint began.
+    changed: [AtomicU64; CHUNK_PAGES / 64],
 }
 
 #[derive(Default)]
 struct Status {
     corruption: OnceLock<Corruption>,
     is_trusted: AtomicBool,
+    epoch: OnceLock<Epoch>,
 }
 
 /// The checksum of each page, by page id. Clones share the entries.
@@ -59,6 +63,7 @@ impl Table {
             Arc::new(Chunk {
                 checksums: [const { AtomicU32::new(NONE) }; CHUNK_PAGES],
                 verified: [const { AtomicU64::new(0) }; CHUNK_PAGES / 64],
+                changed: [const { AtomicU64::new(0) }; CHUNK_PAGES / 64],
             })
         });
         self.chunks = self.chunks.iter().cloned().chain(new.take(missing)).collect();
@@ -75,6 +80,22 @@ impl Table {
         (&chunk.verified[page as usize % CHUNK_PAGES / 64], 1 << (page % 64))
     }
 
+    fn changed_bit(&self, page: u64) -> (&AtomicU64, u64) {
+        let chunk = &self.chunks[page as usize / CHUNK_PAGES];
+        (&chunk.changed[page as usize % CHUNK_PAGES / 64], 1 << (page % 64))
+    }
+
+    /// The checksum of any page id; `None` if it has none.
+    pub(crate) fn recorded(&self, page: u64) -> Option<u32> {
+        let has_entry = page < (self.chunks.len() * CHUNK_PAGES) as u64;
+        has_entry.then(|| self.get(page)).filter(|checksum| *checksum != NONE)
+    }
+
+    /// Stores the checksum of a page that has not been read.
+    pub(super) fn set(&self, page: u64, checksum: u32) {
+        self.entry(page).store(checksum, Relaxed);
+    }
+
     pub(crate) fn get(&self, page: u64) -> u32 {
         self.entry(page).load(Relaxed)
     }
@@ -83,6 +104,8 @@ impl Table {
     pub(crate) fn compute(&self, start: u64, bytes: &[u8], page_size: usize) {
         for (id, page) in (start..).zip(bytes.chunks_exact(page_size)) {
             self.entry(id).store(checksum(page), Relaxed);
+            let (word, bit) = self.changed_bit(id);
+            word.fetch_or(bit, Relaxed);
         }
     }
 
@@ -92,7 +115,33 @@ impl Table {
         word.fetch_and(!bit, Relaxed);
         for page in extent.start..extent.end() {
             self.entry(page).store(NONE, Relaxed);
+            let (word, bit) = self.changed_bit(page);
+            word.fetch_and(!bit, Relaxed);
         }
+    }
+
+    pub(super) fn is_changed(&self, page: u64) -> bool {
+        let (word, bit) = self.changed_bit(page);
+        word.load(Relaxed) & bit != 0
+    }
+
+    /// About how many pages the index checkpoint does not cover. It only decides when the next one is written.
+    pub(crate) fn changed_pages(&self) -> u64 {
+        let words = self.chunks.iter().flat_map(|chunk| &chunk.changed);
+        words.map(|word| u64::from(word.load(Relaxed).count_ones())).sum()
+    }
+
+    pub(crate) fn reset_changed_pages(&self) {
+        self.chunks.iter().flat_map(|chunk| &chunk.changed).for_each(|word| word.store(0, Relaxed));
+    }
+
+    /// `None` if the file was opened without index checkpoints.
+    pub(crate) fn epoch(&self) -> Option<Epoch> {
+        self.status.epoch.get().copied()
+    }
+
+    pub(super) fn set_epoch(&self, epoch: Epoch) {
+        self.status.epoch.set(epoch).expect("the epoch is set once, at opening");
     }
 
     #[inline]

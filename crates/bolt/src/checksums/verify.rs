@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use disk::Advice;
 use planted::Fault;
 
 use super::table::{NONE, Table, checksum};
@@ -19,6 +20,10 @@ type Read<'a> = &'a dyn Fn(&mut [u8], u64) -> disk::Result<()>;
 impl Pages {
     /// Verifies the leaf or branch `id`, which consists of `bytes`.
     pub(crate) fn verify(&self, table: &Table, id: u64, bytes: &[u8]) -> Result<()> {
+        // A leaf that opening has skipped may not be cached, and the mapping would read it one page at a time.
+        if bytes.len() > self.page_size && !table.is_verified(id) && !table.is_changed(id) {
+            self.mapping.advise(self.offset(id), bytes.len() as u64, Advice::WillNeed);
+        }
         for (id, page) in (id..).zip(bytes.chunks_exact(self.page_size)) {
             if checksum(page) != table.get(id) {
                 return Err(self.checksum_mismatch(id));

@@ -13,10 +13,13 @@ use crate::member::lines::data_remedy;
 /// The longest time until corruption that a request has found is logged.
 const POLL: Duration = Duration::from_secs(1);
 
-/// Runs for as long as the process does.
-pub(crate) async fn run(shared: Arc<Shared>, wal_end: LogEnd) {
+/// Runs for as long as the process does. `skipped_pages` are the pages of the database that startup has not verified.
+pub(crate) async fn run(shared: Arc<Shared>, wal_end: LogEnd, skipped_pages: u64) {
     let interval_ns = u64::try_from(shared.config.special.scrub_interval.as_nanos()).unwrap_or(u64::MAX);
     let mut scrubber = Scrubber::new(interval_ns, shared.core.seed, shared.now());
+    if skipped_pages > 0 {
+        scrubber.begin_now(shared.now());
+    }
     loop {
         if let Some(finding) = scrubber.database_finding(shared.published.load().store.view.file()) {
             report(&shared, &finding);

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use etcdserver::bootstrap::{self, StorageOptions};
+use etcdserver::bootstrap;
 use etcdserver::install;
 use etcdserver::member::{Commit, FileState, Input};
 use etcdserver::membership::Cluster;
@@ -199,7 +199,7 @@ impl Committer {
         let shared = self.shared.clone();
         let replaced = "the database was replaced by a snapshot from the leader";
         self.end_defragmentation(Err(DefragError::Interrupted(replaced.into())));
-        let options = StorageOptions::default().db;
+        let options = checksums::database_options(&shared.core);
         let mut is_told = false;
         let wait = || {
             if !std::mem::replace(&mut is_told, true) {

@@ -245,6 +245,7 @@ pub(crate) async fn poll_peers(shared: &Shared) -> BTreeMap<u64, Health> {
 /// Replaces the process by a new one with the same arguments and process id. Returns only if a signal has asked this
 /// process to stop.
 pub(crate) fn restart(shared: &Shared, finding: &str) {
+    remove_checkpoint(shared);
     if shared.repairs.is_signalled.load(Ordering::Acquire) {
         return;
     }
@@ -269,5 +270,17 @@ pub(crate) fn restart_or_exit(shared: &Shared, message: &str, fields: &[Field<'_
         shared.repairs.record(Step::Quarantined, &[]);
         restart(shared, &finding);
     }
+    if finding(shared).is_some() {
+        remove_checkpoint(shared);
+    }
     shared.logger.fatal(message, fields)
+}
+
+/// Makes the next start verify every page, so that it finds the corruption again instead of skipping it.
+fn remove_checkpoint(shared: &Shared) {
+    if let Err(error) = bolt::checkpoint::remove(&*shared.disk, &shared.core.derived_dir()) {
+        shared
+            .logger
+            .warn("failed to remove the key index checkpoint", &[("error", error.to_string().into())]);
+    }
 }
