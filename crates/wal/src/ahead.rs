@@ -5,6 +5,9 @@
 //! ahead of the log: in a window of the current segment, and at the beginning of the next one, whose room is
 //! reserved in full. If no thread runs the job, the log still works, only more slowly.
 //!
+//! While the log is written in large runs, no zeros are written. They would double what the disk has to write, and the
+//! journal is then a small part of a sync.
+//!
 //! # Invariants
 //!
 //! 1. In the current segment the job writes only at or after `zeroed_to`, and only under the lock. The log
@@ -47,6 +50,9 @@ const RUNS_BEFORE_ALARM: u64 = 4;
 /// Zeros written by one step.
 const STEP: u64 = 256 << 10;
 
+/// No zeros are written while the runs are larger than this on average.
+const LARGE_RUN: u64 = 256 << 10;
+
 /// The state that the log and its job share.
 #[derive(Debug)]
 pub(crate) struct Ahead {
@@ -59,6 +65,8 @@ pub(crate) struct Ahead {
     asked_at: AtomicU64,
     /// The most bytes written to the current segment between two such questions.
     largest_run: AtomicU64,
+    /// A moving average of those bytes.
+    average_run: AtomicU64,
     failed: AtomicBool,
     job_is_out: AtomicBool,
     state: Mutex<State>,
@@ -119,6 +127,7 @@ impl Ahead {
             zeroed_to: AtomicU64::new(tail.offset),
             asked_at: AtomicU64::new(tail.offset),
             largest_run: AtomicU64::new(0),
+            average_run: AtomicU64::new(0),
             failed: AtomicBool::new(false),
             job_is_out: AtomicBool::new(false),
             state: Mutex::new(state),
@@ -177,21 +186,29 @@ impl Ahead {
         Ok(Prepared { file, path, again, zeroed_to: 0 })
     }
 
+    fn wants_zeros(&self) -> bool {
+        self.average_run.load(Ordering::Relaxed) <= LARGE_RUN
+    }
+
     /// A job, if there is work and no other job exists. The log asks after every run of writes that share a
     /// sync.
     pub(crate) fn job(self: &Arc<Ahead>) -> Option<PrepareJob> {
         let offset = self.offset.load(Ordering::Acquire);
         let run = offset.saturating_sub(self.asked_at.swap(offset, Ordering::AcqRel));
         self.largest_run.fetch_max(run, Ordering::AcqRel);
+        // One very large run does not count for much.
+        let average = (self.average_run.load(Ordering::Relaxed) * 15 + run.min(4 * LARGE_RUN)) / 16;
+        self.average_run.store(average, Ordering::Relaxed);
         if self.has_failed() || self.job_is_out.load(Ordering::Acquire) {
             return None;
         }
         let state = self.state.lock();
-        let is_low = self.zeroed_to.load(Ordering::Acquire)
-            < state.limit.min(self.offset.load(Ordering::Acquire) + WINDOW_LOW);
+        let is_low = self.wants_zeros()
+            && self.zeroed_to.load(Ordering::Acquire)
+                < state.limit.min(self.offset.load(Ordering::Acquire) + WINDOW_LOW);
         let first_window = WINDOW.min(self.segment_bytes);
         let wants_next = match &state.next {
-            Some(next) => next.zeroed_to < first_window,
+            Some(next) => self.wants_zeros() && next.zeroed_to < first_window,
             None => self.offset.load(Ordering::Acquire) >= state.retry_at,
         };
         if !is_low && !wants_next {
@@ -317,7 +334,7 @@ impl PrepareJob {
         let mut state = ahead.state.lock();
         let at = ahead.zeroed_to.load(Ordering::Acquire);
         let end = state.limit.min(ahead.offset.load(Ordering::Acquire) + WINDOW);
-        if at < end {
+        if at < end && ahead.wants_zeros() {
             let len = STEP.min(end - at);
             let written = state.tail.write_all_at(&self.zeros[..len as usize], at);
             ahead.zeroed_to.store(at + len, Ordering::Release);
@@ -335,7 +352,10 @@ impl PrepareJob {
             }
         }
         let end = WINDOW.min(ahead.segment_bytes);
-        let Some(next) = state.next.as_mut().filter(|next| next.zeroed_to < end) else { return Ok(None) };
+        let Some(next) = state.next.as_mut().filter(|next| next.zeroed_to < end && ahead.wants_zeros())
+        else {
+            return Ok(None);
+        };
         let (at, len) = (next.zeroed_to, STEP.min(end - next.zeroed_to));
         let written = next.again.write_all_at(&self.zeros[..len as usize], at);
         next.zeroed_to += len;

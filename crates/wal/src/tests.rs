@@ -381,6 +381,23 @@ fn a_missing_segment_is_named() {
 }
 
 #[test]
+fn no_zeros_are_written_ahead_of_large_runs() {
+    let disk = MemDisk::new();
+    let options = Options { segment_bytes: 40 << 20, sync: true };
+    let mut wal = Wal::create_with(&handle(&disk), dir(), METADATA, options).unwrap();
+    wal.prepare_next().unwrap().run().unwrap();
+    for index in 1..=12 {
+        fill(&mut wal, index, index, 1 << 20);
+        assert!(wal.prepare_next().is_none(), "run {index}");
+    }
+    let has_job = |index| {
+        fill(&mut wal, index, index, 100);
+        wal.prepare_next().is_some()
+    };
+    assert!((13..40).any(has_job), "small runs need the zeros again");
+}
+
+#[test]
 fn the_job_writes_zeros_ahead_of_the_log() {
     let disk = MemDisk::new();
     let options = Options { segment_bytes: 40 << 20, sync: true };
