@@ -1,5 +1,6 @@
 //! Finds out whether the process of a peer has ended. Then all its streams are closed, and all its addresses
-//! refuse connections.
+//! refuse connections. A TCP relay in front of it, such as a sidecar or a load balancer, accepts a connection and closes
+//! it again, which counts as a refusal. A member keeps a new connection open until its first request.
 //!
 //! Timeouts and TLS errors say nothing, because the process may still be alive.
 
@@ -7,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::client::tcp::ConnectError;
+use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, timeout};
 
 use super::peer::Peer;
@@ -25,6 +27,8 @@ enum Found {
     Nobody,
     /// Somebody listens, or it cannot be checked.
     Somebody,
+    /// The connection has failed for another reason, such as a reset.
+    Unknown,
     /// No answer in time: a firewall, or a machine that is gone.
     Silence,
 }
@@ -39,8 +43,8 @@ pub(super) async fn look(inner: Arc<Inner>, peer: Arc<Peer>) {
         if peer.is_cut_off() {
             match ask(&peer).await {
                 Found::Nobody if peer.is_cut_off() => return inner.gone(peer.id),
-                Found::Silence => return,
-                Found::Nobody | Found::Somebody => {}
+                Found::Silence | Found::Somebody => return,
+                Found::Nobody | Found::Unknown => {}
             }
         }
         tokio::time::sleep(LOOK_EACH).await;
@@ -55,8 +59,12 @@ async fn ask(peer: &Peer) -> Found {
         let until = Instant::now() + 2 * ANSWER_WAIT;
         match timeout(ANSWER_WAIT, ::client::tcp::connect(&host, until, None)).await {
             Ok(Err(ConnectError::Refused(_))) => {}
-            // A listener that is being closed may still accept a connection, or reset it.
-            Ok(_) => return Found::Somebody,
+            // A listener that is being closed may also accept a connection, and then resets it.
+            Ok(Ok(mut stream)) => match timeout(ANSWER_WAIT, stream.read(&mut [0])).await {
+                Ok(Ok(0) | Err(_)) => {}
+                Ok(Ok(_)) | Err(_) => return Found::Somebody,
+            },
+            Ok(Err(_)) => return Found::Unknown,
             Err(_) => return Found::Silence,
         }
     }
@@ -79,5 +87,15 @@ mod tests {
         assert!(matches!(ask(&peer).await, Found::Somebody));
         drop(listener);
         assert!(matches!(ask(&peer).await, Found::Nobody));
+    }
+
+    /// Behind a relay, the end of the leader's process was noticed only after the election timeout.
+    #[tokio::test]
+    async fn a_process_has_ended_when_its_relay_closes_connections() {
+        let relay = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", relay.local_addr().unwrap());
+        let peer = Peer::new(2, &[url], false, metrics::Peers::default().of(2));
+        let (found, ()) = tokio::join!(ask(&peer), async { drop(relay.accept().await.unwrap()) });
+        assert!(matches!(found, Found::Nobody));
     }
 }
