@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use crate::directory::{Directory, Target};
 use crate::error::{Error, Result};
 use crate::meta::{META_PAGE_USED, Meta};
-use crate::page::Pages;
+use crate::page::{HEADER, Header, Pages};
 use crate::read::Bucket;
 
 /// Sizes of a database file, in bytes.
@@ -235,6 +235,32 @@ impl View {
             state.pages.mapping.prefetch(state.pages.offset(target.page), BEGINNING);
         }
         Near(guess)
+    }
+
+    /// Whether the leaf that probably holds `key` can be read without waiting for the device. With `loads`, the kernel is
+    /// told to read what is missing in one request, instead of one for each page that a reader touches.
+    pub fn is_cached(&self, key: &[u8], loads: bool) -> bool {
+        /// Pages of a usual leaf. Its length is known only from its first page.
+        const LEAF_PAGES: usize = 4;
+        let State { pages, directory, .. } = self.state();
+        let Some(target) = directory.guess(key) else { return true };
+        let offset = pages.offset(target.page);
+        let has = |len: usize, wanted: usize| {
+            let is_cached = pages.mapping.is_cached(offset, len);
+            if loads && !is_cached {
+                pages.mapping.advise(offset, wanted as u64, disk::Advice::WillNeed);
+            }
+            is_cached
+        };
+        let has_header = has(HEADER, LEAF_PAGES * pages.page_size);
+        if !has_header && !loads {
+            return false;
+        }
+        let header =
+            Header::decode(pages.mapping.bytes(offset, HEADER).first_chunk().expect("asked for a header"));
+        let len =
+            (u64::from(header.overflow) + 1).min(pages.high_water - target.page) as usize * pages.page_size;
+        (len == pages.page_size || has(len, len)) && has_header
     }
 
     /// Length of the file that [`View::read_chunk`] describes.

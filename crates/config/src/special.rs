@@ -20,6 +20,8 @@ pub struct Special {
     pub corrupt_check: Duration,
     pub compact_hash_check: Duration,
     pub database_checksums: bool,
+    /// Larger values than this type holds count as its largest.
+    pub leader_priority: u32,
     /// Zero turns the scrubber off.
     pub scrub_interval: Duration,
     /// The database is defragmented at start if that frees at least this many bytes; 0 for never.
@@ -41,6 +43,7 @@ impl Special {
             corrupt_check: raw.duration("corrupt-check-time"),
             compact_hash_check: raw.duration("compact-hash-check-time"),
             database_checksums: raw.is_on("database-checksums"),
+            leader_priority: u32::try_from(raw.uint("leader-priority")).unwrap_or(u32::MAX),
             scrub_interval: raw.duration("scrub-interval"),
             bootstrap_defrag_bytes: raw.uint("bootstrap-defrag-threshold-megabytes").saturating_mul(1 << 20),
         }

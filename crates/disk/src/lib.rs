@@ -238,6 +238,10 @@ pub trait Mapping: Send + Sync + fmt::Debug {
     /// Prefetches the bytes of a range into the processor's cache, without waiting for them. Only a hint, so
     /// any range is allowed.
     fn prefetch(&self, _offset: u64, _len: usize) {}
+    /// Whether a range can be read without waiting for the device. Only a hint, so any range is allowed.
+    fn is_cached(&self, _offset: u64, _len: usize) -> bool {
+        true
+    }
 }
 
 #[cfg(test)]

@@ -104,6 +104,19 @@ impl Mapping for FileMapping {
         };
     }
 
+    fn is_cached(&self, offset: u64, len: usize) -> bool {
+        let (page, mut states) = (page_size(), [0_u8; 64]);
+        let first = usize::try_from(offset).unwrap_or(usize::MAX);
+        let end = first.saturating_add(len).min(self.reserve);
+        (first / page * page..end).step_by(page * states.len()).all(|start| {
+            let len = (end - start).min(page * states.len());
+            // SAFETY: the range is ours and page-aligned at its start, and `states` has a byte for each of its pages.
+            let failed =
+                unsafe { libc::mincore(self.address.as_ptr().add(start).cast(), len, states.as_mut_ptr()) };
+            failed != 0 || states[..len.div_ceil(page)].iter().all(|state| state & 1 == 1)
+        })
+    }
+
     #[inline]
     fn prefetch(&self, offset: u64, len: usize) {
         const LINE: usize = 64;

@@ -118,7 +118,8 @@ impl Default for StorageOptions {
     }
 }
 
-pub(crate) const DIR_MODE: u32 = 0o700;
+/// Permissions of the directories that a member creates.
+pub const DIR_MODE: u32 = 0o700;
 
 /// Starts a member from its directory, new or not.
 pub fn bootstrap(
@@ -420,7 +421,7 @@ fn finish_founding(
     let is_blank = state.term() == 0 && state.commit() == 0 && restored.consistent_index == 0;
     let is_left_so = planted::Fault::FoundingInPart.is_on() && !replay.entries.is_empty();
     // A member that autopilot added keeps the flags of a first start, but gets all its entries from the leader.
-    let has_joined = crate::autopilot::id::is_autopilot(metadata.node_id());
+    let has_joined = crate::membership::join_id::is_autopilot(metadata.node_id());
     if !is_blank || !config.new_cluster || has_joined || is_left_so {
         return Ok(());
     }

@@ -42,6 +42,8 @@ pub struct Config {
     pub election_ms: u64,
     /// Whether a member first asks the others, in a pre-vote, whether it could win an election.
     pub pre_vote: bool,
+    /// How much this member is preferred as the leader.
+    pub leader_priority: LeaderPriority,
     /// Entries between two snapshots on disk.
     pub snapshot_count: u64,
     /// Entries kept for followers that lag.
@@ -74,6 +76,28 @@ pub struct Config {
     pub seed: u64,
 }
 
+/// The value of `--leader-priority`. Among healthy members, one with the highest priority leads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LeaderPriority(pub u32);
+
+impl LeaderPriority {
+    pub(crate) fn is_low(self) -> bool {
+        self < LeaderPriority::default()
+    }
+}
+
+impl Default for LeaderPriority {
+    fn default() -> LeaderPriority {
+        LeaderPriority(50)
+    }
+}
+
+impl From<LeaderPriority> for u32 {
+    fn from(priority: LeaderPriority) -> u32 {
+        priority.0
+    }
+}
+
 impl Default for Config {
     fn default() -> Config {
         Config {
@@ -92,6 +116,7 @@ impl Default for Config {
             heartbeat_ms: 100,
             election_ms: 1_000,
             pre_vote: true,
+            leader_priority: LeaderPriority::default(),
             snapshot_count: limits::SNAPSHOT_COUNT_DEFAULT,
             catch_up_entries: limits::CATCH_UP_ENTRIES_DEFAULT,
             max_request_bytes: limits::REQUEST_BYTES_DEFAULT,

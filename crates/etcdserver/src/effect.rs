@@ -204,8 +204,8 @@ pub enum RaftEffect {
     Send(Vec<raftpb::Message>),
     /// Write to the log, and report with [`RaftInput::Persisted`].
     Append(Append),
-    /// Apply committed entries. They are already durable on this member, so this effect and an [`Append`]
-    /// beside it can be carried out in either order.
+    /// Apply committed entries. They need not be durable on this member yet, so the database file must not pass
+    /// [`Node::durable`](crate::raft::Node::durable).
     Apply(Committed),
     /// These reads may be answered once the applied index has reached `index`.
     ReadReady {
@@ -255,6 +255,24 @@ pub enum RaftEffect {
     },
     /// Name and client URLs of this member have been applied: it may call itself ready.
     Published,
+    /// This leader has decided to hand over.
+    Transferring {
+        /// The successor.
+        to: u64,
+        /// Why.
+        reason: TransferReason,
+    },
+}
+
+/// Why a leader hands over by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TransferReason {
+    /// A write to its WAL does not finish.
+    Stall,
+    /// The successor has a higher priority.
+    Priority,
+    /// The successor is much closer to a quorum.
+    Distance,
 }
 
 /// What can go wrong with a round of read index.

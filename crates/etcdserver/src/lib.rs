@@ -11,15 +11,14 @@
 //! `raft/` (the raft lane, the only place that uses the raft crate), `membership/` (members, versions,
 //! downgrade), `bootstrap.rs`, `snapshot.rs` and `install.rs` (from a directory to lanes and back), `member/`
 //! (joins the lanes), `version.rs`; `apply/` (what a committed entry does), `lease.rs`, `auth/`, `side.rs`,
-//! `read.rs` (what a network thread reads); `space/` (staying below the quota), `autopilot/` (membership without an
-//! operator).
+//! `read.rs` (what a network thread reads), `fair.rs` (queues that clients share); `space/` (staying below the quota).
 
 pub mod apply;
 pub mod auth;
-pub mod autopilot;
 pub mod bootstrap;
 pub mod config;
 pub mod effect;
+pub mod fair;
 pub mod install;
 pub mod lease;
 pub mod limits;

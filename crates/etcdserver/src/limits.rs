@@ -17,6 +17,13 @@ pub const WAITING_MAX: usize = 1 << 16;
 /// Bytes of the entries of waiting requests, and of those that followers forwarded and the next leader is to
 /// have; beyond it "too many requests".
 pub const WAITING_BYTES_MAX: u64 = 256 << 20;
+/// Cost of the client requests that a member admits to raft at a time: a few milliseconds of work. Further ones wait
+/// for their turn.
+pub const PROPOSAL_WINDOW_BYTES: u64 = 2 << 20;
+/// What a request costs besides its bytes.
+pub const PROPOSAL_OVERHEAD_BYTES: u32 = 2 << 10;
+/// Cost of the requests that one connection gets admitted before it is the next one's turn.
+pub const PROPOSAL_QUANTUM_BYTES: u32 = 32 << 10;
 /// Membership changes that may wait. Beyond it those that have waited longer than other requests may are
 /// answered with a time-out, and if there are none, "too many requests".
 pub const CONF_QUEUE_MAX: usize = 64;
@@ -62,9 +69,9 @@ pub const CATCH_UP_ENTRIES_DEFAULT: u64 = 5_000;
 pub const READ_RETRY_NS: u64 = 500 * MILLISECOND;
 /// Time between two searches for expired leases and due checkpoints.
 pub const LEASE_SWEEP_NS: u64 = 500 * MILLISECOND;
-/// Revokes of expired leases that may be proposed per second.
+/// Revokes of expired leases that may be proposed per second while upstream members may be present.
 pub const LEASE_REVOKES_PER_SECOND: u64 = 1_000;
-/// Revokes of expired leases per sweep.
+/// Revokes of expired leases in one batch.
 pub const LEASE_REVOKES_PER_SWEEP: usize = 500;
 /// Most leases that a new leader lets expire within one second.
 pub const LEASE_SPREAD_PER_SECOND: usize = 750;
@@ -84,6 +91,15 @@ pub const LATE_TICKS: u64 = 3;
 /// When a write to the log takes longer than this many election timeouts, the leader hands leadership to
 /// another member.
 pub const STALL_ELECTIONS: u64 = 2;
+/// A round trip to a quorum that takes longer is a reason to look for a closer leader.
+pub const FAR_RTT_NS: u64 = 10 * MILLISECOND;
+/// For how many election timeouts another member must be the better leader before leadership moves to it.
+pub const TRANSFER_STEADY_ELECTIONS: u64 = 2;
+/// For how many election timeouts after a transfer neither priority nor distance causes another one.
+pub const TRANSFER_HOLD_ELECTIONS: u64 = 600;
+/// Work that a read may do on a thread that others wait for, in the units of [`mvcc::Budget`]: a fraction of a
+/// millisecond. A read that needs more is done by a worker.
+pub const INLINE_READ_WORK: u64 = 16 << 10;
 /// Log lines of the raft library that are kept until the process takes them. Beyond it the oldest are
 /// dropped.
 pub const RAFT_LINES_MAX: usize = 1_024;
@@ -116,6 +132,8 @@ pub struct Buffers {
     pub log_hard: u64,
     /// Instead of [`APPLY_CREDIT_BYTES`].
     pub apply_credit: u64,
+    /// Instead of [`INLINE_READ_WORK`], for the ranges of a transaction that writes.
+    pub apply_read_work: u64,
 }
 
 impl Default for Buffers {
@@ -126,6 +144,7 @@ impl Default for Buffers {
             log: LOG_BYTES_MAX,
             log_hard: LOG_BYTES_HARD_MAX,
             apply_credit: APPLY_CREDIT_BYTES,
+            apply_read_work: INLINE_READ_WORK,
         }
     }
 }
@@ -143,6 +162,7 @@ impl Buffers {
             log: part(16, full.log),
             log_hard: part(4, full.log_hard).max(2 * few).min(full.log_hard),
             apply_credit: part(16, full.apply_credit),
+            ..full
         }
     }
 }

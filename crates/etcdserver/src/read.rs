@@ -13,7 +13,7 @@ use api::etcdserverpb::{LeaseRevokeRequest, Member};
 use api::version::{Minor, Version};
 use api::wire;
 use bytes::Bytes;
-use mvcc::{KeyValue, RangeQuery, SortTarget, View};
+use mvcc::{Budget, KeyValue, RangeQuery, SortTarget, View};
 
 use crate::apply::alarm::{Alarms, CORRUPT, NOSPACE};
 use crate::apply::cluster::shown_members;
@@ -78,7 +78,7 @@ pub struct Served {
     pub more: bool,
 }
 
-fn status(failure: Failure) -> Status {
+pub(crate) fn status(failure: Failure) -> Status {
     match failure {
         Failure::Refused(error) => error.into(),
         Failure::Fatal(error) => Status::unknown(error.to_string()),
@@ -103,15 +103,17 @@ pub fn range(
     out: &mut Vec<u8>,
 ) -> Result<Served, Status> {
     let start = out.len();
-    range_in_pieces(published, caller, request, out, &mut |_| ()).inspect_err(|_| out.truncate(start))
+    range_in_pieces(published, caller, request, &Budget::unlimited(), out, &mut |_| ())
+        .inspect_err(|_| out.truncate(start))
 }
 
 /// Like [`range`], for answers of any length: after each key, `take` may remove from `out` what is there so
-/// far. After an error, discard what it has removed.
+/// far. After an error, discard what it has removed. The budget tells whether it has caused the error.
 pub fn range_in_pieces(
     published: &Published,
     caller: Caller<'_>,
     request: &Range<'_>,
+    budget: &Budget,
     out: &mut Vec<u8>,
     take: &mut dyn FnMut(&mut Vec<u8>),
 ) -> Result<Served, Status> {
@@ -119,7 +121,7 @@ pub fn range_in_pieces(
     check_not_stale(published, caller)?;
     put_header(out, &published.ids, published.view.revision());
     let query = query(Shared::Copied, request, published.keys_only_lease);
-    range_pieces(&Reader::View(&published.view), &query, out, take).map_err(status)
+    range_pieces(&Reader::View(&published.view), &query, budget, out, take).map_err(status)
 }
 
 /// Serves a validated read-only transaction: appends a whole `TxnResponse` to `out`, and returns the number
@@ -128,6 +130,17 @@ pub fn txn(
     published: &Published,
     caller: Caller<'_>,
     request: &Txn<'_>,
+    out: &mut Vec<u8>,
+) -> Result<u64, Status> {
+    txn_within(published, caller, request, &Budget::unlimited(), out)
+}
+
+/// Like [`txn`], but fails if the budget does not suffice.
+pub fn txn_within(
+    published: &Published,
+    caller: Caller<'_>,
+    request: &Txn<'_>,
+    budget: &Budget,
     out: &mut Vec<u8>,
 ) -> Result<u64, Status> {
     assert!(request.is_read_only(), "a transaction that writes goes through the log");
@@ -139,6 +152,8 @@ pub fn txn(
         keys_only_lease: published.keys_only_lease,
         ranges: Cell::new(0),
         pulse: &mut || (),
+        budget,
+        deferred: Vec::new(),
     };
     let mut responses = Vec::new();
     let done = run.run(request, &published.leases, Some(&mut responses)).map_err(status)?;
@@ -233,6 +248,8 @@ pub fn try_txn(published: &Published, caller: Caller<'_>, request: &Txn<'_>) -> 
         keys_only_lease: published.keys_only_lease,
         ranges: Cell::new(0),
         pulse: &mut || (),
+        budget: &Budget::unlimited(),
+        deferred: Vec::new(),
     };
     run.try_out(request, &published.leases).map_err(status)
 }

@@ -3,7 +3,7 @@
 use crate::Revision;
 use std::fmt;
 
-/// Why the store could not answer. The first two errors are etcd's own and reach clients; the others mean
+/// Why the store could not answer. The first two errors are etcd's own and reach clients; the last two mean
 /// that something is wrong with the database file.
 #[derive(Debug)]
 pub enum Error {
@@ -11,6 +11,8 @@ pub enum Error {
     Compacted,
     /// The revision asked for has not happened yet.
     FutureRevision,
+    /// The read was stopped by its [`Budget`](crate::Budget), which knows why.
+    Interrupted,
     /// The database file could not be read.
     File(bolt::Error),
     /// The file is readable, but what it holds cannot be a store.
@@ -29,6 +31,7 @@ impl fmt::Display for Error {
         match self {
             Error::Compacted => f.write_str("mvcc: required revision has been compacted"),
             Error::FutureRevision => f.write_str("mvcc: required revision is a future revision"),
+            Error::Interrupted => f.write_str("the read was interrupted"),
             Error::File(error) => error.fmt(f),
             Error::Corrupt(what) => {
                 write!(f, "the database does not hold a valid store: {what}")

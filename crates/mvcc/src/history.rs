@@ -68,6 +68,38 @@ pub(crate) fn read(
     }
 }
 
+/// The events of one key, given its changes as the key index has them. `None` if they are more than `budget` bytes.
+pub(crate) fn of_key(
+    records: Records<'_>,
+    key: &[u8],
+    changes: &[(Revision, bool)],
+    budget: usize,
+    arena: &mut Arena,
+) -> Result<Option<Vec<EventBatch>>> {
+    let (mut batches, mut bytes) = (Vec::with_capacity(changes.len()), 0);
+    for &(revision, is_deletion) in changes {
+        let event = if is_deletion {
+            Event::delete(arena, key, revision.main).0
+        } else {
+            let record = records.must_get(revision)?;
+            Event::stored_put(arena, record, &decode(record, revision)?)
+        };
+        bytes += cost(event.encoded.len());
+        if bytes > budget {
+            return Ok(None);
+        }
+        append(&mut batches, revision.main, event);
+    }
+    Ok(Some(batches))
+}
+
+fn append(batches: &mut Vec<EventBatch>, revision: i64, event: Event) {
+    match batches.last_mut() {
+        Some(batch) if batch.revision == revision => batch.events.push(event),
+        _ => batches.push(EventBatch { revision, events: vec![event] }),
+    }
+}
+
 struct Reader {
     arena: Arena,
     batches: Vec<EventBatch>,
@@ -94,10 +126,7 @@ impl Reader {
             Event::stored_put(&mut self.arena, value, &decode(value, revision)?)
         };
         self.bytes += cost(event.encoded.len());
-        match self.batches.last_mut() {
-            Some(batch) if batch.revision == revision.main => batch.events.push(event),
-            _ => self.batches.push(EventBatch { revision: revision.main, events: vec![event] }),
-        }
+        append(&mut self.batches, revision.main, event);
         Ok(())
     }
 }

@@ -12,6 +12,7 @@
 //! `event.rs` and `history.rs` (what watchers see), `watch/` (the hub), `compaction.rs`, `hash.rs`, `restore.rs`,
 //! `reclaimable.rs` (what a compaction would free).
 
+mod budget;
 mod compaction;
 mod error;
 pub mod event;
@@ -36,6 +37,7 @@ mod write_txn;
 #[cfg(test)]
 mod tests;
 
+pub use budget::{Budget, DiskAccess, Interruption};
 pub use compaction::CompactionProgress;
 pub use error::{Error, Result};
 pub use event::{Event, EventBatch, EventKind};

@@ -10,12 +10,12 @@
 //! In the plain case (key order) the results are streamed: records are fetched a dozen keys behind the scan
 //! of the index, so that their pages are loaded while the scan goes on.
 
-use crate::Revision;
 use crate::error::{Error, Result};
 use crate::gosort;
-use crate::key_index::{IndexView, KeyIndex, KeyState, RangeEnd};
+use crate::key_index::{KeyState, RangeEnd, Reading};
 use crate::kv::KeyValue;
 use crate::records::Records;
+use crate::{Budget, DiskAccess, Interruption, Revision};
 use bolt::Near;
 use bytes::Bytes;
 use std::cmp::Ordering;
@@ -155,38 +155,19 @@ enum Shown {
     WithoutValue,
 }
 
-/// The index of a view, or the writer's own during a transaction.
-#[derive(Clone, Copy)]
-pub(crate) enum Index<'a> {
-    View(&'a IndexView),
-    Writer(&'a KeyIndex),
-}
-
-impl Index<'_> {
-    fn range(
-        self,
-        key: &[u8],
-        end: &RangeEnd,
-        at: i64,
-        visit: &mut dyn FnMut(&[u8], KeyState) -> bool,
-    ) -> bool {
-        match self {
-            Index::View(index) => index.range(key, end, at, visit),
-            Index::Writer(index) => index.range(key, end, at, visit),
-        }
-    }
-
-    fn count(self, key: &[u8], end: &RangeEnd, at: i64) -> usize {
-        match self {
-            Index::View(index) => index.count(key, end, at),
-            Index::Writer(index) => index.count(key, end, at),
-        }
-    }
-}
+/// What a record costs besides its key, in the units of [`Budget`], and how many of its bytes cost one more.
+const RECORD_WORK: u64 = 4;
+const BYTES_PER_WORK: u64 = 128;
+/// What sorting costs for each key.
+const SORT_WORK: u64 = 8;
+/// After so many keys, a range estimates whether its budget suffices for the rest.
+const FORECAST_KEYS: usize = 256;
 
 /// What a range reads.
 pub(crate) struct Source<'a> {
-    pub(crate) index: Index<'a>,
+    /// The index of a view, or the writer's own during a transaction. It spends `budget`.
+    pub(crate) index: Reading<'a>,
+    pub(crate) budget: &'a Budget,
     pub(crate) records: Records<'a>,
     pub(crate) current: i64,
     pub(crate) compact: i64,
@@ -205,7 +186,17 @@ impl<'a> Source<'a> {
         } else {
             self.sort(query, at, visit)?
         };
+        self.budget.check()?;
         Ok(RangeSummary { count: count as i64, more, revision: self.current })
+    }
+
+    /// Whether the budget suffices for up to `keys` keys of the interval, if all are like the first ones. Those have cost
+    /// what was spent since `began`.
+    #[cold]
+    fn may_finish(&self, query: &RangeQuery, keys: usize, began: u64) -> bool {
+        let keys = keys.min(self.index.count(&query.key, &query.end, self.current));
+        let further = (keys.saturating_sub(FORECAST_KEYS) / FORECAST_KEYS) as u64;
+        self.budget.allows((self.budget.spent() - began).saturating_mul(further))
     }
 
     fn revision_to_read(&self, asked: i64) -> Result<i64> {
@@ -222,12 +213,16 @@ impl<'a> Source<'a> {
     /// Key order: results are passed on at once, except for the few records that are being prefetched.
     fn stream(&self, query: &RangeQuery, at: i64, visit: &mut Visit<'_>) -> Result<(usize, bool)> {
         let limit = query.limit();
-        let filtered = query.is_filtered();
-        let mut out = Output::new(self.records, query.shown(), visit);
+        let (filtered, began) = (query.is_filtered(), self.budget.spent());
+        let mut out = Output::new(self, query.shown(), visit);
         out.ahead = query.end != RangeEnd::Single;
         let (mut walked, mut sent, mut more) = (0, 0, false);
         let complete = self.index.range(&query.key, &query.end, at, &mut |key, state| {
             walked += 1;
+            // With a filter and a limit, the end may come at any key.
+            if walked == FORECAST_KEYS && !self.may_finish(query, limit, began) {
+                return false;
+            }
             if filtered && !query.passes(&state) {
                 return true;
             }
@@ -238,6 +233,7 @@ impl<'a> Source<'a> {
             sent += 1;
             out.send(key, state)
         });
+        self.budget.check()?;
         out.finish()?;
         let is_known = complete || query.uncounted;
         let count = if is_known { walked } else { self.index.count(&query.key, &query.end, at) };
@@ -251,24 +247,30 @@ impl<'a> Source<'a> {
             SortOrder::None if !query.is_filtered() => limit.saturating_add(1),
             _ => usize::MAX,
         };
-        let mut found = Found::default();
+        let (mut found, began) = (Found::default(), self.budget.spent());
         let (mut walked, mut fetched) = (0, 0);
         let complete = self.index.range(&query.key, &query.end, at, &mut |key, state| {
             if fetched == fetch {
                 return false;
             }
             walked += 1;
+            if walked == FORECAST_KEYS && !self.may_finish(query, fetch, began) {
+                return false;
+            }
             if query.passes(&state) {
                 fetched += 1;
                 found.push(key, state, shown);
             }
             true
         });
+        self.budget.check()?;
         let is_known = complete || query.uncounted;
         let count = if is_known { walked } else { self.index.count(&query.key, &query.end, at) };
+        self.budget.spend(found.items.len() as u64 * SORT_WORK);
+        self.budget.check()?;
         self.order(query, &mut found)?;
         let more = found.items.len() > limit;
-        let mut out = Output::new(self.records, shown, visit);
+        let mut out = Output::new(self, shown, visit);
         for item in found.items.iter().take(limit) {
             if !out.send(&found.keys[item.key.0..item.key.1], item.state) {
                 break;
@@ -276,6 +278,22 @@ impl<'a> Source<'a> {
         }
         out.finish()?;
         Ok((count, more))
+    }
+
+    /// Reads a record, as far as the budget allows.
+    #[inline]
+    fn record(&self, revision: Revision, near: Option<Near>) -> Result<&'a [u8]> {
+        let disk = self.budget.disk;
+        if disk != DiskAccess::Unchecked
+            && !self.records.is_cached(revision, disk == DiskAccess::Wait)
+            && disk == DiskAccess::Avoid
+        {
+            self.budget.interrupt(Interruption::Uncached);
+            return Err(Error::Interrupted);
+        }
+        let record = self.records.must_get_near(revision, near)?;
+        let may_go_on = self.budget.spend(RECORD_WORK + record.len() as u64 / BYTES_PER_WORK);
+        if may_go_on { Ok(record) } else { Err(Error::Interrupted) }
     }
 
     fn order(&self, query: &RangeQuery, found: &mut Found) -> Result<()> {
@@ -295,7 +313,7 @@ impl<'a> Source<'a> {
             SortTarget::Value => {
                 let mut values = Vec::with_capacity(items.len());
                 for (at, item) in items.iter().enumerate() {
-                    let record = self.records.must_get(item.state.modified)?;
+                    let record = self.record(item.state.modified, None)?;
                     values.push((decode(record, item.state.modified)?.value, at));
                 }
                 gosort::sort(&mut values, |a, b| a.0.cmp(b.0) == comes_first);
@@ -335,7 +353,7 @@ const IN_FLIGHT: usize = 12;
 
 /// Turns revisions into results, in order.
 struct Output<'a, 'v> {
-    records: Records<'a>,
+    source: &'v Source<'a>,
     shown: Shown,
     /// Whether prefetching records is of any use.
     ahead: bool,
@@ -348,9 +366,9 @@ struct Output<'a, 'v> {
 }
 
 impl<'a, 'v> Output<'a, 'v> {
-    fn new(records: Records<'a>, shown: Shown, visit: &'v mut (dyn FnMut(&[u8]) + '_)) -> Output<'a, 'v> {
+    fn new(source: &'v Source<'a>, shown: Shown, visit: &'v mut (dyn FnMut(&[u8]) + '_)) -> Output<'a, 'v> {
         Output {
-            records,
+            source,
             shown,
             ahead: true,
             visit,
@@ -373,12 +391,12 @@ impl<'a, 'v> Output<'a, 'v> {
                 ..KeyValue::default()
             };
             self.show(&kv);
-            return true;
+            return self.source.budget.spend(RECORD_WORK / 2);
         }
         if self.sent - self.delivered == IN_FLIGHT && !self.deliver() {
             return false;
         }
-        let near = if self.ahead { self.records.prefetch(state.modified) } else { None };
+        let near = if self.ahead { self.source.records.prefetch(state.modified) } else { None };
         self.waiting[self.sent % IN_FLIGHT] = (state.modified, near);
         self.sent += 1;
         true
@@ -397,7 +415,7 @@ impl<'a, 'v> Output<'a, 'v> {
     }
 
     fn fetch(&mut self, revision: Revision, near: Option<Near>) -> Result<()> {
-        let record = self.records.must_get_near(revision, near)?;
+        let record = self.source.record(revision, near)?;
         if self.shown == Shown::All {
             (self.visit)(record);
         } else {

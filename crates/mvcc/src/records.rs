@@ -58,6 +58,11 @@ impl<'a> Records<'a> {
         self.buffer(revision).is_none().then(|| self.file.prefetch(&revision.key()))
     }
 
+    /// Whether a record can be read without waiting for the disk. See [`bolt::View::is_cached`].
+    pub(crate) fn is_cached(&self, revision: Revision, loads: bool) -> bool {
+        self.buffer(revision).is_some() || self.file.is_cached(&revision.key(), loads)
+    }
+
     /// [`Records::must_get`] for a record whose place is known.
     pub(crate) fn must_get_near(&self, revision: Revision, near: Option<Near>) -> Result<&'a [u8]> {
         let Some(near) = near else { return self.must_get(revision) };

@@ -73,8 +73,12 @@ pub(crate) struct Applied {
 impl Store {
     /// A view of the store as it is now. Call this between transactions, once per batch of them.
     pub fn view(&self) -> View {
+        self.view_at(self.revision)
+    }
+
+    pub(crate) fn view_at(&self, revision: i64) -> View {
         View::new(State {
-            revision: self.revision,
+            revision,
             compact_revision: self.compact_revision,
             index: self.index.reader(),
             active: self.active.view().clone(),

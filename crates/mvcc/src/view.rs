@@ -8,12 +8,12 @@ use crate::event::{Arena, EventBatch};
 use crate::hash::{self, CompactionHash, HashKv};
 use crate::history::{self, History};
 use crate::key_index::{IndexView, RangeEnd};
-use crate::range::{Index, RangeQuery, RangeSummary, Source, Visit};
+use crate::range::{RangeQuery, RangeSummary, Source, Visit};
 use crate::records::Records;
 use crate::schema::Bucket;
 use crate::side::SideBuckets;
 use crate::write_buf::{BufView, Frozen};
-use crate::{KeyState, Revision};
+use crate::{Budget, KeyState, Revision};
 use bytes::Bytes;
 use std::fmt;
 use std::sync::Arc;
@@ -66,9 +66,20 @@ impl View {
 
     /// Answers a range request; each key goes to `visit`, encoded.
     pub fn range(&self, query: &RangeQuery, visit: &mut Visit<'_>) -> Result<RangeSummary> {
+        self.range_within(query, &Budget::unlimited(), visit)
+    }
+
+    /// Like [`View::range`], but fails with [`Error::Interrupted`] if the budget stops it.
+    pub fn range_within(
+        &self,
+        query: &RangeQuery,
+        budget: &Budget,
+        visit: &mut Visit<'_>,
+    ) -> Result<RangeSummary> {
         let state = &*self.0;
         let source = Source {
-            index: Index::View(&state.index),
+            index: state.index.reading().within(budget),
+            budget,
             records: state.records(),
             current: state.revision,
             compact: state.compact_revision,
@@ -118,6 +129,25 @@ impl View {
             return Err(Error::Compacted);
         }
         history::read(self.0.records(), from, to.min(self.0.revision), budget, wanted)
+    }
+
+    /// The events of one key in the transactions `from` to `to`, found through the key index. `None` if they are more
+    /// than about `budget` bytes, or if `from` is not above the compact revision, where only the records tell what is left.
+    pub(crate) fn key_history(
+        &self,
+        key: &[u8],
+        (from, to): (i64, i64),
+        budget: usize,
+        arena: &mut Arena,
+    ) -> Result<Option<Vec<EventBatch>>> {
+        const CHANGES_MAX: usize = 1_000;
+        if from <= self.0.compact_revision || to > self.0.revision {
+            return Ok(None);
+        }
+        match self.0.index.changes(key, (from, to), CHANGES_MAX) {
+            Some(changes) => history::of_key(self.0.records(), key, &changes, budget, arena),
+            None => Ok(None),
+        }
     }
 
     /// All changes of one transaction.

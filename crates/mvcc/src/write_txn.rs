@@ -7,8 +7,8 @@ use crate::error::{Error, Result};
 use crate::event::{Event, EventBatch};
 use crate::key_index::{KeyState, RangeEnd};
 use crate::kv::KeyValue;
-use crate::range::{Index, RangeQuery, RangeSummary, Source, Visit, decode};
-use crate::{Counts, Revision, Store};
+use crate::range::{RangeQuery, RangeSummary, Source, Visit, decode};
+use crate::{Budget, Counts, Revision, Store, View};
 use bytes::Bytes;
 use planted::Fault;
 use std::cell::Cell;
@@ -42,8 +42,7 @@ pub struct Put {
 /// What a delete of a range did.
 #[derive(Clone, Debug)]
 pub struct Deleted {
-    /// The keys, in order.
-    pub keys: Vec<Bytes>,
+    count: usize,
     /// The encoded `mvccpb.KeyValue`s, in order, if asked for.
     pub previous: Vec<Bytes>,
 }
@@ -51,7 +50,7 @@ pub struct Deleted {
 impl Deleted {
     /// How many keys were deleted.
     pub fn count(&self) -> usize {
-        self.keys.len()
+        self.count
     }
 }
 
@@ -96,9 +95,25 @@ impl<'a> WriteTxn<'a> {
 
     /// Answers a range request. Like all reads here, it sees the changes of this transaction.
     pub fn range(&self, query: &RangeQuery, visit: &mut Visit<'_>) -> Result<RangeSummary> {
+        self.range_within(query, &Budget::unlimited(), visit)
+    }
+
+    /// The store with the changes that this transaction has made so far, and without its later ones.
+    pub fn view(&self) -> View {
+        self.store.view_at(self.revision())
+    }
+
+    /// Like [`WriteTxn::range`], but fails with [`Error::Interrupted`] if the budget stops it.
+    pub fn range_within(
+        &self,
+        query: &RangeQuery,
+        budget: &Budget,
+        visit: &mut Visit<'_>,
+    ) -> Result<RangeSummary> {
         self.count_range();
         let source = Source {
-            index: Index::Writer(&self.store.index),
+            index: self.store.index.reading().within(budget),
+            budget,
             records: self.store.records(),
             current: self.revision(),
             compact: self.store.compact_revision,
@@ -176,46 +191,39 @@ impl<'a> WriteTxn<'a> {
         if want_previous {
             self.count_range();
         }
-        let mut found = Vec::new();
-        let arena = &mut self.store.arena;
-        let at = self.store.revision + i64::from(!self.events.is_empty());
-        self.store.index.range(key, end, at, &mut |key, state| {
-            if found.len() % PULSE_KEYS == PULSE_KEYS - 1 {
+        let (first, before) = (self.next_revision(), self.events.len());
+        let Store { index, arena, active, .. } = &mut *self.store;
+        let events = &mut self.events;
+        events.reserve(index.count(key, end, i64::MAX));
+        let mut replaced = Vec::new();
+        let mut deleted = |key: &[u8], modified: Revision| {
+            if events.len() % PULSE_KEYS == PULSE_KEYS - 1 {
                 pulse();
             }
-            found.push((arena.copy(key), state.modified));
-            true
-        });
-        let mut previous = Vec::new();
-        if want_previous {
-            previous.reserve_exact(found.len());
-            for part in found.chunks(PULSE_KEYS) {
-                pulse();
-                for (_, modified) in part {
-                    previous.push(self.store.record(*modified)?);
+            let (event, tombstone) = Event::delete(arena, key, first.main);
+            active.append(Revision::new(first.main, events.len() as i64), true, tombstone);
+            events.push(event);
+            replaced.extend(want_previous.then_some(modified));
+        };
+        match end {
+            _ if end.is_empty_from(key) => {}
+            RangeEnd::Single => {
+                if let Some(state) = index.get(key, i64::MAX) {
+                    assert!(index.tombstone(key, first), "a key found a moment ago is there");
+                    deleted(key, state.modified);
                 }
             }
+            RangeEnd::Before(end) => index.tombstone_range((key, Some(end)), first, &mut deleted),
+            RangeEnd::Unbounded => index.tombstone_range((key, None), first, &mut deleted),
         }
-        let mut keys = Vec::with_capacity(found.len());
-        self.events.reserve(found.len());
-        for (key, _) in found {
-            if keys.len() % PULSE_KEYS == PULSE_KEYS - 1 {
-                pulse();
+        let mut previous = Vec::with_capacity(replaced.len());
+        for part in replaced.chunks(PULSE_KEYS) {
+            pulse();
+            for modified in part {
+                previous.push(self.store.record(*modified)?);
             }
-            self.delete(&key);
-            keys.push(key);
         }
-        Ok(Deleted { keys, previous })
-    }
-
-    fn delete(&mut self, key: &[u8]) {
-        let revision = self.next_revision();
-        let store = &mut *self.store;
-        let existed = store.index.tombstone(key, revision);
-        assert!(existed, "a key found a moment ago is there");
-        let (event, tombstone) = Event::delete(&mut store.arena, key, revision.main);
-        store.active.append(revision, true, tombstone);
-        self.events.push(event);
+        Ok(Deleted { count: self.events.len() - before, previous })
     }
 
     /// Ends the transaction. If anything was changed, the store's revision rises and the changes are

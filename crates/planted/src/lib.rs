@@ -52,6 +52,12 @@ faults! {
     OwnVoteBeforeSync = "own-vote-before-sync",
     /// A follower acknowledges entries before they are durable.
     AckBeforeSync = "answer-before-sync",
+    /// Entries are written to the database before the WAL has them.
+    DatabaseAheadOfWal = "database-ahead-of-wal",
+    /// A request that a former leader has got is proposed again.
+    ProposedAgain = "write-applied-twice",
+    /// A leader hands over by itself right after a transfer.
+    LeadershipFlaps = "leadership-flaps",
     /// Lease revokes of a deposed leader go into the log of the next leader.
     RevokePassedOn = "revoke-passed-on",
     /// After a pause, a leader does not check whether it still leads.

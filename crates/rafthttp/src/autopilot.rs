@@ -1,9 +1,9 @@
-//! The requests of autopilot. `etcdserver::autopilot` defines what they mean.
+//! The requests of autopilot. The `autopilot` crate defines what they mean.
 
 use std::time::Duration;
 
+use autopilot::{Accepted, Peer, Refusal, Request, Status, View};
 use axum::http::{StatusCode, header};
-use etcdserver::autopilot::{Accepted, Peer, Refusal, Request, Status, View};
 use telemetry::logging::Logger;
 use transport::http::client::Dialer;
 

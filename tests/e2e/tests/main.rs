@@ -37,6 +37,7 @@ mod leader_ends;
 mod locks;
 mod minority;
 mod monitoring;
+mod neighbors;
 mod packages;
 mod partitions;
 mod repair;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use api::etcdserverpb as pb;
 use e2e::load::revision_of;
 use e2e::rpc::Link;
-use harness::{Beside, Cluster, ours};
+use harness::{Beside, Cluster, Member, Options, ours};
 
 /// The default election timeout.
 const ELECTION: Duration = Duration::from_secs(1);
@@ -79,6 +79,10 @@ struct Writer {
 
 impl Writer {
     fn start(urls: Vec<String>) -> Writer {
+        Writer::start_at(urls, "k")
+    }
+
+    fn start_at(urls: Vec<String>, prefix: &'static str) -> Writer {
         let acknowledged = Arc::new(AtomicU64::new(0));
         let count = acknowledged.clone();
         let work = Beside::start("the writer", move |ends| {
@@ -91,7 +95,7 @@ impl Writer {
                     }
                     let link = &links[number as usize % links.len()];
                     let put = pb::PutRequest {
-                        key: format!("k/{number:06}").into(),
+                        key: format!("{prefix}/{number:06}").into(),
                         value: number.to_string().into(),
                         ..pb::PutRequest::default()
                     };
@@ -154,7 +158,8 @@ fn lead(cluster: &Cluster, i: usize) {
 }
 
 /// The leader's log sync takes five seconds: it lets go of the leadership within two election timeouts, the others go
-/// on, and when its disk is back it follows. A follower's sync that takes as long disturbs nobody.
+/// on, and when its disk is back it follows. A follower's sync that takes as long disturbs nobody. In both
+/// cases its own clients can write all the time.
 #[test]
 fn a_leader_whose_disk_stalls_lets_go() {
     let scratch = tempfile::tempdir().expect("scratch is writable");
@@ -163,6 +168,7 @@ fn a_leader_whose_disk_stalls_lets_go() {
     let urls: Vec<String> = (0..3).map(|i| cluster.member(i).client_url()).collect();
     let id = cluster.id(0);
     let writer = Writer::start(urls[1..].to_vec());
+    let own_writer = Writer::start_at(urls[..1].to_vec(), "own");
     cluster.until("writes begin", |_| writer.count() > 20);
 
     let frozen = disk.freeze();
@@ -187,6 +193,7 @@ fn a_leader_whose_disk_stalls_lets_go() {
         }
     });
     writer.goes_on(start, 20);
+    own_writer.goes_on(start, 20);
     let read = pb::RangeRequest { key: "k/000001".into(), serializable: true, ..pb::RangeRequest::default() };
     let answer = block(async { tokio::time::timeout(STALL, Link::new(&urls[0]).call(read)).await });
     assert!(matches!(&answer, Ok(Ok(answer)) if answer.count == 1), "it reads what it has: {answer:?}");
@@ -198,12 +205,15 @@ fn a_leader_whose_disk_stalls_lets_go() {
     // The same disk stalls again, now that its member is a follower.
     let term = cluster.field(leader, "RaftTerm");
     let frozen = disk.freeze();
-    writer.goes_on(Instant::now(), 100);
+    let start = Instant::now();
+    writer.goes_on(start, 100);
+    own_writer.goes_on(start, 20);
     drop(frozen);
     cluster.in_step(0);
     assert_eq!((cluster.leader(), cluster.field(0, "RaftTerm")), (leader, term), "nobody was elected");
 
     let acknowledged = writer.stop();
+    own_writer.stop();
     cluster.agree();
     block(async {
         for url in &urls {
@@ -221,4 +231,29 @@ fn a_leader_whose_disk_stalls_lets_go() {
         }
     });
     println!("{} writes acknowledged", acknowledged.len());
+}
+
+/// A sole member synced on the thread that responds to keepalives, so clients gave up their leases during a stall.
+#[test]
+fn a_sole_member_renews_leases_while_its_disk_stalls() {
+    let scratch = tempfile::tempdir().expect("scratch is writable");
+    let Some(disk) = Disk::mount(scratch.path()) else { return };
+    let member = Member::start(&ours(), &disk.0.join("data"), Options::default());
+    block(async {
+        let link = Link::new(&member.client_url());
+        let lease = link.call(pb::LeaseGrantRequest { ttl: 2, id: 0 }).await.expect("it grants").id;
+        let frozen = disk.freeze();
+        let put = pb::PutRequest { key: "k".into(), lease, ..pb::PutRequest::default() };
+        let write = tokio::spawn({
+            let link = link.clone();
+            async move { link.call(put).await }
+        });
+        for _ in 0..12 {
+            tokio::time::sleep(Duration::from_millis(250)).await;
+            assert!(matches!(tokio::time::timeout(STALL, link.renew(lease)).await, Ok(Ok(2))));
+        }
+        assert!(!write.is_finished(), "the write has not waited for the disk");
+        drop(frozen);
+        write.await.expect("writing does not panic").expect("the lease is still there");
+    });
 }

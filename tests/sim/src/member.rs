@@ -17,7 +17,7 @@ use api::raftpb;
 use disk::mem::MemDisk;
 use etcdserver::auth::AuthState;
 use etcdserver::bootstrap::StorageOptions;
-use etcdserver::effect::{Append, LeaseTimes, RaftInput, ReplyTo};
+use etcdserver::effect::{Append, LeaseTimes, RaftInput, ReplyTo, TransferReason};
 use etcdserver::member::{Effect, Member, Settings};
 use etcdserver::membership::Cluster;
 use etcdserver::now::MILLISECOND;
@@ -93,6 +93,8 @@ pub(crate) enum Out {
     Replaced,
     /// An action of automatic space management, and the member's compact revision.
     Space(space::Report, i64),
+    /// The leader has decided to hand over.
+    Transferring(TransferReason),
     /// Defragmentation has work.
     Defragment,
     /// A counter of the run.
@@ -142,6 +144,8 @@ pub(crate) struct Running {
     pub(crate) hub_busy_until: u64,
     wal: wal::Wal,
     db: Option<bolt::Db>,
+    /// Writes the checkpoint of the key index, once there has been a commit.
+    checkpoints: Option<bolt::checkpoint::Writer>,
     config: Config,
     options: StorageOptions,
     tuning: Tuning,

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use etcdserver::limits::Buffers;
+use etcdserver::limits::{Buffers, INLINE_READ_WORK};
 use etcdserver::now::MILLISECOND;
 use etcdserver::space;
 
@@ -93,6 +93,12 @@ pub struct Settings {
     pub space: space::Settings,
     /// Whether members run with autopilot, and lose their directories or WALs now and then.
     pub has_autopilot: bool,
+    /// Whether members have different priorities as the leader.
+    pub has_priorities: bool,
+    /// Whether members keep a checkpoint of the key index, however small their databases are.
+    pub has_checkpoints: bool,
+    /// Work that the ranges of a transaction may do during apply. Beyond it they are read afterwards.
+    pub apply_read_work: u64,
 }
 
 impl Settings {
@@ -144,6 +150,9 @@ impl Settings {
             has_long_leases: false,
             space: space::Settings::default(),
             has_autopilot: false,
+            has_checkpoints: false,
+            has_priorities: Random::new(seed, 22).per_mille(300),
+            apply_read_work: Random::new(seed, 23).pick(&[0, 20, INLINE_READ_WORK]),
         };
         settings.add_hardship(&mut Random::new(seed, 8));
         // This stream leaves the seeds of past failures, which `tests/seeds.rs` replays, as they were.
@@ -152,6 +161,9 @@ impl Settings {
         } else {
             settings.add_space_management(&mut Random::new(seed, 20));
         }
+        // The checkers for corruption expect a start to verify every page.
+        settings.has_checkpoints =
+            !settings.corrupts && !settings.has_autopilot && Random::new(seed, 24).per_mille(300);
         settings
     }
 
@@ -199,7 +211,11 @@ impl Settings {
 
     /// The limits on work in progress.
     pub(crate) fn buffers(&self) -> Buffers {
-        let full = Buffers { unflushed: self.unflushed_bytes, ..Buffers::default() };
+        let full = Buffers {
+            unflushed: self.unflushed_bytes,
+            apply_read_work: self.apply_read_work,
+            ..Buffers::default()
+        };
         if self.is_short_of_memory {
             Buffers { waiting: 48 << 10, log: 24 << 10, log_hard: 96 << 10, apply_credit: 16 << 10, ..full }
         } else {

@@ -213,6 +213,8 @@ pub(crate) struct World {
     upset_at: u64,
     /// When the leader was last asked to hand over, which loses none.
     moved_at: u64,
+    /// When each process, by machine and boot, was first told to take over as the leader.
+    told_to_lead: BTreeMap<(usize, u32), u64>,
     /// When a client last asked for another leader while there were faults.
     move_asked_at: Option<u64>,
 }

@@ -32,7 +32,7 @@ const UNSAFE_ROOMS: &[&str] = &[
 ];
 
 /// Crates that must behave the same every time: no clock, no threads, no random order.
-const PURE: &[&str] = &["api", "bolt", "disk", "etcdserver", "grpc", "mvcc", "wal"];
+const PURE: &[&str] = &["api", "autopilot", "bolt", "disk", "etcdserver", "grpc", "mvcc", "wal"];
 
 pub(super) fn check(sources: &[Source]) -> Vec<Finding> {
     let mut findings = Vec::new();

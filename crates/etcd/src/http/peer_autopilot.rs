@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use autopilot::{Accepted, Refusal, Status, View};
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
-use etcdserver::autopilot::{self, Accepted, Refusal, Status, View};
 
 use super::peer::{Remote, whole};
 use super::{json, not_allowed, not_found, text, unless_get};

@@ -1,11 +1,11 @@
-//! Autopilot in a running member: it admits other members, and promotes itself. `etcdserver::autopilot` decides.
+//! Autopilot in a running member: it admits other members, and promotes itself. The `autopilot` crate decides.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::ids::hex;
 use api::raftpb::ConfChange;
-use etcdserver::autopilot::{Accepted, Changes, Limits, Peer, Promotion, Record, Refusal, Request, Sponsor};
+use autopilot::{Accepted, Changes, Limits, Peer, Promotion, Record, Refusal, Request, Sponsor};
 use etcdserver::repair::quarantine::Health;
 use futures_util::future::join_all;
 use telemetry::logging::{Field, Level, Logger, Value};

@@ -25,6 +25,7 @@ use crate::member::ask::Tasks;
 use crate::member::autopilot::Autopilot;
 use crate::member::forward::Forward;
 use crate::member::heartbeats::Heartbeats;
+use crate::member::keepalives::Keepalives;
 use crate::member::peer_calls::PeerCalls;
 use crate::member::repair::Repairs;
 
@@ -72,6 +73,7 @@ pub(crate) struct Shared {
     /// Connections to the other members.
     pub(crate) transport: Transport,
     pub(crate) heartbeats: Heartbeats,
+    pub(crate) keepalives: Keepalives,
     pub(crate) networks: Vec<TaskMailbox<Mail>>,
     /// Which of the network threads have watchers: the others are not woken for each event.
     watching: Vec<AtomicBool>,
@@ -146,6 +148,7 @@ impl Shared {
             member: parts.member,
             transport: parts.transport,
             heartbeats: Heartbeats::default(),
+            keepalives: Keepalives::default(),
             networks: (0..parts.network_threads).map(|_| TaskMailbox::default()).collect(),
             watching: (0..parts.network_threads).map(|_| AtomicBool::new(false)).collect(),
             commit: ThreadMailbox::default(),

@@ -158,7 +158,10 @@ impl Lane {
                 self.say(Input::Propose(batch));
             }
             MemberInput::Read(batch) => self.say(Input::Raft(RaftInput::ReadIndex(batch))),
-            MemberInput::Renew(batch) => self.say(Input::Raft(RaftInput::Renew(batch))),
+            MemberInput::Renew(batch) => {
+                self.shared.keepalives.taken();
+                self.say(Input::Raft(RaftInput::Renew(batch)));
+            }
             MemberInput::LeaseTimes(batch) => self.say(Input::Raft(RaftInput::LeaseTimes(batch))),
             MemberInput::Persisted(ready) => self.say(Input::Raft(RaftInput::Persisted { ready })),
             MemberInput::Member(input) => self.say(input),
@@ -283,6 +286,7 @@ impl Lane {
     /// database file, durably, and completes a snapshot that is due. The next start takes the rest from the log.
     fn finish(mut self) {
         self.shared.transport.lend();
+        self.member.prepare_to_stop();
         self.log.push(log::Job::Stop);
         while !self.log.is_idle() {
             std::thread::sleep(Duration::from_millis(1));

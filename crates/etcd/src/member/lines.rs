@@ -7,6 +7,7 @@ use std::time::Duration;
 use api::error::ErrorCode;
 use api::version::Version;
 use etcdserver::effect::ReadTrouble;
+use etcdserver::effect::TransferReason;
 use etcdserver::limits::READ_RETRY_NS;
 use etcdserver::member::Report;
 use etcdserver::membership::{Cluster, ConfEffect};
@@ -198,8 +199,20 @@ impl Shared {
                 // ready, because it can answer serializable reads and requests for its status.
                 self.ready.notify_one();
             }
+            Report::Transferring(to, reason) => self.transferring_line(*to, *reason),
             Report::Room => logger.info("disk space is available again", &[]),
         }
+    }
+
+    fn transferring_line(&self, to: u64, reason: TransferReason) {
+        let reason = match reason {
+            TransferReason::Stall => "a write to this member's WAL does not finish",
+            TransferReason::Priority => "the other member has a higher --leader-priority",
+            TransferReason::Distance => "the other member is much closer to a quorum",
+        };
+        let fields =
+            [("transferee-member-id", api::ids::hex(to).to_string().into()), ("reason", reason.into())];
+        self.logger.info("transferring leadership automatically", &fields);
     }
 
     /// Logs that an older release can take over the database, if that is what it was changed for.

@@ -146,9 +146,14 @@ impl Meter {
             };
             stats.request_count = i64::from(applied.envelope.field != field::DELETE_RANGE);
             stats.request_size = applied.envelope.body.len() as i64;
-            if let (field::TXN, Ok(Reply::Txn { succeeded, .. })) = (applied.envelope.field, applied.result) {
+            let succeeded = match applied.result {
+                Ok(Reply::Txn { succeeded, .. }) => Some(*succeeded),
+                Ok(Reply::DeferredTxn(txn)) => Some(txn.succeeded),
+                _ => None,
+            };
+            if let Some(succeeded) = succeeded {
                 (stats.request_count, stats.request_size) =
-                    requests::branch(applied.envelope.body, *succeeded);
+                    requests::branch(applied.envelope.body, succeeded);
             }
             stats.response_count = deleted;
             stats.response_size = applied.result.map_or(0, |reply| encoded_len(reply, &ids));
@@ -199,6 +204,10 @@ fn failed_line(shared: &Shared, applied: &Applied<'_>, took: Duration) {
 }
 
 fn encoded_len(reply: &Reply, ids: &HeaderIds) -> i64 {
+    // Its size is not known yet.
+    if matches!(reply, Reply::DeferredTxn(_)) {
+        return -1;
+    }
     let mut out = Vec::new();
     reply.encode(ids, &mut out);
     out.len() as i64
@@ -209,7 +218,7 @@ fn encoded_len(reply: &Reply, ids: &HeaderIds) -> i64 {
 fn response(shared: &Shared, result: Result<&Reply, ErrorCode>) -> String {
     let Ok(reply) = result else { return String::new() };
     let size = match reply {
-        Reply::Nothing | Reply::Members { .. } => return String::new(),
+        Reply::Nothing | Reply::Members { .. } | Reply::DeferredTxn(_) => return String::new(),
         Reply::Put { .. }
         | Reply::Range { .. }
         | Reply::DeleteRange { .. }

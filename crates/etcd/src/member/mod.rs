@@ -28,6 +28,7 @@ pub(crate) mod forward;
 pub(crate) mod handle;
 pub(crate) mod heartbeats;
 pub(crate) mod inside;
+pub(crate) mod keepalives;
 pub(crate) mod lane;
 pub(crate) mod lines;
 pub(crate) mod log;

@@ -1,5 +1,5 @@
 //! The start of a member that has no usable data. With `--autopilot` or `--join`, it serves HTTP and queries the other
-//! members until `etcdserver::autopilot::Admission` lets it bootstrap or join.
+//! members until `autopilot::Admission` lets it bootstrap or join.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -7,13 +7,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use autopilot::{self, Accepted, Admission, Directory, Policy, Record, Refusal, Status, Step, Wait};
 use axum::extract::Request;
 use axum::http::Method;
 use config::Config;
 use disk::Disk;
-use etcdserver::autopilot::{
-    self, Accepted, Admission, Directory, Policy, Record, Refusal, Status, Step, Wait,
-};
 use etcdserver::bootstrap::Founding;
 use etcdserver::membership::Member;
 use futures_util::FutureExt;

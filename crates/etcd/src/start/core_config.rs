@@ -2,6 +2,7 @@
 
 use config::Config;
 use config::discovery::Discovery;
+use etcdserver::config::LeaderPriority;
 use etcdserver::limits::Buffers;
 use telemetry::system::memory;
 
@@ -30,6 +31,7 @@ pub(super) fn core_config(config: &Config) -> Result<etcdserver::Config, String>
         heartbeat_ms: config.heartbeat.as_millis() as u64,
         election_ms: config.election.as_millis() as u64,
         pre_vote: config.pre_vote,
+        leader_priority: LeaderPriority(config.special.leader_priority),
         snapshot_count: config.snapshot_count,
         catch_up_entries: config.snapshot_catchup_entries,
         max_request_bytes: request_bytes,

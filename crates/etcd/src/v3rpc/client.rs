@@ -27,6 +27,11 @@ const CARRY_MAX_BYTES: usize = 1 << 20;
 /// copy.
 const TURN_WRITE_BYTES: usize = 1 << 20;
 
+/// A connection that delivers this many requests or messages in one turn is heavy.
+const HEAVY_MESSAGES: usize = 64;
+/// In a crowded turn, other connections are read this far at a time, until it shows whether they are heavy.
+const CROWDED_READ_BYTES: usize = 4 << 10;
+
 /// Whether a connection is still open after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
@@ -50,6 +55,8 @@ pub(crate) struct Client {
     pub(crate) wants_write: bool,
     /// It has more to write only because its share of the turn was used up.
     pub(crate) has_had_its_turn: bool,
+    /// Requests and messages that it has delivered in this turn, and in the last one in which it was read.
+    received: [usize; 2],
     /// Whether it is in the turn's list of connections to write.
     pub(crate) is_dirty: bool,
     /// Wakes the task that waits on the socket.
@@ -92,11 +99,17 @@ impl Client {
             carry: Vec::new(),
             wants_write: false,
             has_had_its_turn: false,
+            received: [0; 2],
             is_dirty: false,
             wake: Rc::new(Notify::new()),
             timer: None,
             backlog: Backlog::default(),
         }
+    }
+
+    /// Whether it floods the thread with requests.
+    pub(super) fn is_heavy(&self) -> bool {
+        self.received.iter().any(|count| *count >= HEAVY_MESSAGES)
     }
 
     /// Reads from the socket once, and passes complete frames to the services.
@@ -105,7 +118,8 @@ impl Client {
             return State::Open;
         }
         let Some(stream) = &self.stream else { return State::Open };
-        let read = match stream.read(buffer) {
+        let most = if services.is_crowded() && !self.is_heavy() { CROWDED_READ_BYTES } else { buffer.len() };
+        let read = match stream.read(&mut buffer[..most]) {
             Ok(Some(0)) | Err(_) => return State::Closed,
             Ok(Some(read)) => read,
             Ok(None) => return State::Open,
@@ -142,7 +156,10 @@ impl Client {
             self.connection.replies().tally().keep_times();
         }
         let mut handler = Handler::new(services, &mut self.calls, number, self.common_name.as_ref());
-        match self.connection.receive(now, input, &mut handler) {
+        let before = handler.services.received;
+        let received = self.connection.receive(now, input, &mut handler);
+        self.received[0] += services.received - before;
+        match received {
             Ok(used) => (State::Open, used),
             Err(error) => {
                 services.broken(&self.remote(), error);
@@ -153,6 +170,9 @@ impl Client {
 
     /// Writes pending output, as far as the socket takes it and the limit of the turn allows.
     pub(crate) fn flush(&mut self, number: u32, services: &mut Services) -> State {
+        if self.received[0] > 0 {
+            self.received = [0, self.received[0]];
+        }
         self.wants_write = false;
         self.has_had_its_turn = false;
         if number != Door::Services.connection() {

@@ -8,6 +8,7 @@ use grpc::Replies;
 use transport::http::plain::PlainAnswer;
 
 use super::client::Client;
+use super::offload::{Class, Work};
 use super::{Clients, Read, Services, Waiting, stats};
 use crate::mail::Mail;
 
@@ -21,6 +22,7 @@ impl Services {
                 }
             }
             Mail::ReadReady(waiting) => {
+                self.begin_reads();
                 for to in waiting {
                     self.deliver_read(to, clients);
                 }
@@ -128,6 +130,13 @@ impl Services {
                     return;
                 }
                 Err(status)
+            }
+            (Ok(Reply::DeferredTxn(txn)), _) => {
+                if client.connection.replies().is_open(to.stream) {
+                    let queued = self.offload.push(to, Class::Bulk, Work::Txn(txn), &mut client.calls);
+                    queued.expect("a transaction is never rejected");
+                }
+                return;
             }
             (_, Some(Waiting::Alarm)) => Err(ErrorCode::NoSpace.into()),
             (Err(status), None) if self.is_ahead_of_alarm(&status) => {

@@ -12,13 +12,14 @@ use etcdserver::apply::quota;
 use etcdserver::apply::request::{DeleteRange, Put, Range, Txn, to_propose};
 use etcdserver::apply::validate;
 use etcdserver::auth::Caller;
-use etcdserver::effect::{Proposal, ReplyTo};
+use etcdserver::effect::{Asker, Proposal, ReplyTo};
 use etcdserver::read::{self, RangeStream};
 use grpc::Replies;
-use grpc::limits::SENT_MESSAGE_MAX_BYTES;
 use prost::Message;
 
 use super::client::{Calls, Client};
+use super::offload::{Class, Work};
+use super::reads::Request;
 use super::{Clients, Handler, Read, Services, Waiting};
 use crate::auth::{self, Credentials};
 use crate::member::handle::State;
@@ -28,18 +29,8 @@ const STREAM_QUEUE_BYTES: usize = 1 << 20;
 /// If reads have made more bytes of answers than this in one turn, lists wait for a turn of their own.
 /// Otherwise the lists of one connection would delay everybody's gets. Reads of single keys never wait.
 const TURN_ANSWER_BYTES: usize = 256 << 10;
-/// Answers up to this length are copied into the output, and the next one is made in the same buffer.
-const SHORT_ANSWER_BYTES: usize = 8 << 10;
-/// An answer that is not copied keeps its buffer until the client has read it. One whose buffer is more than this
-/// many times as long moves to one of its own length, because only the answer counts as unread.
-const BUFFER_MAX_TIMES: usize = 4;
-/// Long answers are made in pieces of this size, which are freed one by one as the client reads them.
-const PIECE_BYTES: usize = 1 << 20;
-/// When a piece has less room than this, the next key begins a new one. So a key of ordinary size still fits into
-/// the piece before.
-const KEY_ROOM_BYTES: usize = 16 << 10;
-/// From this size on, a piece is sent as it is when it has no more room. Shorter ones grow, which copies them.
-const PIECE_MIN_BYTES: usize = 64 << 10;
+/// A read that returns little counts there as if it had made this many bytes for each unit of its work.
+const BYTES_PER_WORK: usize = 16;
 
 impl Handler<'_> {
     pub(super) fn put(&mut self, call: u32, message: &[u8]) -> Result<(), Status> {
@@ -175,7 +166,7 @@ impl Services {
 
     /// Puts a read off to a turn of its own.
     pub(super) fn put_off(&mut self, to: ReplyTo) {
-        self.lists.push_back(to);
+        self.lists.push(to.connection, 1, to);
         self.lists_wake.notify_one();
     }
 
@@ -184,8 +175,9 @@ impl Services {
         if self.unread.is_full() {
             return false;
         }
-        let Some(to) = self.lists.pop_front() else { return false };
+        let Some(to) = self.lists.pop() else { return false };
         self.answered_bytes = 0;
+        self.begin_reads();
         self.deliver_read(to, clients);
         true
     }
@@ -203,43 +195,34 @@ impl Services {
         let identity = self.shared.auth.identify(&state.store.auth, who)?;
         let caller = auth::caller(identity.as_deref());
         match method {
-            Method::KvRange => {
-                let range = Range::parse(request)?;
-                let mut last = self.buffer_for(&range);
-                let mut pieces = Pieces::default();
-                let served = read::range_in_pieces(&state.store, caller, &range, &mut last, &mut |out| {
-                    if let Some(piece) = take_full(out) {
-                        pieces.push(piece, SENT_MESSAGE_MAX_BYTES);
+            Method::KvRange | Method::KvTxn => {
+                let parsed = Request::parse(method, request)?;
+                let is_crowded = self.answered_bytes > TURN_ANSWER_BYTES && !parsed.is_single_key();
+                let (budget, began) = (self.offload.budget(is_crowded), self.lap);
+                let response = parsed.execute(&state.store, caller, &budget, self.buffer_for(&parsed));
+                let before = self.answered_bytes;
+                let sent = match budget.interruption() {
+                    None => self.respond((&parsed, request, since), response, replies, call),
+                    Some(why) => {
+                        self.begin_reads();
+                        let to = ReplyTo {
+                            asker: Asker::Network(self.thread),
+                            connection: self.reading,
+                            stream: call,
+                        };
+                        let read = Read {
+                            method,
+                            request: Bytes::copy_from_slice(request),
+                            since,
+                            who: who.clone(),
+                        };
+                        self.offload.push(to, Class::of(&parsed, why), Work::Read(read), calls)
                     }
-                });
-                if served.is_err() {
-                    // A partial answer is useless, and does not count.
-                    (pieces, last) = Default::default();
-                }
-                let bytes = pieces.bytes + last.len();
-                let first = pieces.kept.first().map_or(&last[..], |piece| piece);
-                self.range_served(since, (call, &range), request.len(), &served, (first, bytes));
-                served?;
-                self.answered_bytes += bytes;
-                if !range.end.is_empty() {
-                    self.list_bytes = bytes + bytes / 16;
-                }
-                check_sendable(bytes)?;
-                if pieces.kept.is_empty() {
-                    self.send_whole(replies, call, last);
-                } else {
-                    pieces.kept.push(fitted(last).into());
-                    replies.reply_pieces(call, pieces.kept);
-                }
-            }
-            Method::KvTxn => {
-                let txn = Txn::parse(request)?;
-                let mut answer = Vec::new();
-                let served = read::txn(&state.store, caller, &txn, &mut answer);
-                self.txn_served(since, (call, &txn), request, &served, &answer);
-                served?;
-                self.answered_bytes += answer.len();
-                replies.reply_bytes(call, answer.into());
+                };
+                self.answered_bytes =
+                    self.answered_bytes.max(before + budget.spent() as usize * BYTES_PER_WORK);
+                self.offload.observe(&budget, self.lap.saturating_duration_since(began));
+                sent?;
             }
             Method::KvRangeStream => {
                 let bytes = self.shared.config.max_request_bytes as usize;
@@ -258,29 +241,6 @@ impl Services {
             _ => unreachable!("only reads wait for a read index"),
         }
         Ok(())
-    }
-
-    /// A buffer for the answer to a range.
-    fn buffer_for(&mut self, range: &Range<'_>) -> Vec<u8> {
-        if range.end.is_empty() {
-            return std::mem::take(&mut self.short_answer);
-        }
-        // Room for an answer as long as the last list, and a little more. If the buffer had to grow, it would
-        // be copied.
-        Vec::with_capacity(self.list_bytes.min(PIECE_BYTES))
-    }
-
-    /// Sends an answer that is in one buffer.
-    fn send_whole(&mut self, replies: &mut Replies, call: u32, mut answer: Vec<u8>) {
-        if answer.len() > SHORT_ANSWER_BYTES {
-            replies.reply_bytes(call, fitted(answer).into());
-            return;
-        }
-        replies.reply(call, |out| out.extend_from_slice(&answer));
-        if answer.capacity() <= 2 * SHORT_ANSWER_BYTES {
-            answer.clear();
-            self.short_answer = answer;
-        }
     }
 
     /// Continues a streamed range whose queue has room again.
@@ -302,53 +262,6 @@ impl Services {
         }
         self.touch(connection, client);
     }
-}
-
-/// The full pieces of a long answer. Once it is too long to be sent, only the first one is kept: a list of the whole
-/// store could take more memory than there is, for nothing.
-#[derive(Default)]
-struct Pieces {
-    kept: Vec<Bytes>,
-    /// Length of all pieces, kept or not.
-    bytes: usize,
-}
-
-impl Pieces {
-    fn push(&mut self, piece: Bytes, bytes_max: usize) {
-        self.bytes += piece.len();
-        self.kept.push(piece);
-        if self.bytes > bytes_max {
-            self.kept.truncate(1);
-        }
-    }
-}
-
-/// Refuses an answer that is too long to be sent, in the words of Go's gRPC library.
-fn check_sendable(bytes: usize) -> Result<(), Status> {
-    const MAX: usize = SENT_MESSAGE_MAX_BYTES;
-    if bytes <= MAX {
-        return Ok(());
-    }
-    let text = format!("grpc: trying to send message larger than max ({bytes} vs. {MAX})");
-    Err(Status::new(Code::ResourceExhausted, text))
-}
-
-/// Takes what is there of a long answer, if its buffer is full. The next buffer is larger, so that there are few.
-fn take_full(piece: &mut Vec<u8>) -> Option<Bytes> {
-    let has_room = piece.capacity() - piece.len() >= KEY_ROOM_BYTES;
-    if piece.len() < PIECE_MIN_BYTES || (has_room && piece.len() < PIECE_BYTES) {
-        return None;
-    }
-    let next = Vec::with_capacity((2 * piece.capacity()).min(PIECE_BYTES));
-    Some(std::mem::replace(piece, next).into())
-}
-
-/// An answer without a buffer that is far too long for it.
-fn fitted(mut answer: Vec<u8>) -> Vec<u8> {
-    if answer.capacity() > BUFFER_MAX_TIMES * answer.len() {
-        answer.shrink_to_fit();
-    }
-    answer
 }
 
 /// Checks whether a request would be refused in this state.
@@ -380,58 +293,5 @@ fn feed_range(
         if replies.send_bytes(call, message.into()) > STREAM_QUEUE_BYTES {
             return Ok(false);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A list after a shorter one, such as the first page after the last one, was copied again and again while its
-    /// buffer grew.
-    #[test]
-    fn a_full_buffer_is_sent_and_does_not_grow() {
-        let (mut piece, mut pieces) = (Vec::with_capacity(100_000), Vec::new());
-        for _ in 0..1000 {
-            let room = piece.capacity();
-            piece.extend_from_slice(&[1; 1500]);
-            assert_eq!(piece.capacity(), room);
-            pieces.extend(take_full(&mut piece));
-        }
-        assert!(pieces.len() < 6);
-        assert_eq!(pieces.iter().map(Bytes::len).sum::<usize>() + piece.len(), 1_500_000);
-    }
-
-    /// A list of a store larger than the longest message was made in memory as a whole, and then refused.
-    #[test]
-    fn an_answer_that_is_too_long_is_not_kept() {
-        let mut pieces = Pieces::default();
-        let mut kept = Vec::new();
-        for first in 1..=5_u8 {
-            pieces.push(vec![first; 10].into(), 30);
-            kept.push(pieces.kept.len());
-        }
-        assert_eq!((kept, pieces.bytes, pieces.kept[0][0]), (vec![1, 2, 3, 1, 1], 50, 1));
-        assert_eq!(check_sendable(SENT_MESSAGE_MAX_BYTES), Ok(()));
-        let refused = check_sendable(SENT_MESSAGE_MAX_BYTES + 1).unwrap_err();
-        assert_eq!(
-            refused.message,
-            "grpc: trying to send message larger than max (2147483648 vs. 2147483647)"
-        );
-    }
-
-    /// A list gets a buffer as long as the last one was. After a long list, a short one that nobody read held a
-    /// megabyte, of which a fiftieth counted.
-    #[test]
-    fn an_unread_answer_does_not_keep_a_buffer_that_is_much_longer() {
-        let capacity_for = |len: usize| {
-            let mut answer = Vec::with_capacity(PIECE_BYTES);
-            answer.resize(len, 1);
-            let answer = fitted(answer);
-            assert_eq!(answer.len(), len);
-            answer.capacity()
-        };
-        assert!(capacity_for(20_000) <= 20_000 * BUFFER_MAX_TIMES);
-        assert!(capacity_for(PIECE_BYTES / 2) >= PIECE_BYTES, "a copy would save little");
     }
 }

@@ -4,13 +4,16 @@
 //! turns. A call is answered at once if the published state is enough for that. Otherwise it is kept in the
 //! connection's table of waiting calls, and its request goes to the member thread with the turn's batch.
 //!
-//! Reading order: this file, `waiting.rs`, `thread.rs`, `client.rs`, `http1.rs`, `unread.rs` and `stop.rs`
-//! (connections), `deliver.rs` (answers of other threads), `kv.rs`, `quota.rs`, `lease.rs`, `renewals.rs`,
+//! Reading order: this file, `sink.rs`, `waiting.rs`, `thread.rs`, `background.rs`,
+//! `client.rs`, `http1.rs`, `unread.rs` and `stop.rs`
+//! (connections), `deliver.rs` (answers of other threads), `kv.rs`, `reads.rs`, `offload.rs`,
+//! `quota.rs`, `lease.rs`, `renewals.rs`,
 //! `watch.rs`, `cluster.rs`, `maintenance.rs`, `snapshot.rs`, `downgrade.rs`, `health.rs`; `rights.rs` (callers
 //! and their permissions), `auth.rs`; `inside.rs` (calls of this process), `lock_queue.rs`, `lock.rs`,
 //! `election.rs`; `stats.rs`, `traces.rs` (metrics, log lines and spans).
 
 mod auth;
+mod background;
 mod client;
 mod cluster;
 mod deliver;
@@ -24,9 +27,12 @@ mod lease;
 mod lock;
 mod lock_queue;
 mod maintenance;
+mod offload;
 mod quota;
+mod reads;
 mod renewals;
 mod rights;
+mod sink;
 mod snapshot;
 mod stats;
 mod stop;
@@ -36,39 +42,38 @@ mod unread;
 mod waiting;
 mod watch;
 
-use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::Status;
-use api::error::{Code, ErrorCode};
+use api::error::ErrorCode;
 use api::methods::{self, Method, OnLearner};
 use bytes::Bytes;
 use etcdserver::apply::quota::LEASE_COST;
 use etcdserver::effect::{Asker, LeaseQuestion, Proposal, RaftInput, Renewal, ReplyTo};
+use etcdserver::fair::FairQueue;
 use etcdserver::member::{Input, Standing};
 use foldhash::fast::FixedState;
-use grpc::{Metadata, PlainRequest, Replies};
+use grpc::{Metadata, Replies};
 use hashbrown::HashMap;
 use telemetry::logging::Level;
 use telemetry::metrics;
 use telemetry::tracing::CallTraces;
-use tokio::sync::{Notify, Semaphore};
-use transport::http::plain;
-use transport::http::unread::{Account, Share};
+use tokio::sync::Notify;
+use transport::http::unread::Account;
 
 use crate::auth::Credentials;
-use crate::http;
-use crate::mail::{Door, Mail, MemberInput};
+use crate::mail::{Door, MemberInput};
 use crate::member::handle::{Shared, State};
 use client::{Calls, Client};
+use sink::{on_stream, sink_method};
 pub(crate) use thread::{DESCRIPTORS_RESERVED, Thread};
 pub(crate) use waiting::{Read, Waiting};
 use watch::WatchService;
 
-/// Parts of an HTTP answer, other than gRPC, that may be queued for the client.
-const PLAIN_AHEAD: usize = 4;
+/// Requests and messages after which a turn is crowded: about a millisecond of work.
+const TURN_MESSAGES: usize = 1_024;
 
 /// The connections of a thread.
 pub(crate) type Clients = HashMap<u32, Box<Client>, FixedState>;
@@ -108,7 +113,10 @@ pub(crate) struct Services {
     pub(crate) watch: WatchService,
     pub(crate) watch_wake: Rc<Notify>,
     /// Lists that wait for a turn of their own.
-    pub(crate) lists: VecDeque<ReplyTo>,
+    pub(crate) lists: FairQueue<u32, ReplyTo>,
+    offload: offload::Offload,
+    /// Requests and messages of streams in this turn.
+    received: usize,
     pub(crate) lists_wake: Arc<Notify>,
     /// Bytes of answers to reads in this turn.
     answered_bytes: usize,
@@ -171,7 +179,9 @@ impl Services {
             turn: Turn::default(),
             watch,
             watch_wake: Rc::new(Notify::new()),
-            lists: VecDeque::new(),
+            lists: FairQueue::new(1),
+            offload: offload::Offload::new(),
+            received: 0,
             lists_wake,
             answered_bytes: 0,
             list_bytes: 0,
@@ -181,6 +191,11 @@ impl Services {
             batch: Vec::new(),
             drained: Vec::new(),
         }
+    }
+
+    /// Whether this turn has taken enough input.
+    fn is_crowded(&self) -> bool {
+        self.received >= TURN_MESSAGES
     }
 
     pub(crate) fn now_ms(&self) -> u64 {
@@ -213,6 +228,7 @@ impl Services {
         }
         self.metrics().call_started(method, self.client_version.1);
         self.is_asked = true;
+        self.received += 1;
     }
 
     /// Logs that a connection has broken the rules of HTTP/2.
@@ -224,7 +240,7 @@ impl Services {
 
     /// Hands the turn's requests to the member thread: one lock, at most one wake-up.
     pub(crate) fn send_turn(&mut self) {
-        self.answered_bytes = 0;
+        (self.answered_bytes, self.received) = (0, 0);
         let turn = &mut self.turn;
         if !turn.proposals.is_empty() {
             self.batch.push(MemberInput::Propose(std::mem::take(&mut turn.proposals), Instant::now()));
@@ -233,7 +249,7 @@ impl Services {
             self.batch.push(MemberInput::Read(std::mem::take(&mut turn.reads)));
         }
         if !turn.renewals.is_empty() {
-            self.batch.push(MemberInput::Renew(std::mem::take(&mut turn.renewals)));
+            self.batch.extend(self.shared.renew(std::mem::take(&mut turn.renewals)));
         }
         if !turn.questions.is_empty() {
             self.batch.push(MemberInput::LeaseTimes(std::mem::take(&mut turn.questions)));
@@ -249,6 +265,7 @@ impl Services {
     pub(crate) fn after_flush(&mut self, number: u32, clients: &mut Clients) {
         let Some(client) = clients.get_mut(&number) else { return };
         let left = client.connection.replies().queued_bytes() + client.connection.output().len();
+        self.offload.client_has_read(client.backlog.bytes().saturating_sub(left));
         client.backlog.note(left, &self.unread, || self.shared.now_ms());
         if !client.connection.replies().has_drained() {
             return;
@@ -388,203 +405,7 @@ impl Handler<'_> {
     }
 }
 
-/// Go parses messages of a stream in another place than that of a unary call, and has other words for a
-/// malformed one.
-fn on_stream(status: Status) -> Status {
-    match status.message.strip_prefix("grpc: error unmarshalling request: ") {
-        Some(why) => {
-            Status::new(Code::Internal, format!("grpc: failed to unmarshal the received message: {why}"))
-        }
-        None => status,
-    }
-}
-
-/// A method in the form that the codec needs.
-fn sink_method(method: Method) -> grpc::Method {
-    let kind = match method.row().kind {
-        methods::Kind::Unary => grpc::Kind::Unary,
-        methods::Kind::ServerStream => grpc::Kind::ServerStream,
-        methods::Kind::BidiStream => grpc::Kind::BidiStream,
-    };
-    grpc::Method { id: method as u16, kind }
-}
-
 /// The method with this number.
 fn method_of(number: u16) -> Method {
     methods::TABLE[usize::from(number)].method
-}
-
-impl grpc::Sink for Handler<'_> {
-    fn method(&mut self, path: &[u8]) -> Option<grpc::Method> {
-        Method::of_path(path).map(sink_method)
-    }
-
-    fn has_service(&mut self, service: &[u8]) -> bool {
-        std::str::from_utf8(service).is_ok_and(methods::service_exists)
-    }
-
-    fn on_unary(&mut self, replies: &mut Replies, call: u32, method: u16, meta: &Metadata, message: &[u8]) {
-        let method = method_of(method);
-        self.services.call_started(self.connection, method, meta, Some(message.len()));
-        self.trace(replies, call, method, meta, Some(message));
-        self.who = Credentials::of(meta, self.common_name);
-        self.with_leader = meta.has_leader();
-        let answer = self.admit(method.row(), meta, message).and_then(|()| {
-            match self.is_held(call, method, meta.has_leader(), Some(message)) {
-                true => Ok(()),
-                false => self.unary(replies, call, method, message),
-            }
-        });
-        if self.services.logs_all_calls() && (answer.is_err() || !replies.is_open(call)) {
-            self.services.note_other(self.connection, call, method);
-        }
-        if let Err(status) = answer {
-            let status = if method.row().kind == methods::Kind::Unary { status } else { on_stream(status) };
-            replies.reply_status(call, status.code, &status.message);
-        }
-    }
-
-    fn on_open(&mut self, replies: &mut Replies, call: u32, method: u16, meta: &Metadata) {
-        let method = method_of(method);
-        self.services.call_started(self.connection, method, meta, None);
-        self.trace(replies, call, method, meta, None);
-        if let Err(status) = self.admit(method.row(), meta, &[]) {
-            replies.finish(call, status.code, &status.message);
-            return;
-        }
-        self.who = Credentials::of(meta, self.common_name);
-        if !self.is_held(call, method, meta.has_leader(), None) {
-            self.open(call, method, meta.has_leader());
-        }
-    }
-
-    fn on_message(&mut self, replies: &mut Replies, call: u32, method: u16, message: &[u8]) {
-        if self.connection != Door::Services.connection() {
-            self.services.metrics().message_received(method_of(method), message.len());
-        }
-        self.message(replies, call, method_of(method), message);
-    }
-
-    fn on_half_close(&mut self, replies: &mut Replies, call: u32) {
-        self.decide(call);
-        // A watch goes on: the client may still want events.
-        match self.calls.get_mut(&call) {
-            Some(Waiting::KeepAlive { renewals, .. }) => {
-                renewals.end_with(Ok(()));
-                self.renew(replies, call);
-            }
-            Some(Waiting::Held(held)) => held.half_closed(),
-            _ => {}
-        }
-    }
-
-    fn on_cancelled(&mut self, _replies: &mut Replies, call: u32) {
-        if Waiting::is_proposed(self.calls.get(&call)) {
-            let to = self.reply_to(call);
-            self.services.turn.abandoned.push(to);
-        }
-        self.forget(call);
-    }
-
-    fn on_plain(&mut self, replies: &mut Replies, call: u32, request: &PlainRequest<'_>) {
-        let Some(request) = plain::request(request) else {
-            replies.plain_reply(
-                call,
-                400,
-                &[("content-type", "text/plain; charset=utf-8")],
-                "400 Bad Request".into(),
-            );
-            return;
-        };
-        let (listener, mut gone) = lock_queue::Listener::new();
-        let permits = Arc::new(Semaphore::new(PLAIN_AHEAD));
-        self.calls.insert(call, Waiting::Feed(maintenance::Feed::new(&permits, Some(listener), false)));
-        let (shared, thread, to) = (self.services.shared.clone(), self.services.thread, self.reply_to(call));
-        let unread = Share::new(self.services.unread.clone());
-        let is_named = self.common_name.is_some_and(|name| !name.is_empty());
-        let port = if is_named { http::Port::NamedClient } else { http::Port::SecureClient };
-        tokio::task::spawn_local(async move {
-            let arrival = http::Arrival { port, thread, goes_on: None, unread };
-            let tell = |part| shared.tell_call(to, Mail::Plain(to, part));
-            let answer = http::answer_plain(shared.clone(), arrival, request, &permits, &tell);
-            let _client_may_go = gone
-                .or(async {
-                    let _: () = answer.await;
-                    Ok(())
-                })
-                .await;
-        });
-    }
-}
-
-impl Handler<'_> {
-    /// Begins a stream.
-    fn open(&mut self, call: u32, method: Method, with_leader: bool) {
-        let who = self.who.clone();
-        match method {
-            Method::Watch => {
-                self.calls.insert(call, Waiting::Watch { with_leader, who });
-                self.services.open_watches(self.connection, call);
-            }
-            Method::LeaseKeepAlive => {
-                self.calls.insert(call, Waiting::KeepAlive { renewals: Box::default(), with_leader, who });
-            }
-            _ => unreachable!("{method:?} is not a bidirectional stream"),
-        }
-    }
-
-    /// A message on a stream.
-    fn message(&mut self, replies: &mut Replies, call: u32, method: Method, message: &[u8]) {
-        self.decide(call);
-        let answer = match self.calls.get_mut(&call) {
-            Some(Waiting::Held(held)) => held.push(message),
-            _ => match method {
-                Method::Watch => self.watch_message(replies, call, message),
-                Method::LeaseKeepAlive => {
-                    self.keep_alive(replies, call, message);
-                    Ok(())
-                }
-                _ => Ok(()),
-            },
-        };
-        if let Err(status) = answer.map_err(on_stream) {
-            self.forget(call);
-            replies.finish(call, status.code, &status.message);
-        }
-    }
-
-    fn forget(&mut self, call: u32) {
-        if let Some(Waiting::Watch { .. }) = self.calls.remove(&call) {
-            self.services.watch.drop_call(self.connection, call);
-            // The watch worker updates the metrics about streams and watchers.
-            self.services.watch_wake.notify_one();
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Answers each call and message with itself.
-    pub(super) struct Echo;
-
-    impl grpc::Sink for Echo {
-        fn method(&mut self, _: &[u8]) -> Option<grpc::Method> {
-            None
-        }
-        fn has_service(&mut self, _: &[u8]) -> bool {
-            false
-        }
-        fn on_unary(&mut self, replies: &mut Replies, call: u32, _: u16, _: &Metadata, message: &[u8]) {
-            replies.reply_bytes(call, Bytes::copy_from_slice(message));
-        }
-        fn on_open(&mut self, _: &mut Replies, _: u32, _: u16, _: &Metadata) {}
-        fn on_message(&mut self, replies: &mut Replies, call: u32, _: u16, message: &[u8]) {
-            replies.send_bytes(call, Bytes::copy_from_slice(message));
-        }
-        fn on_half_close(&mut self, _: &mut Replies, _: u32) {}
-        fn on_cancelled(&mut self, _: &mut Replies, _: u32) {}
-        fn on_plain(&mut self, _: &mut Replies, _: u32, _: &PlainRequest<'_>) {}
-    }
 }

@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use telemetry::logging::Level;
 use telemetry::metrics::file_limit;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use transport::listen::{ClientListener, Protocols};
 use transport::net::accept::Acceptor;
 use transport::net::enter::{Greeting, Serves, first_bytes, is_tls};
@@ -35,12 +35,6 @@ const READ_BUFFER_BYTES: usize = 256 << 10;
 const HTTP_HANDSHAKE_MS: u64 = 10_000;
 /// Descriptors that are kept for the member: log, database, listeners, peers. The number is etcd's.
 pub(crate) const DESCRIPTORS_RESERVED: usize = 150;
-/// While calls come, the thread rests after so much work on the history of watchers. The system lets a thread that is
-/// always busy wait for several milliseconds when others are ready, and the calls would wait with it.
-const HISTORY_SPELL: Duration = Duration::from_micros(500);
-const HISTORY_REST: Duration = Duration::from_millis(1);
-/// How often to look for clients that do not read their answers, while lists wait.
-const STUCK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to wait before looking again for room for a connection.
 const ROOM_WAIT: Duration = Duration::from_millis(20);
 
@@ -129,7 +123,9 @@ pub(crate) struct Connections {
 /// The connections of a thread, and what wakes its tasks.
 pub(crate) struct Thread {
     pub(crate) connections: RefCell<Connections>,
-    flush: Notify,
+    pub(super) flush: Notify,
+    /// Connections with much input pass here one at a time while the thread is crowded.
+    gate: Semaphore,
     timer_moved: Notify,
     /// Tasks that serve a connection of HTTP/2. Each of them keeps its socket open a little longer than the
     /// connection is in the table.
@@ -157,6 +153,7 @@ impl Thread {
                 timers: BTreeSet::new(),
             }),
             flush: Notify::new(),
+            gate: Semaphore::new(1),
             timer_moved: Notify::new(),
             serving: Cell::new(0),
             closing: Notify::new(),
@@ -176,6 +173,7 @@ impl Thread {
                 tokio::task::spawn_local(self.clone().timekeeper());
                 tokio::task::spawn_local(self.clone().watch_worker());
                 tokio::task::spawn_local(self.clone().list_worker());
+                tokio::task::spawn_local(self.clone().offload_worker());
                 self.clone().mail().await;
                 self.stopping.send_replace(true);
                 accepting.iter().for_each(tokio::task::JoinHandle::abort);
@@ -300,6 +298,7 @@ impl Thread {
             tokio::select! {
                 biased;
                 ready = ready, if reads || writes => {
+                    self.wait_for_turn(number).await;
                     state = match ready {
                         Err(_) => State::Closed,
                         Ok(()) => self.step(number, |client, services, buffer| {
@@ -321,6 +320,20 @@ impl Thread {
         stream.linger().await;
         self.serving.update(|count| count - 1);
         self.closing.notify_one();
+    }
+
+    /// Makes a connection with much input wait for an iteration of its own while the thread is crowded. A hundred of
+    /// them in one iteration would delay everybody else by the sum of their work.
+    async fn wait_for_turn(&self, number: u32) {
+        let must_wait = {
+            let connections = self.connections.borrow();
+            let is_crowded = connections.services.is_crowded() || self.gate.available_permits() == 0;
+            is_crowded && connections.clients.get(&number).is_some_and(|client| client.is_heavy())
+        };
+        if must_wait {
+            let _pass = self.gate.acquire().await;
+            tokio::task::yield_now().await;
+        }
     }
 
     /// What the task of a connection waits for: whether to read, whether to write, and whether it can go on
@@ -352,7 +365,7 @@ impl Thread {
     }
 
     /// Removes a connection. Its task holds the socket, and closes it.
-    fn close(&self, number: u32) {
+    pub(super) fn close(&self, number: u32) {
         let mut connections = self.connections.borrow_mut();
         let Connections { clients, services, timers, .. } = &mut *connections;
         let Some(mut client) = clients.remove(&number) else { return };
@@ -481,90 +494,6 @@ impl Thread {
         if timers.first() == Some(&(at, number)) {
             self.timer_moved.notify_one();
         }
-    }
-
-    /// Lets watchers that are behind read history, a bounded step at a time, and sends periodic progress.
-    async fn watch_worker(self: Rc<Thread>) {
-        let mut spell = Duration::ZERO;
-        loop {
-            let begun = Instant::now();
-            let (more, wait) = {
-                let mut connections = self.connections.borrow_mut();
-                let Connections { clients, services, .. } = &mut *connections;
-                services.watch_step(clients)
-            };
-            self.flush.notify_one();
-            if more {
-                spell += begun.elapsed();
-                if spell >= HISTORY_SPELL && self.is_asked() {
-                    spell = Duration::ZERO;
-                    tokio::time::sleep(HISTORY_REST).await;
-                } else {
-                    tokio::task::yield_now().await;
-                }
-                continue;
-            }
-            let wake = self.connections.borrow().services.watch_wake.clone();
-            tokio::select! { () = wake.notified() => {}, () = tokio::time::sleep(wait) => {} }
-        }
-    }
-
-    /// Whether calls have come since this was last asked.
-    fn is_asked(&self) -> bool {
-        std::mem::take(&mut self.connections.borrow_mut().services.is_asked)
-    }
-
-    /// Answers the lists that were postponed, one in each turn.
-    async fn list_worker(self: Rc<Thread>) {
-        let wake = self.connections.borrow().services.lists_wake.clone();
-        // Each further list wakes this task, and must not delay the next look.
-        let mut look = tokio::time::interval(STUCK_INTERVAL);
-        loop {
-            let some_wait = self.connections.borrow().services.some_wait();
-            tokio::select! {
-                () = wake.notified() => {}
-                _ = look.tick(), if some_wait => self.close_stuck(),
-            }
-            if !some_wait {
-                look.reset();
-            }
-            while self.next_list() {
-                self.flush.notify_one();
-                tokio::task::yield_now().await;
-            }
-        }
-    }
-
-    /// Closes connections whose clients do not read their answers, because lists wait for the memory.
-    fn close_stuck(&self) {
-        let stuck: Vec<u32> = {
-            let Connections { clients, visitors, services, .. } = &mut *self.connections.borrow_mut();
-            let now = services.now_ms();
-            let say = |remote: String| {
-                let text = "closing a connection whose client is not reading its responses while other requests are \
-                     queued";
-                services.shared.logger.warn(text, &[("remote-addr", remote.into())]);
-            };
-            for visitor in
-                visitors.values_mut().filter_map(|visitor| visitor.is_stuck(now).then_some(visitor))
-            {
-                say(visitor.remote.clone());
-                visitor.end.notify_one();
-            }
-            // What waits for callers in this process is that of their own clients.
-            let stuck = clients.iter().filter(|(number, _)| **number < CONNECTIONS_MAX);
-            let stuck = stuck.filter(|(_, client)| client.backlog.is_stuck(now));
-            stuck.inspect(|(_, client)| say(client.remote())).map(|(number, _)| *number).collect()
-        };
-        for number in stuck {
-            self.close(number);
-        }
-    }
-
-    fn next_list(&self) -> bool {
-        let Connections { clients, services, .. } = &mut *self.connections.borrow_mut();
-        services.excuse_largest(clients);
-        services.next_list(clients)
     }
 }
 

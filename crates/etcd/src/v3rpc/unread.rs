@@ -45,6 +45,10 @@ pub(crate) struct Backlog {
 }
 
 impl Backlog {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Notes how much is left after a write; nothing when the connection is gone.
     #[inline]
     pub(crate) fn note(&mut self, bytes: usize, account: &Account, now_ms: impl FnOnce() -> u64) {
@@ -76,19 +80,39 @@ impl Backlog {
     }
 }
 
-/// Whether a range may be a list. Neither a count nor a single record of an interval is one: locks and
-/// elections read the oldest key of theirs.
+/// The largest limit with which a range is one page of a list.
+const PAGE_KEYS_MAX: i64 = 1_000;
+
+/// How many keys a range may return.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Size {
+    /// More than one. Neither a count nor a single record of an interval is a list: locks and elections read the
+    /// oldest key of theirs.
+    List,
+    /// More than a page.
+    Bulk,
+}
+
+pub(super) fn is_range_of(range: &Range<'_>, size: Size) -> bool {
+    let least = if size == Size::List { 1 } else { PAGE_KEYS_MAX };
+    !range.end.is_empty() && !(1..=least).contains(&range.limit) && !range.count_only
+}
+
+pub(super) fn has_range_of(txn: &Txn<'_>, size: Size) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|op| match op {
+        Op::Range(range) => is_range_of(range, size),
+        Op::Txn(txn) => has_range_of(txn, size),
+        Op::Empty | Op::Put(_) | Op::DeleteRange(_) => false,
+    })
+}
+
 fn is_list(range: &Range<'_>) -> bool {
-    !range.end.is_empty() && range.limit != 1 && !range.count_only
+    is_range_of(range, Size::List)
 }
 
 /// Whether a transaction may read lists.
 pub(super) fn reads_lists(txn: &Txn<'_>) -> bool {
-    txn.success.iter().chain(&txn.failure).any(|op| match op {
-        Op::Range(range) => is_list(range),
-        Op::Txn(txn) => reads_lists(txn),
-        Op::Empty | Op::Put(_) | Op::DeleteRange(_) => false,
-    })
+    has_range_of(txn, Size::List)
 }
 
 /// Whether a read may have a long answer, and so has to wait while too much is unread. Any transaction may: it can
@@ -140,11 +164,7 @@ impl Services {
         // What waits for callers in this process is that of their own clients.
         let real = clients.iter_mut().filter(|(number, _)| **number < CONNECTIONS_MAX);
         let Some((number, client)) = real.max_by_key(|(_, client)| client.backlog.bytes) else { return };
-        let other = self.lists.iter().position(|to| to.connection != *number);
-        if let Some(other) = other {
-            self.lists.swap(0, other);
-        }
-        if other.is_some() || self.refusals.are_recent(self.now_ms()) {
+        if self.lists.demote(*number) || self.refusals.are_recent(self.now_ms()) {
             client.backlog.excuse(&self.unread);
         }
     }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use etcdserver::apply::reply::Reply;
 use etcdserver::effect::{Identity, Proposal};
 
+use super::offload::{CancelOnDrop, Work};
 use super::renewals::Renewals;
 use super::{lock_queue, maintenance, rights};
 use crate::auth::Credentials;
@@ -17,6 +18,10 @@ use crate::auth::Credentials;
 pub(crate) enum Waiting {
     /// A linearizable read that waits for its read index, or a list that waits for its turn.
     Read(Read),
+    /// An expensive read that waits for a worker.
+    Queued(Work),
+    /// One that has a worker.
+    Running(#[expect(dead_code, reason = "what counts is that it is dropped")] CancelOnDrop),
     /// A request that may have to be refused before it is proposed. That is decided after a read index.
     Doubtful(Proposal),
     /// A write that found no space. It is refused once the NOSPACE alarm is applied.

@@ -8,8 +8,9 @@ use std::cell::Cell;
 
 use api::error::ErrorCode;
 use api::etcdserverpb as pb;
-use mvcc::RangeEnd;
+use mvcc::{Budget, RangeEnd};
 
+use super::deferred::DeferredTxn;
 use super::policy::field;
 use super::quota::{put_cost, txn_cost};
 use super::reply::Reply;
@@ -59,9 +60,11 @@ impl Applier {
         self.require(at, delete_needs(&delete))?;
         let mut txn = self.store.write();
         let end = RangeEnd::from_wire(at.source().bytes(delete.end));
-        let done = txn.delete_range_with(delete.key, &end, delete.prev_kv && at.wanted, out.pulse)?;
+        let done = txn.delete_range_with(delete.key, &end, delete.prev_kv && at.wanted, out.pulse);
         let revision = txn.revision();
+        // The keys are deleted even if their records could not be read. The member stops then.
         Self::finish(txn, &mut self.lessor, out);
+        let done = done?;
         Ok(Reply::DeleteRange { revision, deleted: done.count() as i64, prev: done.previous })
     }
 
@@ -76,12 +79,15 @@ impl Applier {
         let room = self.has_room(cost);
         let mut responses = Vec::new();
         let mut txn = self.store.write();
+        let budget = Budget::of(self.settings.read_work);
         let mut run = Run {
             reader: Reader::Writer(&mut txn),
             source: at.source(),
             keys_only_lease: self.settings.keys_only_lease,
             ranges: Cell::new(0),
             pulse: &mut *out.pulse,
+            budget: &budget,
+            deferred: Vec::new(),
         };
         let done = match run.run(&request, self.lessor.view(), at.wanted.then_some(&mut responses)) {
             Ok(done) => done,
@@ -95,9 +101,14 @@ impl Applier {
                 return Err(failure);
             }
         };
+        let ranges = run.deferred;
         Self::finish(txn, &mut self.lessor, out);
         self.after_quota(room, out)?;
-        Ok(Reply::Txn { revision: done.revision, succeeded: done.succeeded, responses: responses.into() })
+        let (revision, succeeded, responses) = (done.revision, done.succeeded, responses.into());
+        if ranges.iter().any(Option::is_some) {
+            return Ok(Reply::DeferredTxn(Box::new(DeferredTxn { revision, succeeded, responses, ranges })));
+        }
+        Ok(Reply::Txn { revision, succeeded, responses })
     }
 
     pub(super) fn compaction(&mut self, at: Context<'_>, out: &mut Turn<'_>) -> Result<Reply, Failure> {

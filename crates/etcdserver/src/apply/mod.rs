@@ -10,7 +10,7 @@
 //! - A refused request has changed nothing.
 //!
 //! Reading order: `policy.rs` (a row for each kind of request), `request.rs` (requests parsed in place), this
-//! file, `kv.rs`, `txn.rs`, `lease.rs`, `alarm.rs`, `auth.rs`, `cluster.rs`, `v2.rs`, `quota.rs`; `reply.rs`
+//! file, `kv.rs`, `txn.rs`, `deferred.rs`, `lease.rs`, `alarm.rs`, `auth.rs`, `cluster.rs`, `v2.rs`, `quota.rs`; `reply.rs`
 //! (answers); `validate.rs` (checks before a request is proposed).
 
 use std::fmt;
@@ -41,6 +41,7 @@ use planted::Fault;
 pub mod alarm;
 mod auth;
 pub mod cluster;
+pub mod deferred;
 mod kv;
 mod lease;
 pub mod policy;
@@ -66,6 +67,8 @@ pub struct Settings {
     pub store_checkpoints: bool,
     /// Whether ranges without values show leases, as in releases before 3.7.
     pub keys_only_lease: bool,
+    /// Work that the ranges of one transaction may do during apply.
+    pub read_work: u64,
 }
 
 impl Settings {
@@ -78,6 +81,7 @@ impl Settings {
             bcrypt_cost: config.bcrypt_cost,
             store_checkpoints: config.lease_checkpoint_persist,
             keys_only_lease: (config.version.major, config.version.minor) < (3, 7),
+            read_work: config.buffers.apply_read_work,
         }
     }
 }

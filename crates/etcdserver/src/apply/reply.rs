@@ -13,6 +13,8 @@ use api::wire::{put_varint, varint_len};
 use bytes::Bytes;
 use prost::Message;
 
+use super::deferred::DeferredTxn;
+
 /// The identity in every response header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HeaderIds {
@@ -59,6 +61,8 @@ pub enum Reply {
         /// The answers of the operations: the encoded `responses` fields, one after the other.
         responses: Bytes,
     },
+    /// A `TxnResponse` that cannot be encoded before [`DeferredTxn::finish`] has completed it.
+    DeferredTxn(Box<DeferredTxn>),
     /// `CompactionResponse`.
     Compaction {
         /// Current revision.
@@ -215,6 +219,7 @@ impl Reply {
             | Reply::Authenticate { revision, .. }
             | Reply::AuthNames { revision, .. }
             | Reply::AuthRoleGet { revision, .. } => *revision,
+            Reply::DeferredTxn(txn) => txn.revision,
             Reply::Members { .. } | Reply::Nothing => 0,
         }
     }
@@ -244,6 +249,7 @@ impl Reply {
                 put_number(out, 0x10, u64::from(*succeeded));
                 out.extend_from_slice(responses);
             }
+            Reply::DeferredTxn(_) => panic!("the response to a transaction lacks the results of its ranges"),
             Reply::LeaseGrant { id, ttl, .. } => {
                 put_number(out, 0x10, id.cast_unsigned());
                 put_number(out, 0x18, ttl.cast_unsigned());

@@ -48,6 +48,8 @@ pub(crate) fn settings() -> Settings {
         bcrypt_cost: 4,
         store_checkpoints: false,
         keys_only_lease: false,
+        // Some ranges of these small tests are deferred, and some are not.
+        read_work: 12,
     }
 }
 
@@ -124,7 +126,10 @@ impl Lane {
         assert_eq!(replies.len(), 1, "one answer per request");
         let (of, answer) = replies.pop().unwrap();
         assert_eq!(of, id);
-        answer
+        match answer {
+            Ok(Reply::DeferredTxn(txn)) => txn.finish(&mvcc::Budget::unlimited()),
+            answer => answer,
+        }
     }
 
     pub(crate) fn put(&mut self, request: pb::PutRequest) -> Answer {

@@ -12,8 +12,9 @@ use std::cell::Cell;
 use api::error::ErrorCode;
 use bytes::Bytes;
 use mvcc::kv::KeyValue;
-use mvcc::{RangeEnd, RangeQuery, RangeSummary, SortOrder, SortTarget, View, WriteTxn};
+use mvcc::{Budget, RangeEnd, RangeQuery, RangeSummary, SortOrder, SortTarget, View, WriteTxn};
 
+use super::deferred::DeferredRange;
 use super::reply::{HeaderIds, put_bytes, put_header, put_number};
 use super::request::{Compare, DeleteRange, Op, Operand, Put, Range, Txn};
 use super::validate::KeySet;
@@ -33,10 +34,15 @@ pub(crate) enum Reader<'r, 's> {
 }
 
 impl Reader<'_, '_> {
-    fn range(&self, query: &RangeQuery, visit: &mut dyn FnMut(&[u8])) -> mvcc::Result<RangeSummary> {
+    fn range(
+        &self,
+        query: &RangeQuery,
+        budget: &Budget,
+        visit: &mut dyn FnMut(&[u8]),
+    ) -> mvcc::Result<RangeSummary> {
         match self {
-            Reader::View(view) => view.range(query, visit),
-            Reader::Writer(txn) => txn.range(query, visit),
+            Reader::View(view) => view.range_within(query, budget, visit),
+            Reader::Writer(txn) => txn.range_within(query, budget, visit),
         }
     }
 
@@ -154,6 +160,10 @@ pub(crate) struct Run<'r, 's, 'p> {
     pub(crate) ranges: Cell<u64>,
     /// To be called now and then during long operations.
     pub(crate) pulse: &'p mut dyn FnMut(),
+    /// Limits the work of reads. A read-only transaction fails beyond it. One that writes defers its ranges.
+    pub(crate) budget: &'r Budget,
+    /// For each range so far, what is left to read.
+    pub(crate) deferred: Vec<Option<DeferredRange>>,
 }
 
 /// The result of a transaction.
@@ -221,7 +231,10 @@ impl Run<'_, '_, '_> {
         self.ranges.set(self.ranges.get() + 1);
         let (mut any, mut all, mut broken) = (false, true, None);
         let mut beat = beat(self.pulse);
-        self.reader.range(&query, &mut |record| {
+        // What is written depends on the comparison, so it cannot be left for later.
+        let unlimited = Budget::unlimited();
+        let budget = if matches!(self.reader, Reader::Writer(_)) { &unlimited } else { self.budget };
+        self.reader.range(&query, budget, &mut |record| {
             beat();
             match KeyValue::decode(record) {
                 Ok(kv) => {
@@ -325,7 +338,7 @@ impl Run<'_, '_, '_> {
             (Op::Range(range), Some(out)) => nest(out, 0x0a, |out| {
                 let query = query(self.source, range, self.keys_only_lease);
                 put_header(out, &HeaderIds::default(), self.reader.revision());
-                self.range_body(&query, out)
+                self.range_body(query, out)
             }),
             (Op::Put(put), out) => {
                 let done = self.put(put)?;
@@ -360,14 +373,24 @@ impl Run<'_, '_, '_> {
         }
     }
 
-    fn range_body(&mut self, query: &RangeQuery, out: &mut Vec<u8>) -> Result<(), Failure> {
+    fn range_body(&mut self, query: RangeQuery, out: &mut Vec<u8>) -> Result<(), Failure> {
         self.ranges.set(self.ranges.get() + 1);
         // The answer will be refused, whatever follows. A small request can ask for the whole store many times.
         if out.len() > ANSWER_MAX_BYTES {
             return Ok(());
         }
-        let mut beat = beat(self.pulse);
-        range_pieces(&self.reader, query, out, &mut |_| beat()).map(|_| ())
+        let (start, mut beat) = (out.len(), beat(self.pulse));
+        let read = range_pieces(&self.reader, &query, self.budget, out, &mut |_| beat());
+        let Reader::Writer(txn) = &self.reader else { return read.map(|_| ()) };
+        match read {
+            Ok(_) => self.deferred.push(None),
+            Err(Failure::Fatal(super::Error::Store(mvcc::Error::Interrupted))) => {
+                out.truncate(start);
+                self.deferred.push(Some(DeferredRange { view: txn.view(), query }));
+            }
+            Err(failure) => return Err(failure),
+        }
+        Ok(())
     }
 
     fn put(&mut self, put: &Put<'_>) -> Result<PutDone, Failure> {
@@ -453,18 +476,19 @@ pub(crate) fn range_body(
     query: &RangeQuery,
     out: &mut Vec<u8>,
 ) -> Result<Served, Failure> {
-    range_pieces(reader, query, out, &mut |_| ())
+    range_pieces(reader, query, &Budget::unlimited(), out, &mut |_| ())
 }
 
 /// Like [`range_body`]; after each key, `take` may remove from `out` what is there so far.
 pub(crate) fn range_pieces(
     reader: &Reader<'_, '_>,
     query: &RangeQuery,
+    budget: &Budget,
     out: &mut Vec<u8>,
     take: &mut dyn FnMut(&mut Vec<u8>),
 ) -> Result<Served, Failure> {
     let mut keys = 0;
-    let RangeSummary { count, more, .. } = reader.range(query, &mut |record| {
+    let RangeSummary { count, more, .. } = reader.range(query, budget, &mut |record| {
         keys += 1;
         put_bytes(out, 0x12, record);
         take(out);
@@ -476,7 +500,7 @@ pub(crate) fn range_pieces(
 
 /// Appends an embedded message. `build` writes its contents, and the tag and length are then inserted before
 /// them.
-fn nest(
+pub(super) fn nest(
     out: &mut Vec<u8>,
     tag: u8,
     build: impl FnOnce(&mut Vec<u8>) -> Result<(), Failure>,

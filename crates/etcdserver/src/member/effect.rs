@@ -13,7 +13,7 @@ use crate::apply::reply::Reply;
 use crate::auth::TokenChange;
 use crate::effect::{
     Append, ConfApplied, LeaseQuestion, LeaseTimes, Proposal, RaftInput, ReadTrouble, Renewal, ReplyTo,
-    RoleChange,
+    RoleChange, TransferReason,
 };
 use crate::install::Installed;
 use crate::membership::{Cluster, ConfEffect};
@@ -79,12 +79,24 @@ pub struct FileState {
 pub struct Commit {
     batch: Option<bolt::Batch>,
     force: bool,
+    index: u64,
+    cluster: Arc<Cluster>,
 }
 
 impl Commit {
-    pub(super) fn new(batch: Option<bolt::Batch>, force: bool) -> Commit {
+    pub(super) fn new(batch: Option<bolt::Batch>, force: bool, index: u64, cluster: Arc<Cluster>) -> Commit {
         // A commit without changes is only asked for to make the newest state durable.
-        Commit { force: force || batch.is_none(), batch }
+        Commit { force: force || batch.is_none(), batch, index, cluster }
+    }
+
+    /// Index of the last entry that the file holds afterwards.
+    pub fn index(&self) -> u64 {
+        self.index
+    }
+
+    /// The members as of that entry.
+    pub fn cluster(&self) -> &Arc<Cluster> {
+        &self.cluster
     }
 
     /// Writes the changes; `built` is called after the new pages are built and before they are written. If
@@ -231,6 +243,8 @@ pub enum Report {
     },
     /// Something went wrong with a round of read index.
     Reads(ReadTrouble),
+    /// This leader has decided to hand over to this member.
+    Transferring(u64, TransferReason),
     /// A snapshot on disk is due.
     SnapshotDue {
         /// The applied index.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use api::raftpb;
 use mvcc::{CompactionProgress, Revision, Store};
+use planted::Fault;
 
 use super::{Commit, Effect, Error, FileState, Member, ReadAhead, Report};
 use crate::limits::FLUSH_BYTES;
@@ -19,6 +20,8 @@ pub(super) struct File {
     pub(super) unflushed_since: Option<u64>,
     /// The batch that is being written.
     pub(super) out: Option<BatchOut>,
+    /// That batch, while it has entries that the WAL does not have yet. The file must never get ahead of the WAL.
+    pub(super) deferred: Option<Commit>,
     /// Somebody waits until the file holds everything up to this index.
     pub(super) wanted: Option<u64>,
     /// Snapshot messages to followers that need the database. They are sent once a batch with everything
@@ -107,6 +110,7 @@ impl File {
             sizes,
             unflushed_since: None,
             out: None,
+            deferred: None,
             wanted: None,
             building: Vec::new(),
             snapshot: SnapshotStep::None,
@@ -182,7 +186,7 @@ impl Member {
 
     /// Whether a batch is being written.
     pub fn is_flushing(&self) -> bool {
-        self.file.out.is_some()
+        self.file.out.is_some() && self.file.deferred.is_none()
     }
 
     /// Makes a batch of the gathered changes. With `force` the commit must be durable and record the
@@ -213,7 +217,7 @@ impl Member {
             self.file.snapshot = SnapshotStep::Committing;
         }
         let has_changes = batch.is_some();
-        let commit = Commit::new(batch, force);
+        let commit = Commit::new(batch, force, self.applier.applied().0, self.applier.cluster().clone());
         self.file.out = Some(BatchOut {
             at: self.applier.applied(),
             cluster: self.applier.cluster().clone(),
@@ -224,7 +228,16 @@ impl Member {
         });
         self.is_dirty = true;
         self.store_alarm_record();
-        self.effects.push(Effect::Commit(commit));
+        self.file.deferred = Some(commit);
+        self.release_batch();
+    }
+
+    /// Hands the batch to the writer of the file, once the WAL has all of its entries.
+    pub(super) fn release_batch(&mut self) {
+        let durable = if Fault::DatabaseAheadOfWal.is_on() { u64::MAX } else { self.node.durable() };
+        if let Some(commit) = self.file.deferred.take_if(|commit| commit.index() <= durable) {
+            self.effects.push(Effect::Commit(commit));
+        }
     }
 
     /// The batch under way has been committed.

@@ -40,7 +40,7 @@ pub use self::room::{FULL, Standing};
 use crate::apply::Applier;
 use crate::effect::{Committed, Outcome, Proposal, RaftEffect, RaftInput, ReplyTo, RoleChange};
 use crate::now::Now;
-use crate::raft::Node;
+use crate::raft::{LentLeases, Node};
 use crate::read::Published;
 
 /// Settings of the member's own work.
@@ -272,6 +272,7 @@ impl Member {
         self.is_cut_short = false;
         loop {
             self.drain_raft(now)?;
+            self.release_batch();
             if !self.effects.is_empty() || self.is_installing {
                 return Ok(());
             }
@@ -333,6 +334,7 @@ impl Member {
             }
             RaftEffect::SnapshotDue { applied } => self.snapshot_due(applied),
             RaftEffect::Reads(trouble) => self.report(Report::Reads(trouble)),
+            RaftEffect::Transferring { to, reason } => self.report(Report::Transferring(to, reason)),
             RaftEffect::Published => self.effects.push(Effect::Published),
             RaftEffect::BuildSnapshot(message) => self.file.building.push(message),
             RaftEffect::RenewElsewhere { leader, renewals } => {
@@ -419,6 +421,21 @@ impl Member {
     /// Whether this member's disk has space and, if not, whether the others carry on without the member.
     pub fn standing(&self) -> Standing {
         self.room.standing()
+    }
+
+    /// See [`Node::prepare_to_stop`].
+    pub fn prepare_to_stop(&mut self) {
+        self.node.prepare_to_stop();
+    }
+
+    /// Runs `wait`, which blocks on the disk. It gets what [`Node::lend_leases`] returns, and must leave it in place.
+    pub fn lending_leases<T>(&mut self, wait: impl FnOnce(&mut Option<LentLeases>) -> T) -> T {
+        let mut lent = self.node.lend_leases();
+        let was_lent = lent.is_some();
+        let result = wait(&mut lent);
+        assert_eq!(lent.is_some(), was_lent, "lent leases must come back");
+        lent.into_iter().for_each(|lent| self.node.return_leases(lent));
+        result
     }
 
     /// See [`Node::fast_forward`].

@@ -253,6 +253,10 @@ impl Member {
         lack.last = now.mono_ns;
         lack.what = what;
         self.is_dirty |= is_new;
+        // A batch that waits for a WAL without space would wait for an operator.
+        if self.file.deferred.is_some() && self.node.wal_is_behind() && self.file.wanted.take().is_some() {
+            self.effects.push(Effect::NotInFile);
+        }
         if self.applier.cluster().is_sole_voter() {
             return self.raise_alarm(now);
         }

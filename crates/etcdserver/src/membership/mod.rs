@@ -10,6 +10,7 @@
 
 mod cluster;
 mod conf_state;
+pub mod join_id;
 mod member;
 mod v2_snapshot;
 

@@ -76,7 +76,8 @@ impl Node {
         // Members campaign one after the other, so that votes are not split.
         let voters = raft.prs().conf().to_conf_state().voters;
         let before_us = voters.iter().filter(|voter| **voter != id && **voter < self.id).count() as u64;
-        let next_ns = now_ns + before_us * self.heartbeat_ns / 2;
+        let behind_all = if self.placement.priority.is_low() { voters.len() as u64 + 4 } else { 0 };
+        let next_ns = now_ns + (before_us + behind_all) * self.heartbeat_ns / 2;
         self.early.lost = Some(Lost { leader: id, is_removed, since_ns: now_ns, next_ns });
     }
 

@@ -137,6 +137,7 @@ impl Node {
         if let Some(error) = self.contradiction(&message) {
             return Err(error);
         }
+        self.notice_transfer(&message);
         let raft = &self.raft.raft;
         match message.msg_type {
             eraftpb::MessageType::MsgHeartbeat
@@ -181,13 +182,24 @@ impl Node {
             _ => {}
         }
         self.hear(&message);
-        let is_bare = message.msg_type == eraftpb::MessageType::MsgAppend && message.entries.is_empty();
+        match message.msg_type {
+            eraftpb::MessageType::MsgHeartbeat | eraftpb::MessageType::MsgHeartbeatResponse => {
+                self.take_heartbeat(message)
+            }
+            eraftpb::MessageType::MsgAppend => self.take_append(message),
+            _ => self.raft_step(message),
+        }
+        Ok(())
+    }
+
+    fn take_append(&mut self, message: eraftpb::Message) {
+        let is_bare = message.entries.is_empty();
         let committed = self.raft.raft.raft_log.committed;
         self.raft_step(message);
         if is_bare && self.raft.raft.raft_log.committed > committed {
             self.raft.raft.msgs.pop_if(|answer| self.acknowledged == Acknowledged::by(answer));
         }
-        Ok(())
+        self.report_slow_wal();
     }
 
     /// Whether this leader and one other member are a majority.
@@ -401,20 +413,8 @@ impl Node {
         }
     }
 
-    /// The other voter with the longest log, among those that were heard from recently.
+    /// The best of the other voters that were heard from recently.
     pub(super) fn best_successor(&self) -> Option<u64> {
         self.best_successor_among(|_| true)
-    }
-
-    fn best_successor_among(&self, may_lead: impl Fn(u64) -> bool) -> Option<u64> {
-        let prs = self.raft.raft.prs();
-        let voters = prs.conf().to_conf_state().voters;
-        let mut others: Vec<u64> = voters.into_iter().filter(|id| *id != self.id && may_lead(*id)).collect();
-        others.sort_unstable();
-        others
-            .into_iter()
-            .filter_map(|id| prs.get(id).filter(|progress| progress.recent_active).map(|p| (p.matched, id)))
-            .max_by_key(|(matched, id)| (*matched, std::cmp::Reverse(*id)))
-            .map(|(_, id)| id)
     }
 }

@@ -21,6 +21,8 @@ pub(super) struct Leading {
     pub(super) unconfirmed_since_ns: Option<u64>,
     /// Followers that get a snapshot, or go on from one. They need the entries that come after it.
     pub(super) catching_up: BTreeMap<u64, CatchUp>,
+    /// More leases have expired than one batch revokes. The next one follows once this index is applied.
+    pub(super) next_revokes_at: Option<u64>,
 }
 
 /// A follower that gets a snapshot, or goes on from one.
@@ -41,6 +43,7 @@ impl Leading {
             is_leaving,
             unconfirmed_since_ns: None,
             catching_up: BTreeMap::new(),
+            next_revokes_at: None,
         }
     }
 }

@@ -100,6 +100,15 @@ impl LeaseClock {
         self.primary
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.leases.is_empty()
+    }
+
+    /// Whether the log may hold a checkpoint of this lease.
+    pub(crate) fn is_recorded(&self, id: i64) -> bool {
+        self.leases.get(&id).is_some_and(|lease| lease.is_recorded)
+    }
+
     pub(crate) fn blocked_count(&self) -> usize {
         self.blocked_count
     }

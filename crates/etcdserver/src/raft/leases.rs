@@ -8,6 +8,8 @@
 //!    forwarded, so that it cannot commit if the member turns out to be deposed.
 //! 3. A request that cannot be answered yet waits for a bounded time, in the order of arrival. A keepalive of
 //!    an expired lease waits until the revoke is applied or leadership is lost. It takes no place of others.
+//! 4. While upstream members may be present, revokes keep to upstream's rate, which they can apply. Otherwise the next
+//!    batch follows as soon as one is applied, so that clients wait behind one batch at most.
 
 use std::collections::BTreeSet;
 
@@ -17,11 +19,12 @@ use prost::Message;
 use raft::GetEntriesContext;
 use raft::eraftpb::Entry;
 
-use super::lease_clock::{Blocked, Renewed};
+use super::lease_clock::{Blocked, LeaseClock, Renewed};
 use super::node::Node;
 use crate::apply::request::Envelope;
 use crate::effect::{LeaseQuestion, LeaseTimes, RaftEffect, Renewal, ReplyTo};
 use crate::limits;
+use crate::now::Now;
 use planted::Fault;
 
 /// Field number in `InternalRaftRequest`.
@@ -53,6 +56,26 @@ impl LeaseWaiter {
         match self.ask {
             Ask::Renew(renewal) => renewal.reply_to,
             Ask::Times(question) => question.reply_to,
+        }
+    }
+}
+
+/// The deadlines of a sole member's leases, while it waits for its disk.
+#[derive(Debug)]
+pub struct LentLeases {
+    clock: LeaseClock,
+    heard_ns: u64,
+}
+
+impl LentLeases {
+    /// Renews a lease and returns its time to live. `None` if the member itself must decide.
+    pub fn renew(&mut self, now: Now, id: i64) -> Option<i64> {
+        if self.clock.is_recorded(id) {
+            return None;
+        }
+        match self.clock.renew(now.mono_ns, self.heard_ns, id) {
+            Renewed::For { ttl } => Some(ttl),
+            Renewed::Recorded { .. } | Renewed::Unknown | Renewed::Expired => None,
         }
     }
 }
@@ -262,13 +285,7 @@ impl Node {
         if !self.is_confirmed_primary() || Fault::LeaseNeverEnds.is_on() {
             return;
         }
-        let due = self.leases.due(now_ns, limits::LEASE_REVOKES_PER_SWEEP);
-        let under_way = if due.is_empty() { BTreeSet::new() } else { self.revokes_under_way() };
-        for id in due {
-            if self.leases.needs_revoke(id, under_way.contains(&id)) {
-                self.propose_as_leader(LEASE_REVOKE, &LeaseRevokeRequest { id }.encode_to_vec());
-            }
-        }
+        self.revoke_expired();
         for _ in 0..LEASE_CHECKPOINT_ENTRIES_PER_SWEEP {
             let due = self.leases.due_checkpoints(now_ns, limits::LEASE_CHECKPOINT_BATCH);
             if due.is_empty() {
@@ -276,6 +293,49 @@ impl Node {
             }
             self.propose_checkpoints(&due);
         }
+    }
+
+    /// Proposes one batch of revokes, for leases that had expired at the last sweep.
+    fn revoke_expired(&mut self) {
+        let due = self.leases.due(self.lease_sweep_ns, limits::LEASE_REVOKES_PER_SWEEP);
+        let is_continued = due.len() == limits::LEASE_REVOKES_PER_SWEEP && !self.may_lead_upstream();
+        let mut last = self.raft.raft.raft_log.last_index();
+        let under_way = if due.is_empty() { BTreeSet::new() } else { self.revokes_under_way() };
+        for id in due {
+            if self.leases.needs_revoke(id, under_way.contains(&id)) {
+                self.propose_as_leader(LEASE_REVOKE, &LeaseRevokeRequest { id }.encode_to_vec());
+                last += 1;
+            }
+        }
+        if let Some(leading) = &mut self.leading {
+            leading.next_revokes_at = is_continued.then_some(last);
+        }
+    }
+
+    /// Proposes the next batch of revokes once the one before it is applied (rule 4).
+    pub(super) fn continue_revokes(&mut self) {
+        let next = self.leading.as_ref().and_then(|leading| leading.next_revokes_at);
+        if next.is_some_and(|index| self.applied >= index) && self.is_confirmed_primary() {
+            self.revoke_expired();
+        }
+    }
+
+    /// Gives the deadlines away while a sole member waits for its disk, so that another thread can renew leases.
+    /// `None` if it has no leases. Nothing else may be called before [`Node::return_leases`].
+    pub fn lend_leases(&mut self) -> Option<LentLeases> {
+        let is_current = self.fast_lease_keep_alive || self.applied >= self.committed();
+        let may_lend =
+            !self.leases.is_empty() && self.is_alone() && self.is_confirmed_primary() && is_current;
+        may_lend.then(|| LentLeases { clock: std::mem::take(&mut self.leases), heard_ns: self.last_tick_ns })
+    }
+
+    /// Takes back what [`Node::lend_leases`] gave away.
+    pub fn return_leases(&mut self, lent: LentLeases) {
+        assert!(
+            self.leases.is_empty() && !self.leases.is_primary(),
+            "leases have changed while they were lent"
+        );
+        self.leases = lent.clock;
     }
 
     /// Leases whose revoke is in the log and not applied yet.

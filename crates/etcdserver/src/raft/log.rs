@@ -138,12 +138,17 @@ impl Log {
         if index + 1 == self.first {
             return Some(self.previous_term);
         }
-        let position = index.checked_sub(self.first)?;
-        self.entries.get(position as usize).map(|entry| entry.term)
+        self.get(index).map(|entry| entry.term)
+    }
+
+    /// The entry at `index`, if it is here.
+    pub(crate) fn get(&self, index: u64) -> Option<&Entry> {
+        self.entries.get(index.checked_sub(self.first)? as usize)
     }
 }
 
-fn cost(entry: &Entry) -> u64 {
+/// The memory that an entry takes.
+pub(super) fn cost(entry: &Entry) -> u64 {
     ENTRY_OVERHEAD_BYTES + (entry.data.len() + entry.context.len()) as u64
 }
 

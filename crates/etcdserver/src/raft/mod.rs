@@ -6,12 +6,15 @@
 //! their way into the log), `leases.rs` and `announce.rs` (what the member proposes itself), `early.rs` (an
 //! election as soon as the leader's process has ended); `log.rs`, `convert.rs`, `timeouts.rs` (the boundary to
 //! the raft crate); `reads.rs`, `waiting.rs`, `lease_clock.rs` (small state machines of their own); `lines.rs`
-//! (the crate's log lines in etcd's words); `alarms.rs` (requests that a leader drops).
+//! (the crate's log lines in etcd's words); `alarms.rs` (requests that a leader drops); `handover.rs` (what apply gets,
+//! and when); `peers.rs` and `placement.rs` (the health of other members, and who should lead); `stranded.rs` (requests
+//! of a former leader).
 
 mod alarms;
 mod announce;
 mod convert;
 mod early;
+mod handover;
 mod incoming;
 mod leading;
 mod lease_clock;
@@ -19,14 +22,18 @@ mod leases;
 mod lines;
 mod log;
 mod node;
+mod peers;
+mod placement;
 mod propose;
 mod reads;
 mod ready;
 mod start;
+mod stranded;
 mod timeouts;
 mod waiting;
 
 pub use convert::{Dropped, encode_conf_change};
+pub use leases::LentLeases;
 pub use lines::{Line, LineLevel};
 pub use node::Node;
 pub use start::{Error, Role, Start, Status};

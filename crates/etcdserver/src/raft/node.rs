@@ -18,16 +18,20 @@ use raft::{RawNode, StateRole};
 use super::announce::Announce;
 use super::convert::{self, Dropped};
 use super::early::Early;
+use super::handover::Handover;
 use super::incoming::Acknowledged;
 use super::leading::Leading;
 use super::lease_clock::LeaseClock;
 use super::leases::LeaseWaiter;
 use super::lines::{Line, Lines};
 use super::log::Log;
+use super::peers::Peers;
+use super::placement::Placement;
 use super::propose::Proposals;
 use super::reads::Reads;
-use super::ready::{Handover, Held};
+use super::ready::Held;
 use super::start::{Error, Role, Start, Status, build_log};
+use super::stranded::Stranded;
 use super::timeouts::Timeouts;
 use crate::config::Config;
 use crate::effect::{RaftEffect, RaftInput, RoleChange};
@@ -53,6 +57,9 @@ pub struct Node {
     pub(super) ids: RequestIds,
     pub(super) timeouts: Timeouts,
     pub(super) early: Early,
+    pub(super) peers: Peers,
+    pub(super) placement: Placement,
+    pub(super) stranded: Stranded,
     pub(super) effects: Vec<RaftEffect>,
     pub(super) lines: Lines,
     /// Readies handed to the log lane, with what waits for them to be durable.
@@ -121,13 +128,17 @@ impl Node {
             buffers: config.buffers,
             fast_lease_keep_alive: config.fast_lease_keep_alive,
             ids: RequestIds::new(start.id, now.wall_ns / MILLISECOND),
-            timeouts: Timeouts::new(config.seed, start.id, config.election_ticks()),
+            timeouts: Timeouts::new(config.seed, start.id, config.election_ticks())
+                .at(config.leader_priority),
             early: Early::new(config.pre_vote),
+            peers: Peers::default(),
+            placement: Placement::new(config.leader_priority),
+            stranded: Stranded::None,
             effects: Vec::new(),
             lines,
             held: VecDeque::new(),
             promise: None,
-            handover: Handover::default(),
+            handover: Handover::new(start.applied),
             applied: start.applied,
             proposals: Proposals::new(config.max_request_bytes, config.buffers.waiting),
             reads: Reads::default(),
@@ -197,7 +208,7 @@ impl Node {
             RaftInput::Gone(id) => self.gone(id),
             RaftInput::Connected { id, is_connected } => self.connected(id, is_connected),
             RaftInput::Aside(successors) => self.stand_aside(successors.as_deref()),
-            RaftInput::HoldBack(behind) => self.proposals.hold_back(behind),
+            RaftInput::HoldBack(behind) => self.proposals.is_held_back = behind,
             RaftInput::TransferLeader { to } => self.transfer_leader(to),
         }
         self.settle();
@@ -211,6 +222,7 @@ impl Node {
             self.settle();
         }
         self.hand_over();
+        self.fail_stranded();
         self.effects.extend(self.reads.troubles().map(RaftEffect::Reads));
         out.append(&mut self.effects);
     }
@@ -355,12 +367,14 @@ impl Node {
     fn tick(&mut self) {
         self.last_tick_ns = self.now.mono_ns;
         self.raft_tick();
+        self.attach_status();
         self.campaign_early();
         self.tell_failed_snapshots();
         self.take_late_requests();
         self.ask_late_reads_again();
         self.sweep_leases();
-        self.check_log_stall();
+        self.place_leader();
+        self.resize_window();
     }
 
     fn raft_tick(&mut self) {
@@ -436,6 +450,7 @@ impl Node {
         }
         self.announce();
         self.work_off_lease_waiters();
+        self.continue_revokes();
         self.flush_proposals();
         self.start_reads();
     }
@@ -460,6 +475,8 @@ impl Node {
         let new_leader = role.leader != 0 && (role.leader != before.leader || role.term != before.term);
         if new_leader {
             self.leader_since_ns = self.now.mono_ns;
+            self.stranded = Stranded::InGrace;
+            self.repeat_forwarded();
             let failed = self.reads.leader_changed();
             self.refuse(failed, api::error::ErrorCode::LeaderChanged);
         }

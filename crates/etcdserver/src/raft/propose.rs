@@ -5,8 +5,7 @@
 //!    followers one append. If it were given more, the rest would leave only when they have answered.
 //! 2. Requests are parked, not refused, while there is no leader, while the leader's process has ended, and
 //!    while leadership is being transferred. They stay parked until they time out or their clients have gone:
-//!    whoever has given up a write and made another one elsewhere must not find the first in its place. Their
-//!    order is kept.
+//!    whoever has given up a write and made another one elsewhere must not find the first in its place.
 //! 3. Membership changes go one at a time: raft would silently replace a second one by an empty entry. As in
 //!    etcd, they wait as long as their clients do, and those of other members' clients as long as any request.
 //! 4. A leader proposes nothing after its own removal. A remaining member that does not know yet that the
@@ -14,6 +13,9 @@
 //! 5. Whatever exceeds a limit is refused at once: requests that are too large, too many waiting requests,
 //!    and any request while apply is too far behind or the log is full. The member's own proposals are exempt
 //!    from the last two: they are few, and some of them relieve the overload. So are membership changes.
+//! 6. Only a window of client requests is admitted to raft at a time, because the log is one queue for everybody. The
+//!    others wait here, where connections take turns, and so do the large and the small requests of one connection.
+//!    The end of the waiting table is kept for connections without a backlog.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -27,9 +29,13 @@ use raft::{GetEntriesContext, StateRole, eraftpb};
 use super::announce::v2_put;
 use super::convert;
 use super::node::Node;
-use super::waiting::Waiting;
-use crate::effect::{Identity, Proposal, RaftEffect, ReplyTo};
-use crate::limits::{APPLY_GAP_MAX, CONF_QUEUE_MAX, RAFT_MESSAGE_BYTES_MAX, WAITING_MAX};
+use super::waiting::{Waiting, cost};
+use crate::effect::{Asker, Identity, Proposal, RaftEffect, ReplyTo};
+use crate::fair::FairQueue;
+use crate::limits::{
+    APPLY_GAP_MAX, CONF_QUEUE_MAX, FAR_RTT_NS, PROPOSAL_QUANTUM_BYTES, PROPOSAL_WINDOW_BYTES,
+    RAFT_MESSAGE_BYTES_MAX, WAITING_MAX,
+};
 use planted::Fault;
 
 /// Where a proposal comes from.
@@ -52,6 +58,21 @@ struct Parked {
     entry: eraftpb::Entry,
 }
 
+/// Requests that wait behind each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Flow {
+    asker: Asker,
+    connection: u32,
+    is_large: bool,
+}
+
+impl Flow {
+    fn of(reply_to: ReplyTo, bytes: usize) -> Flow {
+        let ReplyTo { asker, connection, .. } = reply_to;
+        Flow { asker, connection, is_large: cost(bytes) > PROPOSAL_QUANTUM_BYTES }
+    }
+}
+
 /// Requests on their way into the log, and those that wait for their entry to be applied.
 #[derive(Debug)]
 pub(crate) struct Proposals {
@@ -61,9 +82,14 @@ pub(crate) struct Proposals {
     changes: Waiting,
     pub(crate) own_identity: Option<Arc<Identity>>,
     parked: VecDeque<Parked>,
-    /// The database file is far behind: requests of clients wait in `held`.
+    /// The database file is far behind: no request of a client is admitted.
     pub(super) is_held_back: bool,
-    held: VecDeque<Parked>,
+    /// Requests of clients that are not admitted yet.
+    held: FairQueue<Flow, Parked>,
+    /// The cost of requests in flight beyond which no further one is admitted.
+    window: u64,
+    /// Only for [`Fault::ProposedAgain`]: the last request that raft got.
+    last_sent: Option<eraftpb::Entry>,
     /// Who has gone while requests were parked or held.
     gone: BTreeSet<ReplyTo>,
     own_parked: OwnParked,
@@ -102,7 +128,9 @@ impl Proposals {
             own_identity: None,
             parked: VecDeque::new(),
             is_held_back: false,
-            held: VecDeque::new(),
+            held: FairQueue::new(PROPOSAL_QUANTUM_BYTES),
+            window: PROPOSAL_WINDOW_BYTES,
+            last_sent: None,
             gone: BTreeSet::new(),
             own_parked: OwnParked::default(),
             conf_queue: VecDeque::new(),
@@ -125,9 +153,9 @@ impl Proposals {
         }
     }
 
-    /// Whether the client of a parked request still waits.
-    fn is_awaited(&mut self, id: u64) -> bool {
-        let Some(reply_to) = self.waiting.reply_to(id) else { return false };
+    /// Whether the client of a parked request still waits. If so, raft gets the request in this term.
+    fn is_awaited(&mut self, id: u64, term: u64) -> bool {
+        let Some(reply_to) = self.waiting.send(id, term) else { return false };
         let has_gone = self.gone.contains(&reply_to);
         if has_gone {
             self.waiting.take(id);
@@ -140,12 +168,41 @@ impl Proposals {
         self.waiting.has_room(self.own_parked.bytes + bytes)
     }
 
-    /// Begins or ends holding back requests of clients. At the end, those that have waited go on together, in
-    /// their order.
-    pub(super) fn hold_back(&mut self, is_held_back: bool) {
-        self.is_held_back = is_held_back;
-        if !is_held_back {
-            self.parked.append(&mut self.held);
+    /// Whether a client's request may wait.
+    fn accepts(&self, flow: Flow, bytes: usize) -> bool {
+        self.has_room(bytes) && !(self.waiting.is_nearly_full() && self.held.contains(flow))
+    }
+
+    fn may_admit(&self) -> bool {
+        !self.is_held_back && self.waiting.in_flight() < self.window
+    }
+
+    fn admit(&mut self, request: Parked) {
+        self.waiting.admit(request.id);
+        self.parked.push_back(request);
+    }
+
+    /// Takes a client's request.
+    fn enqueue(&mut self, flow: Flow, request: Parked) {
+        // A small request of a connection without a backlog need not wait for the window of those that have one.
+        let may_pass = || {
+            let has_space = !self.is_held_back && self.waiting.in_flight() < 2 * self.window;
+            has_space && !flow.is_large && !self.held.contains(flow)
+        };
+        let is_admitted = if self.held.is_empty() { self.may_admit() } else { may_pass() };
+        if is_admitted {
+            self.admit(request);
+        } else {
+            self.held.push(flow, cost(request.entry.data.len()), request);
+        }
+    }
+
+    fn fill_window(&mut self) {
+        while !self.held.is_empty()
+            && self.may_admit()
+            && let Some(request) = self.held.pop()
+        {
+            self.admit(request);
         }
     }
 }
@@ -166,10 +223,13 @@ impl Node {
                 convert::encode_request(id, proposal.identity.as_deref(), proposal.field, &proposal.body);
             match proposal.reply_to {
                 Some(reply_to) if data.len() > self.proposals.max_request_bytes => too_large.push(reply_to),
-                Some(reply_to) if !self.proposals.has_room(data.len()) => too_many.push(reply_to),
+                Some(reply_to) if !self.proposals.accepts(Flow::of(reply_to, data.len()), data.len()) => {
+                    too_many.push(reply_to)
+                }
                 Some(reply_to) => {
                     self.proposals.waiting.insert(id, reply_to, now_ns, data.len());
-                    self.park(id, Origin::Client, data);
+                    let flow = Flow::of(reply_to, data.len());
+                    self.proposals.enqueue(flow, self.parked(id, Origin::Client, data));
                 }
                 None => self.park(id, Origin::Own, data),
             }
@@ -210,15 +270,32 @@ impl Node {
         self.park(id, origin, data);
     }
 
+    fn parked(&self, id: u64, origin: Origin, data: Bytes) -> Parked {
+        Parked {
+            id,
+            origin,
+            since_ns: self.now.mono_ns,
+            entry: eraftpb::Entry { data, ..eraftpb::Entry::default() },
+        }
+    }
+
     fn park(&mut self, id: u64, origin: Origin, data: Bytes) {
-        let entry = eraftpb::Entry { data, ..eraftpb::Entry::default() };
-        let parked = Parked { id, origin, since_ns: self.now.mono_ns, entry };
-        if origin != Origin::Client {
-            self.park_own(parked);
-        } else if self.proposals.is_held_back {
-            self.proposals.held.push_back(parked);
-        } else {
-            self.proposals.parked.push_back(parked);
+        self.park_own(self.parked(id, origin, data));
+    }
+
+    /// Widens the admission window with the distance between the members, which requests spend waiting and not working.
+    /// Called with every tick.
+    pub(super) fn resize_window(&mut self) {
+        let of_leader = || self.peer_status(self.role.leader)?.quorum_rtt_ns;
+        let rtt_ns = if self.role.is_leader { self.quorum_rtt_ns() } else { of_leader() };
+        self.proposals.window = PROPOSAL_WINDOW_BYTES * (rtt_ns.unwrap_or(0) / FAR_RTT_NS).clamp(1, 16);
+        self.proposals.waiting.tick();
+    }
+
+    /// The planted fault of sending a new leader what the former one has got.
+    pub(super) fn repeat_forwarded(&mut self) {
+        if let Some(entry) = self.proposals.last_sent.take() {
+            self.park(0, Origin::Own, entry.data);
         }
     }
 
@@ -257,7 +334,8 @@ impl Node {
 
     /// Gives raft what is parked, if there is a leader to take it.
     pub(super) fn flush_proposals(&mut self) {
-        if self.proposals.parked.is_empty() && self.proposals.conf_queue.is_empty() {
+        let Proposals { parked, held, conf_queue, .. } = &self.proposals;
+        if parked.is_empty() && held.is_empty() && conf_queue.is_empty() {
             return;
         }
         let raft = &self.raft.raft;
@@ -271,9 +349,15 @@ impl Node {
         if !takes {
             return;
         }
+        self.proposals.fill_window();
         while !self.proposals.parked.is_empty() {
             let entries = self.next_message(leads);
+            if Fault::ProposedAgain.is_on() {
+                self.proposals.last_sent = entries.last().cloned();
+            }
             self.step_proposal(entries);
+            // Requests whose clients have gone have left space in the window.
+            self.proposals.fill_window();
         }
         while let Some(next) = self.proposals.conf_queue.front() {
             if next.origin == Origin::Client && !self.proposals.changes.contains(next.id) {
@@ -356,7 +440,7 @@ impl Node {
                 self.proposals.own_parked.remove(&next);
             }
             let wanted = match next.origin {
-                Origin::Client => self.proposals.is_awaited(next.id),
+                Origin::Client => self.proposals.is_awaited(next.id, self.raft.raft.term),
                 Origin::Own => true,
                 Origin::OwnLog => leads,
             };
@@ -386,9 +470,13 @@ impl Node {
     pub(super) fn take_late_requests(&mut self) {
         let late = self.proposals.waiting.take_late(self.now.mono_ns, self.timeout_ns);
         let mut parked: Vec<u64> = match self.role.leader {
-            0 if !late.is_empty() => {
-                self.proposals.parked.iter().chain(&self.proposals.held).map(|parked| parked.id).collect()
-            }
+            0 if !late.is_empty() => self
+                .proposals
+                .parked
+                .iter()
+                .chain(self.proposals.held.iter())
+                .map(|parked| parked.id)
+                .collect(),
             _ => Vec::new(),
         };
         parked.sort_unstable();

@@ -1,4 +1,4 @@
-//! What raft wants written, sent and applied, and in which order that may happen.
+//! What raft wants written and sent, and in which order that may happen.
 //!
 //! Invariants:
 //! 1. Readies reach the log in their order, and are reported durable to raft in that order.
@@ -8,15 +8,11 @@
 //!    far as it is durable. This exception begins when the leader's term is durable. A lone voter wins an
 //!    election before that. If it lost power, and with it the new term, it would lead the same term again
 //!    with other entries, which learners could not tell from those that they have.
-//! 3. Entries reach apply in their order, each once, and only when they are durable on this member.
-//! 4. Entries handed over and not yet applied exceed a limit in bytes by one entry at most.
-//! 5. A new commit index is written at once, but not synced, and nobody waits for it. It is there for a
+//! 3. A new commit index is written at once, but not synced, and nobody waits for it. It is there for a
 //!    member that is started alone with the log of a lost cluster (`--force-new-cluster`) and takes the
 //!    commit index for the end of the log. A sole voter writes and syncs it together with the entries, which
 //!    are committed as soon as they are durable.
-//! 6. An entry that a write under way replaces does not count as durable, even if it is the same again.
-
-use std::collections::VecDeque;
+//! 4. An entry that a write under way replaces does not count as durable, even if it is the same again.
 
 use api::raftpb;
 use raft::eraftpb::{self, MessageType};
@@ -26,8 +22,8 @@ use super::convert;
 use super::incoming::Acknowledged;
 use super::leading::CatchUp;
 use super::node::Node;
-use crate::effect::{Append, Committed, LeaseChange, RaftEffect, ReplyTo};
-use crate::limits::{self, ENTRY_OVERHEAD_BYTES};
+use crate::effect::{Append, RaftEffect, ReplyTo};
+use crate::limits;
 use planted::Fault;
 
 /// A ready that was handed to the log lane, and what waits for it to be durable.
@@ -43,20 +39,6 @@ pub(crate) struct Held {
     messages: Vec<raftpb::Message>,
     /// A snapshot that apply gets once it is durable.
     snapshot: Option<raftpb::Snapshot>,
-}
-
-/// Committed entries on their way to apply.
-#[derive(Debug, Default)]
-pub(crate) struct Handover {
-    snapshot: Option<raftpb::Snapshot>,
-    backlog: VecDeque<eraftpb::Entry>,
-    /// Last index and bytes of each batch that apply has not reported as applied.
-    handed: VecDeque<(u64, u64)>,
-    handed_bytes: u64,
-}
-
-fn cost(entry: &eraftpb::Entry) -> u64 {
-    ENTRY_OVERHEAD_BYTES + (entry.data.len() + entry.context.len()) as u64
 }
 
 /// Leaves out the answers to appends that the last one covers. One sync makes many appends durable, and the
@@ -109,7 +91,7 @@ impl Node {
         }
         let mut messages = ready.take_messages();
         messages.append(&mut ready.take_persisted_messages());
-        self.handover.backlog.extend(ready.take_committed_entries());
+        self.handover.add_durable(ready.take_committed_entries());
         let hard_state = hard_state.as_ref().map(convert::hard_state_out);
         self.write_and_send(ready, records, hard_state, snapshot, messages);
     }
@@ -162,7 +144,12 @@ impl Node {
         if Fault::OwnVoteBeforeSync.is_on() {
             self.raft.on_persist_ready(number);
         }
-        if must_sync || !self.held.is_empty() {
+        if let Some(last) = self.held.back_mut().filter(|last| !must_sync && !last.is_write) {
+            // While the disk stalls, every heartbeat makes such a ready.
+            last.number = number;
+            last.messages.extend(later);
+            leave_out_covered(&mut last.messages);
+        } else if must_sync || !self.held.is_empty() {
             self.held.push_back(Held {
                 number,
                 is_write: must_sync,
@@ -234,15 +221,13 @@ impl Node {
             last = Some(held.number);
             messages.extend(held.messages);
             if let Some(snapshot) = held.snapshot {
-                // What was committed before the snapshot is part of it.
-                self.handover.backlog.clear();
-                self.handover.snapshot = Some(snapshot);
+                self.handover.add_snapshot(snapshot);
             }
         }
         if let Some(last) = last {
             self.promise.take_if(|promise| *promise <= last);
             self.raft.on_persist_ready(last);
-            // Invariant 6. The crate knows only of replacements that it has not handed out yet.
+            // Invariant 4. The crate knows only of replacements that it has not handed out yet.
             let replaced_from = self.held.iter().filter_map(|held| held.first_entry).min();
             let log = &mut self.raft.raft.raft_log;
             log.persisted = log.persisted.min(replaced_from.map_or(u64::MAX, |first| first - 1));
@@ -251,51 +236,6 @@ impl Node {
         if !messages.is_empty() {
             self.effects.push(RaftEffect::Send(messages));
         }
-    }
-
-    /// Hands committed entries to apply, as far as its credit goes.
-    pub(super) fn hand_over(&mut self) {
-        let mut committed = Committed { snapshot: self.handover.snapshot.take(), entries: Vec::new() };
-        let mut bytes = 0;
-        while self.handover.handed_bytes + bytes < self.buffers.apply_credit {
-            let Some(entry) = self.handover.backlog.pop_front() else { break };
-            bytes += cost(&entry);
-            committed.entries.push(convert::entry_out(entry));
-        }
-        let snapshot_index = committed
-            .snapshot
-            .as_ref()
-            .and_then(|s| s.metadata.as_ref())
-            .map(raftpb::SnapshotMetadata::index);
-        if let Some(last) = committed.entries.last().map(raftpb::Entry::index).or(snapshot_index) {
-            self.handover.handed.push_back((last, bytes));
-            self.handover.handed_bytes += bytes;
-            self.effects.push(RaftEffect::Apply(committed));
-        }
-    }
-
-    /// Apply has reached `index`.
-    pub(super) fn applied_to(&mut self, index: u64, leases: Vec<LeaseChange>) {
-        let mut freed = Vec::new();
-        for change in leases {
-            freed.extend(self.leases.change(self.now.mono_ns, change));
-        }
-        self.free_renewals(freed);
-        if index <= self.applied {
-            return;
-        }
-        self.applied = index;
-        while let Some((last, bytes)) = self.handover.handed.front().copied() {
-            if last > index {
-                break;
-            }
-            self.handover.handed.pop_front();
-            self.handover.handed_bytes -= bytes;
-        }
-        self.raft.advance_apply_to(index);
-        self.raft.mut_store().set_applied(index);
-        self.cut_log();
-        self.notice_snapshot_due();
     }
 
     /// Drops entries that followers no longer need. One that gets a snapshot, or goes on from one, needs all
@@ -380,20 +320,9 @@ impl Node {
         true
     }
 
-    /// A leader whose log does not finish a write hands leadership to another member. It can apply no entry
-    /// that is not durable here, so it cannot answer its clients.
-    pub(super) fn check_log_stall(&mut self) {
-        let limit = limits::STALL_ELECTIONS * self.election_ns;
-        let stalled =
-            self.held.front().is_some_and(|held| self.now.mono_ns.saturating_sub(held.since_ns) > limit);
-        if stalled
-            && self.role.is_leader
-            && !self.is_lone_voter()
-            && self.raft.raft.lead_transferee.is_none()
-            && let Some(to) = self.best_successor()
-        {
-            self.raft.transfer_leader(to);
-        }
+    /// For how long the oldest write to the log has been under way; 0 if there is none.
+    pub(super) fn oldest_write_age_ns(&self) -> u64 {
+        self.held.front().map_or(0, |held| self.now.mono_ns.saturating_sub(held.since_ns))
     }
 
     pub(super) fn refuse(&mut self, who: Vec<ReplyTo>, why: api::error::ErrorCode) {

@@ -14,5 +14,6 @@ mod install;
 mod late;
 mod older;
 mod random;
+mod sick;
 mod strange;
 mod text;

@@ -7,6 +7,8 @@
 
 use raft::{RawNode, StateRole, Storage};
 
+use crate::config::LeaderPriority;
+
 /// The pinned timeouts of one member.
 #[derive(Clone, Debug)]
 pub(crate) struct Timeouts {
@@ -14,11 +16,18 @@ pub(crate) struct Timeouts {
     id: u64,
     election_ticks: usize,
     attempt: u64,
+    /// Ticks that are added to the election timeout in any case.
+    delay: usize,
 }
 
 impl Timeouts {
     pub(crate) fn new(seed: u64, id: u64, election_ticks: usize) -> Timeouts {
-        Timeouts { seed, id, election_ticks, attempt: 0 }
+        Timeouts { seed, id, election_ticks, attempt: 0, delay: 0 }
+    }
+
+    /// A member with a low priority waits longer than most others, so that one of them is likely to campaign first.
+    pub(crate) fn at(self, priority: LeaderPriority) -> Timeouts {
+        Timeouts { delay: if priority.is_low() { self.election_ticks * 2 / 3 } else { 0 }, ..self }
     }
 
     /// Sets the timeout again. To be called after every call into the crate.
@@ -46,7 +55,7 @@ impl Timeouts {
         for part in [self.id, term, role, self.attempt] {
             hash = mix(hash ^ part);
         }
-        self.election_ticks + (hash % self.election_ticks as u64) as usize
+        self.election_ticks + self.delay + (hash % (self.election_ticks - self.delay) as u64) as usize
     }
 }
 
@@ -88,7 +97,7 @@ mod tests {
     fn equal_draws_are_separated_by_the_next_attempt() {
         let draws = |id| -> Vec<usize> {
             (0..20)
-                .map(|attempt| Timeouts { seed: 1, id, election_ticks: 10, attempt }.timeout(4, 0))
+                .map(|attempt| Timeouts { seed: 1, id, election_ticks: 10, attempt, delay: 0 }.timeout(4, 0))
                 .collect()
         };
         let (a, b) = (draws(1), draws(2));

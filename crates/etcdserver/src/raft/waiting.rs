@@ -3,18 +3,30 @@
 //! The table is bounded in entries and bytes. A request that finds it full is answered "too many requests". A
 //! request whose entry has not been applied in time is removed and answered by the lane. Its entry may still
 //! be applied later, as in etcd.
+//!
+//! The table also adds up the cost of the requests that have been admitted to raft and are not answered yet. A request
+//! counts for two ticks at most, so that lost ones and a slow disk do not hold up the rest.
 
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
 use crate::effect::ReplyTo;
-use crate::limits::WAITING_MAX;
+use crate::limits::{PROPOSAL_OVERHEAD_BYTES, WAITING_MAX};
 
 #[derive(Clone, Copy, Debug)]
 struct Slot {
     reply_to: ReplyTo,
     since_ns: u64,
     bytes: u32,
+    /// The tick in which it was admitted; 0 before.
+    admitted: u64,
+    /// The term in which raft got it; 0 before.
+    term: u64,
+}
+
+/// The share of the admission window that a request of this size takes.
+pub(crate) fn cost(bytes: usize) -> u32 {
+    u32::try_from(bytes).unwrap_or(u32::MAX).saturating_add(PROPOSAL_OVERHEAD_BYTES)
 }
 
 /// The table of waiting requests.
@@ -25,17 +37,44 @@ pub(crate) struct Waiting {
     bytes_max: u64,
     /// No slot is older than this. It lets a search for late requests end before it begins.
     oldest_ns: u64,
+    tick: u64,
+    /// Cost of the requests that were admitted in this tick, and in the one before.
+    admitted: [u64; 2],
 }
 
 impl Waiting {
     /// An empty table, for requests of `bytes_max` bytes in total.
     pub(crate) fn new(bytes_max: u64) -> Waiting {
-        Waiting { slots: HashMap::default(), bytes: 0, bytes_max, oldest_ns: 0 }
+        Waiting { slots: HashMap::default(), bytes: 0, bytes_max, oldest_ns: 0, tick: 2, admitted: [0; 2] }
     }
 
     /// Whether one more request of this size fits.
     pub(crate) fn has_room(&self, bytes: usize) -> bool {
         self.slots.len() < WAITING_MAX && self.bytes + bytes as u64 <= self.bytes_max
+    }
+
+    /// Whether more than seven eighths of the table are in use.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.slots.len() > WAITING_MAX / 8 * 7 || self.bytes > self.bytes_max / 8 * 7
+    }
+
+    /// Counts a request as admitted, if somebody waits for it.
+    pub(crate) fn admit(&mut self, id: u64) {
+        if let Some(slot) = self.slots.get_mut(&id) {
+            slot.admitted = self.tick;
+            self.admitted[0] += u64::from(cost(slot.bytes as usize));
+        }
+    }
+
+    /// Cost of the requests that were admitted lately and are not answered yet.
+    pub(crate) fn in_flight(&self) -> u64 {
+        self.admitted[0] + self.admitted[1]
+    }
+
+    /// Begins the next tick.
+    pub(crate) fn tick(&mut self) {
+        self.tick += 1;
+        self.admitted = [0, self.admitted[0]];
     }
 
     /// Notes who waits for the entry with this request id.
@@ -44,16 +83,31 @@ impl Waiting {
         if self.slots.is_empty() {
             self.oldest_ns = now_ns;
         }
-        let before = self.slots.insert(id, Slot { reply_to, since_ns: now_ns, bytes });
+        let before = self.slots.insert(id, Slot { reply_to, since_ns: now_ns, bytes, admitted: 0, term: 0 });
         assert!(before.is_none(), "request id {id:x} is used twice");
         self.bytes += u64::from(bytes);
     }
 
     /// Removes and returns who waits for this id.
     pub(crate) fn take(&mut self, id: u64) -> Option<ReplyTo> {
+        self.remove(id).map(|slot| slot.reply_to)
+    }
+
+    fn remove(&mut self, id: u64) -> Option<Slot> {
         let slot = self.slots.remove(&id)?;
         self.bytes -= u64::from(slot.bytes);
-        Some(slot.reply_to)
+        if let Some(admitted) = self.admitted.get_mut((self.tick - slot.admitted) as usize) {
+            *admitted -= u64::from(cost(slot.bytes as usize));
+        }
+        Some(slot)
+    }
+
+    /// Removes everybody whose request raft got in an earlier term than this one, in the order of the ids.
+    pub(crate) fn take_sent_before(&mut self, term: u64) -> Vec<ReplyTo> {
+        let earlier = self.slots.iter().filter(|(_, slot)| (1..term).contains(&slot.term));
+        let mut ids: Vec<u64> = earlier.map(|(id, _)| *id).collect();
+        ids.sort_unstable();
+        ids.into_iter().filter_map(|id| self.take(id)).collect()
     }
 
     /// Removes a request whose client has gone.
@@ -62,9 +116,11 @@ impl Waiting {
         gone.and_then(|id| self.take(id));
     }
 
-    /// Who waits for this id.
-    pub(crate) fn reply_to(&self, id: u64) -> Option<ReplyTo> {
-        self.slots.get(&id).map(|slot| slot.reply_to)
+    /// Notes the term in which raft gets a request, and returns who waits for it.
+    pub(crate) fn send(&mut self, id: u64, term: u64) -> Option<ReplyTo> {
+        let slot = self.slots.get_mut(&id)?;
+        slot.term = term;
+        Some(slot.reply_to)
     }
 
     /// Whether somebody waits for this id.
@@ -85,8 +141,7 @@ impl Waiting {
         let taken = late
             .into_iter()
             .filter_map(|id| {
-                let slot = self.slots.remove(&id)?;
-                self.bytes -= u64::from(slot.bytes);
+                let slot = self.remove(id)?;
                 Some((id, slot.reply_to, slot.since_ns))
             })
             .collect();

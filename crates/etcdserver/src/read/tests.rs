@@ -63,6 +63,8 @@ fn a_transaction_reads_no_more_once_its_answer_is_too_long() {
         out.truncate(len);
         let mut run = Run {
             reader: Reader::View(&published.view),
+            budget: &Budget::unlimited(),
+            deferred: Vec::new(),
             source: Shared::Copied,
             keys_only_lease: false,
             ranges: Cell::new(0),

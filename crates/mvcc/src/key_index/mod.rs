@@ -34,10 +34,10 @@ pub use compact::CompactCursor;
 pub use range_end::RangeEnd;
 use reclaim::{Allocator, Token};
 pub use restore::{RestoreError, Restorer};
-use slab::{NONE, Record, Slab};
+use slab::{NEWEST, NONE, Record, Slab};
 use tree::Tree;
 
-use crate::Revision;
+use crate::{Budget, Revision};
 
 /// What the index knows of a key that exists at some revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,19 +83,35 @@ pub struct IndexView {
 
 /// The reading half, the same for the writer and for views.
 #[derive(Clone, Copy)]
-struct Reading<'a> {
+pub(crate) struct Reading<'a> {
     tree: &'a Tree,
     slab: &'a Slab,
     last: Revision,
+    /// Pays for each key that is looked at, deleted ones too. When it interrupts, results are incomplete.
+    budget: Option<&'a Budget>,
 }
 
-impl Reading<'_> {
-    fn get(self, key: &[u8], at: i64) -> Option<KeyState> {
-        let slot = self.tree.find(key)?;
-        self.slab.visible(self.slab.head(slot), at)
+impl<'a> Reading<'a> {
+    pub(crate) fn within(self, budget: &'a Budget) -> Reading<'a> {
+        Reading { budget: Some(budget), ..self }
     }
 
-    fn range(
+    fn spend(self, keys: usize) -> bool {
+        self.budget.is_none_or(|budget| budget.spend(keys as u64))
+    }
+
+    /// The last change that is visible as of transaction `at`. The writer goes on while a view lives, and what it adds
+    /// must not be visible, even if it belongs to the same transaction.
+    fn bound(self, at: i64) -> Revision {
+        if at >= self.last.main { self.last } else { Revision { main: at, ..NEWEST } }
+    }
+
+    fn get(self, key: &[u8], at: i64) -> Option<KeyState> {
+        let slot = self.tree.find(key)?;
+        self.slab.visible(self.slab.head(slot), self.bound(at))
+    }
+
+    pub(crate) fn range(
         self,
         key: &[u8],
         end: &RangeEnd,
@@ -110,8 +126,11 @@ impl Reading<'_> {
             RangeEnd::Before(end) => Some(&end[..]),
             RangeEnd::Unbounded => None,
         };
-        let mut scratch = Vec::new();
+        let (mut scratch, at) = (Vec::new(), self.bound(at));
         self.tree.visit(key, end, &mut |block, range| {
+            if !self.spend(range.len()) {
+                return false;
+            }
             let prefix_len = block.prefix().len();
             scratch.clear();
             scratch.extend_from_slice(block.prefix());
@@ -131,7 +150,7 @@ impl Reading<'_> {
         })
     }
 
-    fn count(self, key: &[u8], end: &RangeEnd, at: i64) -> usize {
+    pub(crate) fn count(self, key: &[u8], end: &RangeEnd, at: i64) -> usize {
         if end.is_empty_from(key) {
             return 0;
         }
@@ -141,15 +160,15 @@ impl Reading<'_> {
             RangeEnd::Unbounded => None,
         };
         // The counts hold for this snapshot's own revision, while heads may already be newer.
-        let newest = at.min(self.last.main);
+        let newest = self.bound(at);
         let live = |slots: &[u32]| slots.iter().filter(|slot| self.slab.is_live(**slot, newest)).count();
         if at >= self.last.main {
             return self.tree.count(key, end, &|block, range| live(&block.slots()[range]));
         }
         let mut count = 0;
         self.tree.visit(key, end, &mut |block, range| {
-            count += live(&block.slots()[range]);
-            true
+            count += live(&block.slots()[range.clone()]);
+            self.spend(range.len())
         });
         count
     }
@@ -193,8 +212,8 @@ impl KeyIndex {
         KeyIndex { tree: Tree::new(), records: Allocator::new(), last: Revision::default() }
     }
 
-    /// A snapshot of what has been written so far. Take it between transactions: a view made during one would
-    /// count its first half.
+    /// A snapshot of what has been written so far. One that is taken during a transaction has the changes
+    /// that were made until then.
     pub fn reader(&self) -> IndexView {
         IndexView {
             tree: self.tree.clone(),
@@ -204,8 +223,8 @@ impl KeyIndex {
         }
     }
 
-    fn reading(&self) -> Reading<'_> {
-        Reading { tree: &self.tree, slab: &self.records.slab, last: self.last }
+    pub(crate) fn reading(&self) -> Reading<'_> {
+        Reading { tree: &self.tree, slab: &self.records.slab, last: self.last, budget: None }
     }
 
     fn advance(&mut self, revision: Revision) {
@@ -222,7 +241,7 @@ impl KeyIndex {
             let id = self.records.new_record(&record);
             let slot = self.records.new_slot(id);
             let slab = &self.records.slab;
-            self.tree.insert(key, slot, &|slot| slab.is_live(slot, i64::MAX));
+            self.tree.insert(key, slot, &|slot| slab.is_live(slot, NEWEST));
             return PutInfo { created: record.created, version: 1, previous: None };
         };
         record.previous = self.records.slab.head(slot);
@@ -252,6 +271,46 @@ impl KeyIndex {
         self.records.slab.publish(slot, id);
         self.tree.set_live(key, false);
         true
+    }
+
+    /// Records the deletion of every key in `[key, end)`, at `first` and the sub revisions after it. `deleted` gets each
+    /// key, in order, and the revision of its last put.
+    pub(crate) fn tombstone_range(
+        &mut self,
+        (key, end): (&[u8], Option<&[u8]>),
+        first: Revision,
+        deleted: &mut dyn FnMut(&[u8], Revision),
+    ) {
+        assert!(first > self.last, "revision {first} is not after {}", self.last);
+        let KeyIndex { tree, records, last } = self;
+        let (mut revision, mut scratch) = (first, Vec::new());
+        tree.visit(key, end, &mut |block, range| {
+            for index in range {
+                let slot = block.slots()[index];
+                let previous = records.slab.head(slot);
+                if records.slab.is_tombstone(previous) {
+                    continue;
+                }
+                let id = records.new_record(&Record {
+                    revision,
+                    created: 0,
+                    version: 0,
+                    tombstone: true,
+                    previous,
+                });
+                records.slab.publish(slot, id);
+                scratch.clear();
+                scratch.extend_from_slice(block.prefix());
+                scratch.extend_from_slice(block.suffix(index));
+                deleted(&scratch, records.slab.revision(previous));
+                *last = revision;
+                revision.sub += 1;
+            }
+            true
+        });
+        if revision > first {
+            tree.recount(key, end, &|slot| records.slab.is_live(slot, NEWEST));
+        }
     }
 
     /// The key as of transaction `at`.
@@ -320,8 +379,8 @@ impl Default for KeyIndex {
 }
 
 impl IndexView {
-    fn reading(&self) -> Reading<'_> {
-        Reading { tree: &self.tree, slab: &self.slab, last: self.last }
+    pub(crate) fn reading(&self) -> Reading<'_> {
+        Reading { tree: &self.tree, slab: &self.slab, last: self.last, budget: None }
     }
 
     /// The newest transaction this view has. A transaction that changed nothing in the index does not count.
@@ -336,7 +395,7 @@ impl IndexView {
 
     /// As [`KeyIndex::get`]; `at` beyond the view's newest revision means that one.
     pub fn get(&self, key: &[u8], at: i64) -> Option<KeyState> {
-        self.reading().get(key, self.cap(at))
+        self.reading().get(key, at)
     }
 
     /// As [`KeyIndex::range`]; `at` beyond the view's newest revision means that one.
@@ -347,12 +406,12 @@ impl IndexView {
         at: i64,
         visit: &mut dyn FnMut(&[u8], KeyState) -> bool,
     ) -> bool {
-        self.reading().range(key, end, self.cap(at), visit)
+        self.reading().range(key, end, at, visit)
     }
 
     /// As [`KeyIndex::count`]; `at` beyond the view's newest revision means that one.
     pub fn count(&self, key: &[u8], end: &RangeEnd, at: i64) -> usize {
-        self.reading().count(key, end, self.cap(at))
+        self.reading().count(key, end, at)
     }
 
     /// As [`KeyIndex::range_limited`]; `at` beyond the view's newest revision means that one.
@@ -364,16 +423,32 @@ impl IndexView {
         limit: usize,
         visit: &mut dyn FnMut(&[u8], KeyState),
     ) -> usize {
-        self.reading().range_limited(key, end, self.cap(at), limit, visit)
+        self.reading().range_limited(key, end, at, limit, visit)
+    }
+
+    /// The changes of a key in the transactions `from` to `to`, oldest first, each with whether it is a deletion. `from`
+    /// must be above the compact revision. `None` if the key has changed more than `most` times since then.
+    pub(crate) fn changes(
+        &self,
+        key: &[u8],
+        (from, to): (i64, i64),
+        most: usize,
+    ) -> Option<Vec<(Revision, bool)>> {
+        let head = self.tree.find(key).map_or(NONE, |slot| self.slab.head(slot));
+        let chain = std::iter::successors(Some(head), |id| (*id != NONE).then(|| self.slab.previous(*id)));
+        let records =
+            chain.take_while(|id| *id != NONE).map(|id| (self.slab.revision(id), self.slab.is_tombstone(id)));
+        let mut changes: Vec<_> =
+            records.take_while(|(revision, _)| revision.main >= from).take(most + 1).collect();
+        (changes.len() <= most).then(|| {
+            changes.retain(|(revision, _)| revision.main <= to);
+            changes.reverse();
+            changes
+        })
     }
 
     /// As [`KeyIndex::keep`].
     pub fn keep(&self, at: i64, visit: &mut dyn FnMut(Revision)) {
-        self.reading().keep(self.cap(at), visit);
-    }
-
-    /// The writer goes on while this view lives, and what it adds must not be visible.
-    fn cap(&self, at: i64) -> i64 {
-        at.min(self.last.main)
+        self.reading().keep(at, visit);
     }
 }

@@ -20,6 +20,9 @@ use crate::Revision;
 /// No record, or no slot.
 pub(super) const NONE: u32 = 0;
 
+/// A revision that no record is after.
+pub(super) const NEWEST: Revision = Revision { main: i64::MAX, sub: i64::MAX };
+
 /// log2 of how many chunks one middle table holds.
 const TABLE_BITS: u32 = 10;
 
@@ -142,17 +145,21 @@ impl Slab {
         }
     }
 
-    /// The newest record of the chain from `head` on whose transaction is not after `at`.
-    pub(super) fn newest(&self, head: u32, at: i64) -> u32 {
+    /// The newest record of the chain from `head` on that is not after `at`.
+    fn newest(&self, head: u32, at: Revision) -> u32 {
+        let is_after = |record: u32| {
+            let main = self.main(record);
+            main > at.main || (main == at.main && self.revision(record) > at)
+        };
         let mut record = head;
-        while record != NONE && self.main(record) > at {
+        while record != NONE && is_after(record) {
             record = self.previous(record);
         }
         record
     }
 
     /// What a reader at revision `at` sees of the chain from `head` on.
-    pub(super) fn visible(&self, head: u32, at: i64) -> Option<KeyState> {
+    pub(super) fn visible(&self, head: u32, at: Revision) -> Option<KeyState> {
         let record = self.newest(head, at);
         if record == NONE || self.is_tombstone(record) {
             return None;
@@ -162,7 +169,7 @@ impl Slab {
     }
 
     /// Whether a reader at revision `at` sees the key of `slot`.
-    pub(super) fn is_live(&self, slot: u32, at: i64) -> bool {
+    pub(super) fn is_live(&self, slot: u32, at: Revision) -> bool {
         let record = self.newest(self.head(slot), at);
         record != NONE && !self.is_tombstone(record)
     }

@@ -252,7 +252,7 @@ impl Bench {
 
     fn check_structure(&self) {
         let slab = &self.index.records.slab;
-        let keys = self.index.tree.check(&|slot| slab.is_live(slot, i64::MAX));
+        let keys = self.index.tree.check(&|slot| slab.is_live(slot, super::slab::NEWEST));
         let expected: BTreeSet<Vec<u8>> = self.model.kept().map(|write| write.key.clone()).collect();
         assert_eq!(keys.iter().map(|(key, _)| key.clone()).collect::<BTreeSet<_>>(), expected);
         assert_eq!(self.index.live_keys(), self.model.list(i64::MAX).len());
@@ -269,7 +269,7 @@ impl Bench {
         let restored = restorer.finish();
         assert_eq!(restored.records(), self.index.records());
         let slab = &restored.records.slab;
-        restored.tree.check(&|slot| slab.is_live(slot, i64::MAX));
+        restored.tree.check(&|slot| slab.is_live(slot, super::slab::NEWEST));
         for at in self.compacted.max(self.main - 20)..=self.main {
             let mut seen = BTreeMap::new();
             restored.range(&[], &RangeEnd::Unbounded, at, &mut |key, state| {
@@ -441,7 +441,7 @@ fn mass_deletion_leaves_a_small_tree() {
     let mut cursor = CompactCursor::new(50_000);
     while !index.compact(&mut cursor, 500, &mut |_, _| {}) {}
     let slab = &index.records.slab;
-    assert_eq!(index.tree.check(&|slot| slab.is_live(slot, i64::MAX)).len(), 200);
+    assert_eq!(index.tree.check(&|slot| slab.is_live(slot, super::slab::NEWEST)).len(), 200);
     assert!(index.tree.footprint() * 20 < full, "{} of {full} bytes left", index.tree.footprint());
     while !index.release(1000) {}
     assert_eq!(index.records(), 200);

@@ -250,6 +250,22 @@ impl Node {
         }
     }
 
+    /// Returns the number of live keys below this node, after counting those of the leaves in the range again.
+    fn recount(&mut self, from: Option<&[u8]>, end: Option<&[u8]>, is_live: &dyn Fn(u32) -> bool) -> u32 {
+        match self {
+            Node::Leaf(block) => block.slots().iter().filter(|slot| is_live(**slot)).count() as u32,
+            Node::Inner(inner) => {
+                let inner = Arc::make_mut(inner);
+                let (first, last) = inner.children(from, end);
+                for index in first..=last {
+                    let (from, end) = (from.filter(|_| index == first), end.filter(|_| index == last));
+                    inner.live[index] = inner.kids[index].recount(from, end, is_live);
+                }
+                inner.live.iter().sum()
+            }
+        }
+    }
+
     fn count(&self, live: u32, from: Option<&[u8]>, end: Option<&[u8]>, in_leaf: &LeafCounter<'_>) -> usize {
         if from.is_none() && end.is_none() {
             return live as usize;
@@ -387,6 +403,11 @@ impl Tree {
             step(&mut inner.live[index]);
             node = &mut inner.kids[index];
         }
+    }
+
+    /// Corrects the live counts after keys in `[from, end)` were deleted.
+    pub(super) fn recount(&mut self, from: &[u8], end: Option<&[u8]>, is_live: &dyn Fn(u32) -> bool) {
+        self.live = self.root.recount(Some(from), end, is_live);
     }
 
     /// Removes deleted keys: those at the positions `dead` (ascending) of the leaf that holds `key`.

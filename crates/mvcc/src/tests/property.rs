@@ -272,7 +272,7 @@ impl Run {
                         let before = model.state(i64::MAX);
                         let gone = model.delete(sub, &from, &end);
                         let deleted = txn.delete_range(&from, &end, true).unwrap();
-                        assert_eq!(deleted.keys, gone);
+                        assert_eq!(deleted.count(), gone.len());
                         let previous: Vec<&Vec<u8>> = gone.iter().map(|key| &before[key]).collect();
                         assert_eq!(deleted.previous.iter().map(Bytes::as_ref).collect::<Vec<_>>(), previous);
                         expected.extend(gone.into_iter().map(|key| (EventKind::Delete, key)));

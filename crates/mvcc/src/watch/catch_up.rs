@@ -6,6 +6,9 @@
 //! and for a sweep that goes through all positions in ascending order and starts over. So a watcher that
 //! misses a lot delays nobody, and is not delayed by a steady flow of others that miss little.
 //!
+//! A piece costs time for every watcher in it. So when very many are behind, as after an outage, those of single keys are
+//! first served one by one from the key index.
+//!
 //! Invariants:
 //! - a watcher here has been sent every event before its position, and none from it on;
 //! - a position is never above the hub's revision: a watcher that gets there leaves.
@@ -20,6 +23,7 @@ use super::events::EventList;
 use super::group::Matcher;
 use super::hub::{Hub, Watcher};
 use super::{HubOutput, Kind, Map, Options};
+use crate::event::Arena;
 use crate::{RangeEnd, Result, View};
 
 /// Most revisions in one response, as in etcd.
@@ -32,10 +36,22 @@ const STEP_BYTES: usize = 16 << 10;
 /// Most bytes sent to one stream in one call, apart from one response. The other watchers of the stream wait.
 const STREAM_BYTES: usize = 2 << 20;
 
+/// From this many watchers on, a piece would take too long.
+pub(super) const FLOOD_WATCHERS: usize = 1_024;
+/// What a watcher that is served from the key index counts as besides its events, and what each event does.
+const WATCHER_BYTES: usize = 512;
+const EVENT_BYTES: usize = 64;
+/// During a flood, every so many calls still read pieces, so that the watchers of ranges make progress.
+const FLOOD_PIECES_EACH: u32 = 4_096;
+
 /// Watchers that are sent history.
 pub(super) struct Behind {
     matcher: Matcher<BTreeSet<u32>>,
     positions: BTreeSet<(i64, u32)>,
+    /// Watchers of single keys that have not been looked up in the key index.
+    singles: BTreeSet<u32>,
+    /// Calls during floods so far.
+    flood_steps: u32,
     /// Where the sweep continues.
     sweep: i64,
     /// Whether the next piece is for the watcher that misses least, and not for the sweep.
@@ -44,7 +60,14 @@ pub(super) struct Behind {
 
 impl Behind {
     pub(super) fn new() -> Behind {
-        Behind { matcher: Matcher::new(), positions: BTreeSet::new(), sweep: 0, nearest_next: true }
+        Behind {
+            matcher: Matcher::new(),
+            positions: BTreeSet::new(),
+            singles: BTreeSet::new(),
+            flood_steps: 0,
+            sweep: 0,
+            nearest_next: true,
+        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -56,12 +79,16 @@ impl Behind {
         let number = self.matcher.number_of(key, end);
         self.matcher.get_mut(number).insert(watcher);
         self.positions.insert((position, watcher));
+        if *end == RangeEnd::Single {
+            self.singles.insert(watcher);
+        }
         number
     }
 
     /// Removes a watcher.
     pub(super) fn leave(&mut self, watcher: u32, number: u32, position: i64) {
         self.positions.remove(&(position, watcher));
+        self.singles.remove(&watcher);
         let watchers = self.matcher.get_mut(number);
         watchers.remove(&watcher);
         if watchers.is_empty() {
@@ -77,6 +104,15 @@ impl Behind {
     /// The watchers with a position in the range.
     fn within(&self, range: Range<i64>) -> Vec<(i64, u32)> {
         self.positions.range((range.start, 0)..(range.end, 0)).copied().collect()
+    }
+
+    /// Whether this call should serve watchers from the key index.
+    fn is_flooded(&mut self) -> bool {
+        if self.len() < FLOOD_WATCHERS || self.singles.is_empty() {
+            return false;
+        }
+        self.flood_steps = (self.flood_steps + 1) % FLOOD_PIECES_EACH;
+        self.flood_steps != 0
     }
 
     /// The position to read from next.
@@ -110,6 +146,15 @@ impl Hub {
         self.cancel_compacted(view, out);
         let mut credits = Credits::default();
         let mut left = budget.max(1);
+        if self.behind.is_flooded() {
+            let mut arena = Arena::default();
+            while left > 0
+                && let Some(number) = self.behind.singles.pop_first()
+            {
+                left = left.saturating_sub(self.read_key(view, number, &mut arena, out)?);
+            }
+            left = 0;
+        }
         while left > 0 {
             let Some(from) = self.behind.pick() else { return Ok(false) };
             let (moved, bytes) = self.read_piece(view, from, left.min(PIECE_BYTES), &mut credits, out)?;
@@ -130,6 +175,32 @@ impl Hub {
             let kind = Kind::Compacted { compact_revision };
             out.push(HubOutput { stream: *stream, watch_ids: Arc::new([*id]), kind });
         }
+    }
+
+    /// Sends the watcher of a single key all that it misses, unless that is much. Returns what the work counts as.
+    fn read_key(
+        &mut self,
+        view: &View,
+        number: u32,
+        arena: &mut Arena,
+        out: &mut Vec<HubOutput>,
+    ) -> Result<usize> {
+        let (watcher, revision) = (self.watcher(number), self.revision());
+        let position = watcher.position().expect("it is behind");
+        let Some(batches) = view.key_history(&watcher.key, (position, revision), PIECE_BYTES, arena)? else {
+            return Ok(STEP_BYTES);
+        };
+        let mut events = EventList::new(&batches);
+        let hits: Vec<(u32, u32)> = events.iter().map(|(index, _)| (0, index)).collect();
+        for (_, index) in hits.iter().filter(|_| watcher.options.prev_kv) {
+            events.look_up(*index, view)?;
+        }
+        let mut sending = Sending { events: &events, revision, lists: BTreeMap::new(), bytes: 0 };
+        if sending.send(watcher, position, &hits, &mut 0, out) {
+            self.mark_active(number);
+        }
+        self.advance(number, position, revision + 1);
+        Ok(WATCHER_BYTES + hits.len() * EVENT_BYTES + sending.bytes)
     }
 
     /// Reads a piece of history and sends it to the watchers in it. Returns whether any of them advanced, and

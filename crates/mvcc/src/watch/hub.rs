@@ -63,7 +63,7 @@ struct Stream {
 pub(super) struct Watcher {
     pub(super) stream: u64,
     pub(super) id: i64,
-    key: Bytes,
+    pub(super) key: Bytes,
     end: RangeEnd,
     pub(super) options: Options,
     /// The start revision it asked for.

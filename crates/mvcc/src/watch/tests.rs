@@ -2,6 +2,7 @@
 //! events.
 
 mod cases;
+mod flood;
 mod model;
 
 use std::path::Path;

@@ -13,7 +13,7 @@ use etcdserver::member::{Effect, Error, Pulse, Watch};
 use etcdserver::now::MILLISECOND;
 
 use super::{Died, Input, Out, Turn, boot};
-use crate::failure::{Checker, ensure, fail};
+use crate::failure::{Checker, fail};
 use crate::model::Model;
 
 /// How long an entry takes if an input arrives meanwhile.
@@ -28,8 +28,6 @@ pub(super) struct Beside<'a, 'b> {
     /// Inputs that arrived and can wait.
     later: VecDeque<Input>,
     may_be_full: bool,
-    /// Index of the first entry that is not durable on this member.
-    unwritten: u64,
     revision: i64,
     has_applied: bool,
     urgent: Vec<Effect>,
@@ -42,7 +40,6 @@ impl<'a, 'b> Beside<'a, 'b> {
         began_ns: u64,
         arriving: &'a mut VecDeque<Input>,
         may_be_full: bool,
-        unwritten: u64,
     ) -> Beside<'a, 'b> {
         Beside {
             turn,
@@ -50,7 +47,6 @@ impl<'a, 'b> Beside<'a, 'b> {
             arriving,
             later: VecDeque::new(),
             may_be_full,
-            unwritten,
             revision: 0,
             has_applied: false,
             urgent: Vec::new(),
@@ -92,14 +88,6 @@ impl Watch for Beside<'_, '_> {
     fn begin(&mut self, applier: &Applier, entries: &[raftpb::Entry]) {
         self.has_applied = true;
         self.revision = applier.store().revision();
-        // Otherwise a power cut may leave a database that contradicts its log.
-        let last = entries.last().map_or(0, raftpb::Entry::index);
-        ensure!(
-            last < self.unwritten,
-            Durability,
-            "entry {last} is applied while those from {} on are still being written",
-            self.unwritten
-        );
         for entry in entries {
             (self.turn.seen)(self.turn.model, entry);
         }

@@ -77,6 +77,7 @@ impl Machine {
             log_waits: false,
             postponed: None,
             log_now: Vec::new(),
+            checkpoints: None,
             file_jobs: std::collections::VecDeque::new(),
             defragment_limit: None,
             promise,
@@ -128,7 +129,7 @@ impl Running {
 /// The recovery checker, for founders: all of them know all others, whenever the power failed. Otherwise a cluster may
 /// never have a leader.
 fn check_founding(config: &Config, start: &Start) {
-    let is_initial = config.new_cluster && !etcdserver::autopilot::id::is_autopilot(start.id);
+    let is_initial = config.new_cluster && !autopilot::id::is_autopilot(start.id);
     let founders = if is_initial { config.initial_cluster.len() as u64 } else { 0 };
     let committed = start.hard_state.commit();
     ensure!(

@@ -3,17 +3,19 @@
 
 use std::sync::Arc;
 
+use bolt::checkpoint::{Settings, Step, Writer};
 use etcdserver::install;
 use etcdserver::member::{Commit, FileState, Input as MemberInput};
 use etcdserver::membership::Cluster;
 use etcdserver::space::{self, DefragError};
+use mvcc::KeyReader;
 
 use super::{Counted, Died, Input, Out, Running};
 
 /// A job for the commit thread.
 pub(super) enum Job {
-    /// Write a batch that takes the file up to this index, with these members.
-    Commit { commit: Commit, index: u64, cluster: Arc<Cluster> },
+    /// Write a batch.
+    Commit(Commit),
     /// Replace the present database with a received one.
     Install { index: u64, before: Arc<Cluster> },
 }
@@ -34,7 +36,7 @@ impl Running {
     ) -> Result<(), Died> {
         let input = match self.file_jobs.pop_front() {
             None => return Ok(()),
-            Some(Job::Commit { commit, index, cluster }) => self.commit(&commit, index, cluster, out)?,
+            Some(Job::Commit(commit)) => self.commit(&commit, out)?,
             Some(Job::Install { index, before }) => {
                 let old = self.db.take().expect("a running member has its database");
                 let (db, installed) =
@@ -48,19 +50,33 @@ impl Running {
             }
         };
         self.inbox.push_back(Input::Member(input));
+        self.step_checkpoint(disk, out);
         if !self.file_jobs.is_empty() {
             out.push(Out::Commit);
         }
         Ok(())
     }
 
-    fn commit(
-        &mut self,
-        commit: &Commit,
-        index: u64,
-        cluster: Arc<Cluster>,
-        out: &mut Vec<Out>,
-    ) -> Result<MemberInput, Died> {
+    /// One step of the checkpoint of the key index, after every eighth transaction. Its failures stop no member.
+    fn step_checkpoint(&mut self, disk: &Arc<dyn disk::Disk>, out: &mut Vec<Out>) {
+        let view = self.db.as_ref().expect("a running member has its database").reader().view();
+        if self.options.db.checkpoint_seed.is_none() || !view.txid().is_multiple_of(8) {
+            return;
+        }
+        let settings = Settings { live_bytes_min: 0, free_bytes_min: 0, ..Settings::new(KeyReader::abridge) };
+        let writer = self
+            .checkpoints
+            .get_or_insert_with(|| Writer::new(disk.clone(), self.config.derived_dir(), settings));
+        let outcome = match writer.step(&view) {
+            Ok(Step::Written { .. }) => "checkpoint",
+            Ok(Step::Idle | Step::Working) => return,
+            Err(_) => "checkpoint failed",
+        };
+        out.push(Out::Note(outcome, view.txid(), 0));
+    }
+
+    fn commit(&mut self, commit: &Commit, out: &mut Vec<Out>) -> Result<MemberInput, Died> {
+        let (index, cluster) = (commit.index(), commit.cluster().clone());
         let db = self.db.as_mut().expect("a running member has its database");
         match commit.write(db, &mut || ()) {
             Ok(()) => {}

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use api::raftpb::ConfChangeType;
-use etcdserver::apply::reply::HeaderIds;
+use etcdserver::apply::reply::{HeaderIds, Reply};
 use etcdserver::effect::{Append, ConfApplied, RaftInput, Renewal, ReplyTo, RoleChange};
 use etcdserver::limits::LEARNER_READY;
 use etcdserver::member::{self, Effect, Report};
@@ -65,7 +65,7 @@ impl Running {
         let began_ns = turn.now.mono_ns;
         loop {
             let may_be_full = self.config.quota_bytes > 0 || self.tuning.may_be_full;
-            let mut beside = Beside::new(turn, began_ns, arriving, may_be_full, self.first_unwritten());
+            let mut beside = Beside::new(turn, began_ns, arriving, may_be_full);
             self.member.settle(beside.now(), &mut beside)?;
             let (urgent, has_applied) = beside.end()?;
             self.members_may_differ |= has_applied;
@@ -102,9 +102,14 @@ impl Running {
             Effect::SendDatabase(message, view) => turn.out.push(Out::Snapshot(message, view)),
             Effect::Record(snapshot) => self.push_log(LogJob::Snapshot(snapshot), turn.out),
             Effect::Commit(commit) => {
-                let applier = self.member.applier();
-                let (index, cluster) = (applier.applied().0, applier.cluster().clone());
-                self.push_file(commit::Job::Commit { commit, index, cluster }, turn.out);
+                // Otherwise a power cut may leave a database that contradicts its log.
+                let (index, unwritten) = (commit.index(), self.first_unwritten());
+                ensure!(
+                    index < unwritten,
+                    Durability,
+                    "entry {index} goes into the database while those from {unwritten} on are still being written"
+                );
+                self.push_file(commit::Job::Commit(commit), turn.out);
             }
             Effect::Install { index, before } => {
                 self.push_file(commit::Job::Install { index, before }, turn.out);
@@ -144,6 +149,7 @@ impl Running {
                 self.publish(turn);
                 turn.out.push(Out::Replaced);
             }
+            Effect::Report(Report::Transferring(_, reason)) => turn.out.push(Out::Transferring(reason)),
             Effect::Report(Report::NoSpace(_)) => turn.out.push(Out::Count(Counted::AlarmRaised)),
             Effect::Report(Report::ConfApplied(conf, _)) => self.conf_applied(&conf, turn),
             Effect::InFile(..)
@@ -209,6 +215,10 @@ impl Running {
             turn.out.push(Out::Events(std::mem::take(&mut outbox.events)));
         }
         for (id, to, result) in outbox.replies.drain(..) {
+            let result = result.and_then(|reply| match reply {
+                Reply::DeferredTxn(txn) => txn.finish(&mvcc::Budget::unlimited()),
+                reply => Ok(reply),
+            });
             let bytes = result.map(|reply| {
                 let mut bytes = Vec::new();
                 reply.encode(&HeaderIds::default(), &mut bytes);

@@ -2,7 +2,8 @@
 
 use std::io::ErrorKind;
 
-use etcdserver::effect::RaftInput;
+use etcdserver::effect::{RaftInput, TransferReason};
+use etcdserver::limits::TRANSFER_HOLD_ELECTIONS;
 
 use super::{Event, World};
 use crate::failure::ensure;
@@ -123,6 +124,25 @@ impl World {
         if let Some(confidant) = self.confidant {
             self.disturbances += 1;
             self.leave_one(member, confidant);
+        }
+    }
+
+    /// A leader hands over by itself. Unless its WAL stands still, it may not do so soon after it was told to lead.
+    pub(super) fn transferring(&mut self, member: usize, reason: TransferReason) {
+        self.trace.note(self.now, member, "hands over", reason as u64, 0);
+        let election = self.settings.election_ticks * self.tick_ns();
+        if let Some(told) = self.told_to_lead.get(&(member, self.members[member].boot)) {
+            let is_on_hold = (told + election..told + TRANSFER_HOLD_ELECTIONS * election).contains(&self.now);
+            ensure!(
+                reason == TransferReason::Stall || !is_on_hold,
+                Liveness,
+                "member {member} hands over for {reason:?}, although it was told to lead at {told}"
+            );
+        }
+        self.disturbances += 1;
+        self.move_asked_at = Some(self.now);
+        if self.settings.hands_over_in_time() {
+            self.moved_at = self.now;
         }
     }
 

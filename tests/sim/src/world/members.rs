@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use api::version::{RELEASES, SERVER};
 use disk::mem::MemDisk;
 use etcdserver::bootstrap::{Founding, StorageOptions};
+use etcdserver::config::LeaderPriority;
 use etcdserver::membership::Member as Record;
 use etcdserver::now::MILLISECOND;
 use etcdserver::{Config, member};
@@ -26,6 +27,11 @@ impl World {
             heartbeat_ms: settings.heartbeat_ms,
             election_ms: settings.heartbeat_ms * settings.election_ticks,
             pre_vote: settings.pre_vote,
+            leader_priority: if settings.has_priorities {
+                LeaderPriority(name.bytes().map(u32::from).sum::<u32>() % 3 * 50)
+            } else {
+                LeaderPriority::default()
+            },
             snapshot_count: settings.snapshot_count,
             catch_up_entries: settings.catch_up,
             max_learners: settings.max_learners,
@@ -39,6 +45,7 @@ impl World {
         let mut options = StorageOptions::default();
         options.wal.segment_bytes = settings.segment_bytes;
         options.db.leaf_pages = settings.leaf_pages;
+        options.db.checkpoint_seed = settings.has_checkpoints.then_some(settings.seed);
         options.db.grow_bytes = 64 << 10;
         options.db.reserve_bytes = 64 << 10;
         if settings.lazy_sync {

@@ -36,6 +36,7 @@ impl World {
                 Out::Events(events) => self.events(member, Some(events)),
                 Out::Replaced => self.events(member, None),
                 Out::Space(report, compacted) => self.check_space_report(member, &report, compacted),
+                Out::Transferring(reason) => self.transferring(member, reason),
                 Out::Defragment => self.after(1_000, Event::Defragment { member, boot }),
                 Out::Count(counted) => self.count(member, counted),
                 Out::Note(what, a, b) => self.trace.note(self.now, member, what, a, b),
@@ -105,6 +106,9 @@ impl World {
             let from = self.by_id.get(&message.from()).copied().unwrap_or(NOBODY);
             if from != NOBODY && self.is_cut(from, member) {
                 return;
+            }
+            if message.r#type() == MessageType::MsgTimeoutNow {
+                self.told_to_lead.entry((member, self.members[member].boot)).or_insert(self.now);
             }
             let kind = message.r#type() as u64;
             self.trace.note(

@@ -50,6 +50,7 @@ impl World {
             calm_since: None,
             upset_at: 0,
             moved_at: 0,
+            told_to_lead: BTreeMap::new(),
             move_asked_at: None,
             settings,
         };

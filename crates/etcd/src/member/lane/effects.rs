@@ -102,7 +102,7 @@ impl Lane {
             && if self.stopping {
                 self.log.append(&self.shared, std::slice::from_ref(&append)) == 1
             } else {
-                may_stand_still && self.log.append_now(&self.shared, &append)
+                may_stand_still && self.append_inline(&append)
             };
         if is_written {
             if let Some(ready) = append.ready {
@@ -111,6 +111,19 @@ impl Lane {
         } else {
             self.log.push(log::Job::Append(append));
         }
+    }
+
+    /// Writes on this thread, unless keepalives would have to wait for that, or the disk is full.
+    fn append_inline(&mut self, append: &Append) -> bool {
+        let Lane { member, shared, log, .. } = self;
+        if !member.outbox().renewed.is_empty() {
+            return false;
+        }
+        let mut is_written = false;
+        let write = || is_written = log.append_now(shared, append);
+        let renewed = member.lending_leases(|lent| shared.keepalives.during(lent, write));
+        shared.metrics.lane.lease_renewed.bump(renewed.unwrap_or(0));
+        is_written
     }
 
     /// Reads the piece on a short-lived thread of its own.

@@ -66,6 +66,9 @@ impl<'a> Beside<'a> {
             if let RaftInput::Message(message) = &input {
                 self.shared.transport.taken(message);
             }
+            if matches!(input, RaftInput::Renew(_)) {
+                self.shared.keepalives.taken();
+            }
             pulse.input(self.shared.now(), input)?;
         }
         self.shared.transport.lend();

@@ -74,7 +74,7 @@ fn ranges_respect_intervals_and_limits() {
 /// Heartbeats used to wait until a transaction had read its last key.
 #[test]
 fn raft_has_its_turns_while_a_transaction_reads() {
-    let mut lane = Lane::new();
+    let mut lane = Lane::with(Settings { read_work: u64::MAX, ..settings() });
     for n in 0..1_000 {
         lane.p(&format!("k{n}"), "v");
     }

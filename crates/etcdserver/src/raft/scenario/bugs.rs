@@ -320,9 +320,6 @@ fn a_leader_with_a_stalled_disk_hands_leadership_away() {
     sim.tick(&[1, 2, 3], 10 * STALL_ELECTIONS as usize + 5);
     let now = sim.leader().unwrap();
     assert_ne!(now, leader);
-    assert_eq!(replies(&mut sim), [], "here nothing is applied that is not durable here");
-    sim.members.get_mut(&leader).unwrap().disk_held = false;
-    sim.settle();
     assert_eq!(replies(&mut sim).len(), 1, "the others had committed it meanwhile");
 }
 
@@ -332,7 +329,8 @@ fn apply_gets_no_more_than_its_credit() {
     let mut sim = Sim::new(Config::default(), 1);
     sim.settle();
     let now = sim.now;
-    let large = |stream| Proposal { body: vec![0; 1 << 20].into(), ..put(1, stream) };
+    // The member's own proposals are not limited by the admission window.
+    let large = |stream| Proposal { reply_to: None, body: vec![0; 1 << 20].into(), ..put(1, stream) };
     let node = sim.node(1).unwrap();
     let mut effects = Vec::new();
     for stream in 0..100 {
@@ -355,7 +353,7 @@ fn apply_gets_no_more_than_its_credit() {
 }
 
 /// While the first write is under way, a second leader replaces its entry, and a third one puts it back. The crate
-/// took the end of the first write for that of the last one. The entry was applied, and a power failure during the
+/// took the end of the first write for that of the last one. The entry reached the database, and a power failure during the
 /// second write left a database that contradicted its log.
 #[test]
 fn an_entry_that_was_replaced_and_put_back_is_durable_after_the_last_write() {
@@ -386,13 +384,13 @@ fn an_entry_that_was_replaced_and_put_back_is_durable_after_the_last_write() {
         let ready = |effect| if let RaftEffect::Append(append) = effect { append.ready } else { None };
         writes.extend(effects.drain(..).filter_map(ready));
     }
-    let applies = |ready| {
+    let is_durable = |ready| {
         node.step(now, RaftInput::Persisted { ready }).unwrap();
         node.drain(&mut effects);
-        effects.drain(..).any(|effect| matches!(effect, RaftEffect::Apply(_)))
+        node.durable() >= 6
     };
-    let applied: Vec<bool> = writes.into_iter().map(applies).collect();
-    assert_eq!(applied, [false, false, true]);
+    let durable: Vec<bool> = writes.into_iter().map(is_durable).collect();
+    assert_eq!(durable, [false, false, true]);
 }
 
 /// A commit index alone is not synced. After a power failure `--force-new-cluster` cut off the last write that a

@@ -98,6 +98,8 @@ pub(super) struct Sim {
     pub(super) cut: BTreeSet<(u64, u64)>,
     /// Message types that are lost.
     pub(super) lost: BTreeSet<i32>,
+    /// Members that send no status with their heartbeat responses, like upstream etcd.
+    pub(super) upstream: BTreeSet<u64>,
     /// Snapshots on their way. They arrive when `are_transfers_held` is taken back.
     transfers: Vec<(u64, raftpb::Message)>,
     pub(super) are_transfers_held: bool,
@@ -134,6 +136,7 @@ impl Sim {
             network: VecDeque::new(),
             cut: BTreeSet::new(),
             lost: BTreeSet::new(),
+            upstream: BTreeSet::new(),
             transfers: Vec::new(),
             are_transfers_held: false,
             told: Vec::new(),
@@ -240,10 +243,12 @@ impl Sim {
         self.connect(id, false);
     }
 
-    /// The database commits what is applied.
+    /// The database commits what is applied, if the log has all of it.
     pub(super) fn commit_db(&mut self, id: u64) {
         let member = self.members.get_mut(&id).unwrap();
-        member.durable.db = member.app.clone();
+        if member.node.as_ref().is_some_and(|node| node.durable() >= member.app.applied) {
+            member.durable.db = member.app.clone();
+        }
     }
 
     pub(super) fn node(&mut self, id: u64) -> Option<&mut Node> {
@@ -302,7 +307,10 @@ impl Sim {
         if self.cut.contains(&(from, to)) || self.lost.contains(&message.r#type.unwrap_or(0)) {
             return;
         }
-        let message = raftpb::Message::decode(message.encode_to_vec().as_slice()).unwrap();
+        let mut message = raftpb::Message::decode(message.encode_to_vec().as_slice()).unwrap();
+        if self.upstream.contains(&from) && message.r#type() == MessageType::MsgHeartbeatResp {
+            message.entries.clear();
+        }
         self.step(to, RaftInput::Message(message));
     }
 
@@ -358,7 +366,7 @@ impl Sim {
             RaftEffect::BuildSnapshot(message) => self.send_snapshot(id, message),
             RaftEffect::SnapshotDue { applied } => self.told.push(Told::SnapshotDue(id, applied)),
             // The answers to the reads and proposals themselves show what becomes of them.
-            RaftEffect::Reads(_) | RaftEffect::ProposalsFailed(_) => {}
+            RaftEffect::Reads(_) | RaftEffect::ProposalsFailed(_) | RaftEffect::Transferring { .. } => {}
             RaftEffect::Published => self.told.push(Told::Published(id)),
         }
     }
@@ -405,7 +413,7 @@ impl Sim {
     }
 
     /// Log and apply lane of one member.
-    fn work(&mut self, id: u64) -> bool {
+    pub(super) fn work(&mut self, id: u64) -> bool {
         let mut moved = false;
         loop {
             let member = self.members.get_mut(&id).unwrap();

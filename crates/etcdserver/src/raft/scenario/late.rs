@@ -216,12 +216,12 @@ fn requests_that_come_together_leave_together() {
     let before = sim.node(leader).unwrap().status().last_index;
     let large = |stream| Proposal { body: vec![b'v'; 700_000].into(), ..put(leader, stream) };
     sim.sent.clear();
-    sim.step(leader, RaftInput::Propose((0..5).map(large).collect()));
+    sim.step(leader, RaftInput::Propose((0..3).map(large).collect()));
     sim.drain(leader);
     for follower in others {
         let to_it = sim.sent.iter().filter(|message| message.to() == follower);
         let last = to_it.filter_map(|message| message.entries.last()).map(Entry::index).max();
-        assert_eq!(last, Some(before + 5));
+        assert_eq!(last, Some(before + 3));
     }
 }
 

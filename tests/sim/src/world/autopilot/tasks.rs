@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::raftpb::ConfChange;
-use etcdserver::autopilot::{Accepted, Changes, Limits, Peer, Promotion, Refusal, Request, Sponsor, id};
+use autopilot::{Accepted, Changes, Limits, Peer, Promotion, Refusal, Request, Sponsor, id};
 use etcdserver::effect::{Asker, RaftInput, ReplyTo};
 use etcdserver::membership::Cluster;
 use etcdserver::now::SECOND;

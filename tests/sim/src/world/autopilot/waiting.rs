@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
-use etcdserver::autopilot::{
-    Accepted, Admission, Directory, Policy, Record, Refusal, Request, Status, Step, View, Wait,
-};
+use autopilot::{Accepted, Admission, Directory, Policy, Record, Refusal, Request, Status, Step, View, Wait};
 use etcdserver::bootstrap::{self, Founding};
 use etcdserver::now::SECOND;
 

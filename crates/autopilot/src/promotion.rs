@@ -6,8 +6,8 @@
 use api::raftpb::{ConfChange, ConfChangeType};
 
 use super::id;
-use crate::Now;
-use crate::membership::{Cluster, ConfContext, Member};
+use etcdserver::Now;
+use etcdserver::membership::{Cluster, ConfContext, Member};
 
 /// For how long a learner has kept up with the leader.
 #[derive(Clone, Copy, Debug)]

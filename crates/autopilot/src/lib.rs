@@ -8,11 +8,12 @@
 //! 3. Files are moved aside only after a member with quorum has confirmed that it would accept the replacement.
 //! 4. Only ordinary membership changes enter the raft log. What has to be remembered is encoded in member ids.
 //!
-//! Reading order: `protocol.rs` (what members exchange), `id.rs`, `admission.rs` (the member that has no data),
+//! What it must not know: sockets, threads, clocks, flags.
+//!
+//! Reading order: `protocol.rs` (what members exchange), `admission.rs` (the member that has no data),
 //! `sponsor.rs` (the member that admits it), `promotion.rs`, `record.rs` (what survives a restart), `wait.rs`.
 
 mod admission;
-pub mod id;
 mod promotion;
 mod protocol;
 mod record;
@@ -20,6 +21,7 @@ mod sponsor;
 mod wait;
 
 pub use admission::{Admission, Policy, Step};
+pub use etcdserver::membership::join_id as id;
 pub use promotion::Promotion;
 pub use protocol::{Accepted, Peer, Refusal, Request, Responder, Stage, Status, View};
 pub use record::{Directory, Record};

@@ -7,8 +7,8 @@ use planted::Fault;
 
 use super::id::{self, Purpose};
 use super::protocol::{Refusal, Request, Status, overlap};
-use crate::Now;
-use crate::membership::{Cluster, ConfContext, Member};
+use etcdserver::Now;
+use etcdserver::membership::{Cluster, ConfContext, Member};
 
 /// How many learners per hour may be discarded before they have started. Each one stays in the list of removed ids
 /// forever, and a member that crashes at every start would add one each time.

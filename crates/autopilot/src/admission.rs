@@ -15,9 +15,9 @@ use super::id;
 use super::protocol::{Accepted, Peer, Refusal, Request, Stage, Status, View, overlap};
 use super::record::{Directory, Record};
 use super::wait::Wait;
-use crate::Config;
-use crate::bootstrap::{self, Founding};
-use crate::membership::Member;
+use etcdserver::Config;
+use etcdserver::bootstrap::{self, Founding};
+use etcdserver::membership::Member;
 
 /// The most URLs that are queried.
 const CONTACTS_MAX: usize = 64;

@@ -22,8 +22,10 @@ const MINUTES_PER_HOUR: u32 = 60;
 
 /// Why a member was added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub enum Purpose {
+    /// It is new.
     Join,
+    /// It takes the place of a member that has lost its data.
     Replacement,
 }
 
@@ -34,7 +36,7 @@ pub fn is_autopilot(id: u64) -> bool {
 }
 
 /// An id that no member of the cluster has had. `None` if all ids of this minute are taken.
-pub(super) fn unused(cluster: &Cluster, purpose: Purpose, now: Now) -> Option<u64> {
+pub fn unused(cluster: &Cluster, purpose: Purpose, now: Now) -> Option<u64> {
     let first = ((minute(now) << 1) | u32::from(purpose == Purpose::Replacement)) << COUNTER_BITS;
     let mut ids = (0..1 << COUNTER_BITS).map(|counter| with_checksum(first | counter));
     ids.find(|id| cluster.member(*id).is_none() && !cluster.is_removed(*id))
@@ -42,7 +44,7 @@ pub(super) fn unused(cluster: &Cluster, purpose: Purpose, now: Now) -> Option<u6
 
 /// How many of these ids were created for this purpose within an hour of `now`. Later ones count too, because the
 /// clocks of members differ.
-pub(super) fn count_recent(ids: impl Iterator<Item = u64>, purpose: Purpose, now: Now) -> usize {
+pub fn count_recent(ids: impl Iterator<Item = u64>, purpose: Purpose, now: Now) -> usize {
     let is_recent = |id: &u64| {
         let (minute_of_id, is_replacement) =
             (head(*id) >> (COUNTER_BITS + 1), (head(*id) >> COUNTER_BITS) & 1 == 1);

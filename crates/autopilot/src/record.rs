@@ -12,10 +12,10 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use super::protocol::overlap;
-use crate::bootstrap::DIR_MODE;
-use crate::membership::{Cluster, Member, V2Membership};
-use crate::repair::archive::Archive;
-use crate::{Config, Now};
+use etcdserver::bootstrap::DIR_MODE;
+use etcdserver::membership::{Cluster, Member, V2Membership};
+use etcdserver::repair::archive::Archive;
+use etcdserver::{Config, Now};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 

@@ -8,10 +8,10 @@ use disk::Disk;
 use disk::mem::MemDisk;
 
 use super::*;
-use crate::bootstrap::{self, StorageOptions};
-use crate::membership::{Cluster, ConfContext, Member};
-use crate::now::SECOND;
-use crate::{Config, Now};
+use etcdserver::bootstrap::{self, StorageOptions};
+use etcdserver::membership::{Cluster, ConfContext, Member};
+use etcdserver::now::SECOND;
+use etcdserver::{Config, Now};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::membership::{Cluster, Member};
+use etcdserver::membership::{Cluster, Member};
 
 /// What a member reports about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,0 +1,332 @@
+//! Moves reads that are expensive, or that must wait for the disk, from a network thread to workers.
+//!
+//! Every read is first tried on the network thread, with a small budget. If that does not suffice, the read waits here
+//! for a worker. Each [`Class`] has its own workers, and within a class connections take turns. Workers run at a low
+//! priority, and stop when the call ends.
+
+use std::io;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use api::Status;
+use api::error::ErrorCode;
+use etcdserver::apply::deferred::DeferredTxn;
+use etcdserver::effect::ReplyTo;
+use etcdserver::fair::FairQueue;
+use etcdserver::limits::{INLINE_READ_WORK, READS_MAX};
+use mvcc::{Budget, DiskAccess, Interruption};
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+
+use super::client::Calls;
+use super::reads::{Request, Response};
+use super::thread::{Connections, Thread};
+use super::{Clients, Read, Services, Waiting, unread};
+use crate::auth;
+use crate::member::handle::Shared;
+
+/// The priority of workers. A much lower one would starve them on a busy machine.
+const NICE: i32 = 5;
+/// How long a worker without work stays.
+const WORKER_IDLE_MAX: Duration = Duration::from_secs(5);
+/// The budget of a read once its iteration of the event loop has done enough. Reads of a few keys still fit.
+const CROWDED_READ_WORK: u64 = 256;
+/// A read within that budget that takes longer has probably waited for the disk.
+const CACHED_READ_MAX: Duration = Duration::from_micros(60);
+/// How many reads check the page cache after a slow one, and after one that has missed it.
+const CHECKS_AFTER_SLOW: u32 = 32;
+const CHECKS_AFTER_MISS: u32 = 1 << 16;
+/// While clients are busy reading more than this, further bulk responses would only wait in memory.
+const BULK_AHEAD_BYTES: usize = 64 << 20;
+/// Clients that read less than this in such an interval are not worth waiting for.
+const DRAIN_MIN_BYTES: usize = 2 << 20;
+const DRAIN_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Reads that wait for the same workers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Class {
+    /// It looks at many keys, and returns a limited number.
+    Scan,
+    /// It may return any number of keys.
+    Bulk,
+    /// It reads a few keys that are not in the page cache.
+    Disk,
+}
+
+impl Class {
+    const ALL: [Class; 3] = [Class::Scan, Class::Bulk, Class::Disk];
+
+    pub(super) fn of(request: &Request<'_>, why: Interruption) -> Class {
+        let any = |wanted| match request {
+            Request::Range(range) => unread::is_range_of(range, wanted),
+            Request::Txn(txn) => unread::has_range_of(txn, wanted),
+        };
+        match why {
+            _ if any(unread::Size::Bulk) => Class::Bulk,
+            Interruption::Uncached if !any(unread::Size::List) => Class::Disk,
+            _ => Class::Scan,
+        }
+    }
+
+    /// Workers for each network thread, of which there is one for two cores. A disk needs many requests at once.
+    fn workers(self) -> usize {
+        match self {
+            Class::Scan | Class::Bulk => 2,
+            Class::Disk => 32,
+        }
+    }
+}
+
+/// What a worker does for a call.
+pub(crate) enum Work {
+    Read(Read),
+    /// Completes the response to a transaction that has been applied.
+    Txn(Box<DeferredTxn>),
+}
+
+/// Stops a worker when it is dropped, which is when its call ends.
+pub(crate) struct CancelOnDrop(Arc<AtomicBool>);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+struct Job {
+    to: ReplyTo,
+    class: Class,
+    work: Work,
+    budget: Budget,
+}
+
+enum Output {
+    Read { read: Read, response: Response, took: Duration },
+    Encoded(Vec<u8>),
+}
+
+impl Work {
+    /// A read uses the newest state, which is at least as new as the one that it has waited for.
+    fn run(self, shared: &Shared, budget: &Budget) -> Result<Output, Status> {
+        let began = Instant::now();
+        let state = shared.published.load().store.clone();
+        match self {
+            Work::Read(read) => {
+                let identity = shared.auth.identify(&state.auth, &read.who)?;
+                let caller = auth::caller(identity.as_deref());
+                let response =
+                    Request::parse(read.method, &read.request)?.execute(&state, caller, budget, Vec::new());
+                Ok(Output::Read { read, response, took: began.elapsed() })
+            }
+            Work::Txn(txn) => {
+                let mut encoded = Vec::new();
+                txn.finish(budget)?.encode(&state.ids, &mut encoded);
+                Ok(Output::Encoded(encoded))
+            }
+        }
+    }
+}
+
+/// The reads of one network thread that wait for a worker, or have one.
+pub(super) struct Offload {
+    /// Both by [`Class`]. The flows are connections.
+    queues: [FairQueue<u32, ReplyTo>; 3],
+    running: [usize; 3],
+    pub(super) wake: Rc<Notify>,
+    /// How many of the next reads check the page cache.
+    checks: u32,
+    /// Bytes that clients have read since `drain_since`.
+    drained: usize,
+    drain_since: Instant,
+    /// Whether they have read quickly in the interval before.
+    is_draining: bool,
+}
+
+impl Offload {
+    pub(super) fn new() -> Offload {
+        Offload {
+            queues: Class::ALL.map(|_| FairQueue::new(1)),
+            running: [0; 3],
+            wake: Rc::default(),
+            checks: 0,
+            drained: 0,
+            drain_since: Instant::now(),
+            is_draining: true,
+        }
+    }
+
+    fn has_bulk(&self) -> bool {
+        !self.queues[Class::Bulk as usize].is_empty()
+    }
+
+    /// The budget of a read on the network thread.
+    pub(super) fn budget(&mut self, is_crowded: bool) -> Budget {
+        let disk = if self.checks > 0 { DiskAccess::Avoid } else { DiskAccess::Unchecked };
+        self.checks = self.checks.saturating_sub(1);
+        Budget::of(if is_crowded { CROWDED_READ_WORK } else { INLINE_READ_WORK }).with_disk(disk)
+    }
+
+    /// Learns from a read on the network thread whether the database is in the page cache.
+    pub(super) fn observe(&mut self, budget: &Budget, took: Duration) {
+        if budget.interruption() == Some(Interruption::Uncached) {
+            self.checks = CHECKS_AFTER_MISS;
+        } else if took > CACHED_READ_MAX * (1 + budget.spent() / CROWDED_READ_WORK) as u32 {
+            self.checks = self.checks.max(CHECKS_AFTER_SLOW);
+        }
+    }
+
+    /// Notes that a client has read so many bytes of its responses.
+    pub(super) fn client_has_read(&mut self, bytes: usize) {
+        if bytes > 0 && self.has_bulk() {
+            self.drained += bytes;
+            self.wake.notify_one();
+        }
+    }
+
+    /// Whether a further bulk read should wait for the `unread` bytes of earlier ones.
+    fn is_ahead(&mut self, unread: usize) -> bool {
+        if self.drain_since.elapsed() >= DRAIN_INTERVAL || unread <= BULK_AHEAD_BYTES {
+            self.is_draining =
+                std::mem::take(&mut self.drained) >= DRAIN_MIN_BYTES || unread <= BULK_AHEAD_BYTES;
+            self.drain_since = Instant::now();
+        }
+        self.is_draining && unread > BULK_AHEAD_BYTES
+    }
+
+    /// Lets a call wait for a worker.
+    pub(super) fn push(
+        &mut self,
+        to: ReplyTo,
+        class: Class,
+        work: Work,
+        calls: &mut Calls,
+    ) -> Result<(), Status> {
+        let queue = &mut self.queues[class as usize];
+        // A transaction has had its effect, so it must not look rejected. Proposals have their own limit.
+        if queue.len() >= READS_MAX && matches!(work, Work::Read(_)) {
+            return Err(ErrorCode::TooManyRequests.into());
+        }
+        calls.insert(to.stream, Waiting::Queued(work));
+        queue.push(to.connection, 1, to);
+        self.wake.notify_one();
+        Ok(())
+    }
+}
+
+impl Services {
+    /// Takes the next read of a class, if a worker is free for it.
+    fn next_job(&mut self, class: Class, clients: &mut Clients) -> Option<Job> {
+        let is_busy = self.offload.running[class as usize] >= class.workers();
+        let is_full = self.unread.is_full();
+        if is_busy || (class == Class::Bulk && !is_full && self.offload.is_ahead(self.unread.bytes())) {
+            return None;
+        }
+        loop {
+            let to = self.offload.queues[class as usize].pop()?;
+            let Some(calls) = clients.get_mut(&to.connection).map(|client| &mut client.calls) else {
+                continue;
+            };
+            match calls.remove(&to.stream) {
+                Some(Waiting::Queued(Work::Read(read)))
+                    if is_full && unread::may_be_long(read.method, &read.request) =>
+                {
+                    calls.insert(to.stream, Waiting::Read(read));
+                    self.put_off(to);
+                }
+                Some(Waiting::Queued(work)) => {
+                    let cancelled = Arc::new(AtomicBool::new(false));
+                    calls.insert(to.stream, Waiting::Running(CancelOnDrop(cancelled.clone())));
+                    self.offload.running[class as usize] += 1;
+                    let disk = if self.offload.checks > CHECKS_AFTER_SLOW {
+                        DiskAccess::Wait
+                    } else {
+                        DiskAccess::Unchecked
+                    };
+                    return Some(Job { to, class, work, budget: Budget::until(cancelled).with_disk(disk) });
+                }
+                // The call has ended.
+                other => calls.extend(other.map(|other| (to.stream, other))),
+            }
+        }
+    }
+
+    fn finish_job(&mut self, to: ReplyTo, output: Result<Output, Status>, clients: &mut Clients) {
+        let Some(client) = clients.get_mut(&to.connection) else { return };
+        if client.calls.remove(&to.stream).is_none() {
+            return;
+        }
+        let replies = client.connection.replies();
+        let sent = output.and_then(|output| match output {
+            Output::Read { read, response, took } => {
+                (self.reading, self.lap) = (to.connection, Instant::now() - took);
+                let request = Request::parse(read.method, &read.request)?;
+                self.respond((&request, &read.request, read.since), response, replies, to.stream)
+            }
+            Output::Encoded(encoded) => {
+                replies.reply_bytes(to.stream, encoded.into());
+                Ok(())
+            }
+        });
+        if let Err(status) = sent {
+            replies.reply_status(to.stream, status.code, &status.message);
+        }
+        self.touch(to.connection, client);
+    }
+}
+
+/// The workers of all network threads, which limit their number. A runtime of their own lets them have a name and a
+/// priority; it runs no tasks.
+fn workers() -> &'static Runtime {
+    static WORKERS: OnceLock<Runtime> = OnceLock::new();
+    let build = || -> io::Result<Runtime> {
+        // On Linux this affects the calling thread only. If it is refused, the thread keeps the normal priority.
+        let lower_priority = || _ = rustix::process::setpriority_process(None, NICE);
+        let mut builder = Builder::new_current_thread();
+        builder
+            .thread_name("reader")
+            .thread_keep_alive(WORKER_IDLE_MAX)
+            .on_thread_start(lower_priority)
+            .build()
+    };
+    WORKERS
+        .get_or_init(|| build().expect("a runtime without sockets and timers needs nothing from the system"))
+}
+
+impl Thread {
+    /// Starts workers, and sends their results.
+    pub(super) async fn offload_worker(self: Rc<Thread>) {
+        let wake = self.connections.borrow().services.offload.wake.clone();
+        let mut running = JoinSet::new();
+        loop {
+            let has_bulk = {
+                let Connections { clients, services, .. } = &mut *self.connections.borrow_mut();
+                for class in Class::ALL {
+                    while let Some(Job { to, class, work, budget }) = services.next_job(class, clients) {
+                        let shared = services.shared.clone();
+                        running.spawn_blocking_on(
+                            move || (to, class, work.run(&shared, &budget)),
+                            workers().handle(),
+                        );
+                    }
+                }
+                services.offload.has_bulk()
+            };
+            let first = tokio::select! {
+                Some(done) = running.join_next() => done,
+                () = wake.notified() => continue,
+                () = tokio::time::sleep(DRAIN_INTERVAL), if has_bulk => continue,
+            };
+            for done in std::iter::once(first).chain(std::iter::from_fn(|| running.try_join_next())) {
+                let (to, class, output) =
+                    done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+                let Connections { clients, services, .. } = &mut *self.connections.borrow_mut();
+                services.offload.running[class as usize] -= 1;
+                services.finish_job(to, output, clients);
+            }
+            self.flush_turn();
+        }
+    }
+}

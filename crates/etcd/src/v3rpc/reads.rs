@@ -1,0 +1,246 @@
+//! Executes a range request or a read-only transaction, on any thread, and sends its response.
+
+use std::time::Instant;
+
+use api::Status;
+use api::error::Code;
+use api::methods::Method;
+use bytes::Bytes;
+use etcdserver::apply::request::{Range, Txn};
+use etcdserver::auth::Caller;
+use etcdserver::read::{self, Published, Served};
+use grpc::Replies;
+use grpc::limits::SENT_MESSAGE_MAX_BYTES;
+use mvcc::Budget;
+
+use super::Services;
+
+/// Answers up to this length are copied into the output, and the next one is made in the same buffer.
+const SHORT_ANSWER_BYTES: usize = 8 << 10;
+/// An answer that is not copied keeps its buffer until the client has read it. One whose buffer is more than this
+/// many times as long moves to one of its own length, because only the answer counts as unread.
+const BUFFER_MAX_TIMES: usize = 4;
+/// Long answers are made in pieces of this size, which are freed one by one as the client reads them.
+const PIECE_BYTES: usize = 1 << 20;
+/// When a piece has less room than this, the next key begins a new one. So a key of ordinary size still fits into
+/// the piece before.
+const KEY_ROOM_BYTES: usize = 16 << 10;
+/// From this size on, a piece is sent as it is when it has no more room. Shorter ones grow, which copies them.
+const PIECE_MIN_BYTES: usize = 64 << 10;
+
+/// A request that reads keys.
+pub(super) enum Request<'a> {
+    Range(Range<'a>),
+    Txn(Txn<'a>),
+}
+
+impl Request<'_> {
+    pub(super) fn parse(method: Method, encoded: &[u8]) -> Result<Request<'_>, Status> {
+        Ok(match method {
+            Method::KvTxn => Request::Txn(Txn::parse(encoded)?),
+            _ => Request::Range(Range::parse(encoded)?),
+        })
+    }
+
+    pub(super) fn is_single_key(&self) -> bool {
+        matches!(self, Request::Range(range) if range.end.is_empty())
+    }
+
+    /// Reads from this state. The response begins in `buffer`.
+    pub(super) fn execute(
+        &self,
+        state: &Published,
+        caller: Caller<'_>,
+        budget: &Budget,
+        mut buffer: Vec<u8>,
+    ) -> Response {
+        match self {
+            Request::Range(range) => {
+                let mut pieces = Pieces::default();
+                let served = read::range_in_pieces(state, caller, range, budget, &mut buffer, &mut |out| {
+                    if let Some(piece) = take_full(out) {
+                        pieces.push(piece, SENT_MESSAGE_MAX_BYTES);
+                    }
+                });
+                if served.is_err() {
+                    // A partial answer is useless, and does not count.
+                    (pieces, buffer) = Default::default();
+                }
+                Response::Range { served, pieces, last: buffer }
+            }
+            Request::Txn(txn) => {
+                let ranges = read::txn_within(state, caller, txn, budget, &mut buffer);
+                Response::Txn { ranges, encoded: buffer }
+            }
+        }
+    }
+}
+
+/// The result of a [`Request`].
+pub(super) enum Response {
+    Range { served: Result<Served, Status>, pieces: Pieces, last: Vec<u8> },
+    Txn { ranges: Result<u64, Status>, encoded: Vec<u8> },
+}
+
+impl Services {
+    /// A buffer for the response to a request.
+    pub(super) fn buffer_for(&mut self, request: &Request<'_>) -> Vec<u8> {
+        match request {
+            _ if request.is_single_key() => std::mem::take(&mut self.short_answer),
+            // Room for an answer as long as the last list, and a little more. If the buffer had to grow, it would
+            // be copied.
+            Request::Range(_) => Vec::with_capacity(self.list_bytes.min(PIECE_BYTES)),
+            Request::Txn(_) => Vec::new(),
+        }
+    }
+
+    /// Measures a read and sends its response. `since` is when the request came.
+    pub(super) fn respond(
+        &mut self,
+        (request, encoded, since): (&Request<'_>, &[u8], Instant),
+        response: Response,
+        replies: &mut Replies,
+        call: u32,
+    ) -> Result<(), Status> {
+        match (request, response) {
+            (Request::Range(range), Response::Range { served, mut pieces, last }) => {
+                let bytes = pieces.bytes + last.len();
+                let first = pieces.kept.first().map_or(&last[..], |piece| piece);
+                self.range_served(since, (call, range), encoded.len(), &served, (first, bytes));
+                served?;
+                self.answered_bytes += bytes;
+                if !range.end.is_empty() {
+                    self.list_bytes = bytes + bytes / 16;
+                }
+                check_sendable(bytes)?;
+                if pieces.kept.is_empty() {
+                    self.send_whole(replies, call, last);
+                } else {
+                    pieces.kept.push(fitted(last).into());
+                    replies.reply_pieces(call, pieces.kept);
+                }
+            }
+            (Request::Txn(txn), Response::Txn { ranges, encoded: response }) => {
+                self.txn_served(since, (call, txn), encoded, &ranges, &response);
+                ranges?;
+                self.answered_bytes += response.len();
+                replies.reply_bytes(call, response.into());
+            }
+            _ => unreachable!("a response is of the kind of its request"),
+        }
+        Ok(())
+    }
+
+    /// Sends an answer that is in one buffer.
+    fn send_whole(&mut self, replies: &mut Replies, call: u32, mut answer: Vec<u8>) {
+        if answer.len() > SHORT_ANSWER_BYTES {
+            replies.reply_bytes(call, fitted(answer).into());
+            return;
+        }
+        replies.reply(call, |out| out.extend_from_slice(&answer));
+        if answer.capacity() <= 2 * SHORT_ANSWER_BYTES {
+            answer.clear();
+            self.short_answer = answer;
+        }
+    }
+}
+
+/// The full pieces of a long answer. Once it is too long to be sent, only the first one is kept: a list of the whole
+/// store could take more memory than there is, for nothing.
+#[derive(Default)]
+pub(super) struct Pieces {
+    kept: Vec<Bytes>,
+    /// Length of all pieces, kept or not.
+    bytes: usize,
+}
+
+impl Pieces {
+    fn push(&mut self, piece: Bytes, bytes_max: usize) {
+        self.bytes += piece.len();
+        self.kept.push(piece);
+        if self.bytes > bytes_max {
+            self.kept.truncate(1);
+        }
+    }
+}
+
+/// Refuses an answer that is too long to be sent, in the words of Go's gRPC library.
+fn check_sendable(bytes: usize) -> Result<(), Status> {
+    const MAX: usize = SENT_MESSAGE_MAX_BYTES;
+    if bytes <= MAX {
+        return Ok(());
+    }
+    let text = format!("grpc: trying to send message larger than max ({bytes} vs. {MAX})");
+    Err(Status::new(Code::ResourceExhausted, text))
+}
+
+/// Takes what is there of a long answer, if its buffer is full. The next buffer is larger, so that there are few.
+fn take_full(piece: &mut Vec<u8>) -> Option<Bytes> {
+    let has_room = piece.capacity() - piece.len() >= KEY_ROOM_BYTES;
+    if piece.len() < PIECE_MIN_BYTES || (has_room && piece.len() < PIECE_BYTES) {
+        return None;
+    }
+    let next = Vec::with_capacity((2 * piece.capacity()).min(PIECE_BYTES));
+    Some(std::mem::replace(piece, next).into())
+}
+
+/// An answer without a buffer that is far too long for it.
+fn fitted(mut answer: Vec<u8>) -> Vec<u8> {
+    if answer.capacity() > BUFFER_MAX_TIMES * answer.len() {
+        answer.shrink_to_fit();
+    }
+    answer
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A list after a shorter one, such as the first page after the last one, was copied again and again while its
+    /// buffer grew.
+    #[test]
+    fn a_full_buffer_is_sent_and_does_not_grow() {
+        let (mut piece, mut pieces) = (Vec::with_capacity(100_000), Vec::new());
+        for _ in 0..1000 {
+            let room = piece.capacity();
+            piece.extend_from_slice(&[1; 1500]);
+            assert_eq!(piece.capacity(), room);
+            pieces.extend(take_full(&mut piece));
+        }
+        assert!(pieces.len() < 6);
+        assert_eq!(pieces.iter().map(Bytes::len).sum::<usize>() + piece.len(), 1_500_000);
+    }
+
+    /// A list of a store larger than the longest message was made in memory as a whole, and then refused.
+    #[test]
+    fn an_answer_that_is_too_long_is_not_kept() {
+        let mut pieces = Pieces::default();
+        let mut kept = Vec::new();
+        for first in 1..=5_u8 {
+            pieces.push(vec![first; 10].into(), 30);
+            kept.push(pieces.kept.len());
+        }
+        assert_eq!((kept, pieces.bytes, pieces.kept[0][0]), (vec![1, 2, 3, 1, 1], 50, 1));
+        assert_eq!(check_sendable(SENT_MESSAGE_MAX_BYTES), Ok(()));
+        let refused = check_sendable(SENT_MESSAGE_MAX_BYTES + 1).unwrap_err();
+        assert_eq!(
+            refused.message,
+            "grpc: trying to send message larger than max (2147483648 vs. 2147483647)"
+        );
+    }
+
+    /// A list gets a buffer as long as the last one was. After a long list, a short one that nobody read held a
+    /// megabyte, of which a fiftieth counted.
+    #[test]
+    fn an_unread_answer_does_not_keep_a_buffer_that_is_much_longer() {
+        let capacity_for = |len: usize| {
+            let mut answer = Vec::with_capacity(PIECE_BYTES);
+            answer.resize(len, 1);
+            let answer = fitted(answer);
+            assert_eq!(answer.len(), len);
+            answer.capacity()
+        };
+        assert!(capacity_for(20_000) <= 20_000 * BUFFER_MAX_TIMES);
+        assert!(capacity_for(PIECE_BYTES / 2) >= PIECE_BYTES, "a copy would save little");
+    }
+}

@@ -1,0 +1,145 @@
+//! When a leader hands over by itself, and to whom.
+//!
+//! Rules:
+//! 1. Leadership moves only to a member that is known to be better: it has a higher priority, it is much closer to a
+//!    quorum, or it has written what this member's stalled WAL has not.
+//! 2. Priority and distance count only after they have favored the same member at every tick for a while.
+//! 3. They do not count at all for a long time after any transfer. That leaves an operator's `move-leader` alone, and
+//!    limits automatic transfers to six per hour at the default election timeout.
+
+use std::cmp::Reverse;
+
+use planted::Fault;
+use raft::eraftpb::{Message, MessageType};
+use raft::{CAMPAIGN_TRANSFER, ProgressState};
+
+use super::node::Node;
+use crate::config::LeaderPriority;
+use crate::effect::{RaftEffect, TransferReason};
+use crate::limits::{FAR_RTT_NS, STALL_ELECTIONS, TRANSFER_HOLD_ELECTIONS, TRANSFER_STEADY_ELECTIONS};
+
+/// What a member knows about past and possible transfers of leadership.
+#[derive(Debug, Default)]
+pub(crate) struct Placement {
+    pub(super) priority: LeaderPriority,
+    /// When this member last began or witnessed a transfer.
+    pub(super) transferred_ns: Option<u64>,
+    /// The member that would be a better leader, and since when.
+    candidate: Option<(u64, u64)>,
+    /// The commit index at the previous tick. A member that has those entries keeps up.
+    committed_before: u64,
+}
+
+impl Placement {
+    pub(super) fn new(priority: LeaderPriority) -> Placement {
+        Placement { priority, ..Placement::default() }
+    }
+}
+
+impl Node {
+    /// Notes whether a message is part of a transfer of leadership.
+    pub(super) fn notice_transfer(&mut self, message: &Message) {
+        let is_campaign =
+            message.msg_type == MessageType::MsgRequestVote && message.context == CAMPAIGN_TRANSFER;
+        if is_campaign || message.msg_type == MessageType::MsgTimeoutNow {
+            self.placement.transferred_ns = Some(self.now.mono_ns);
+        }
+    }
+
+    fn is_on_hold(&self) -> bool {
+        let until = |at_ns: u64| at_ns + TRANSFER_HOLD_ELECTIONS * self.election_ns;
+        self.placement.transferred_ns.is_some_and(|at_ns| self.now.mono_ns < until(at_ns))
+            && !Fault::LeadershipFlaps.is_on()
+    }
+
+    /// Whether this leader is far enough from a quorum to ask if another member is closer.
+    pub(super) fn wants_survey(&self) -> bool {
+        !self.is_on_hold() && self.quorum_rtt_ns().is_some_and(|rtt_ns| rtt_ns > FAR_RTT_NS)
+    }
+
+    /// The voters other than this member, in ascending order.
+    pub(super) fn other_voters(&self) -> Vec<u64> {
+        let mut voters: Vec<u64> = self.raft.raft.prs().conf().voters().ids().iter().collect();
+        voters.retain(|id| *id != self.id);
+        voters.sort_unstable();
+        voters
+    }
+
+    /// A member that reports no priority has the default one.
+    fn priority_of(&self, id: u64) -> u32 {
+        self.peer_status(id).map_or(LeaderPriority::default().into(), |status| status.priority)
+    }
+
+    /// Whether a member receives entries as they come, and has not reported a slow or full disk.
+    fn is_fit(&self, id: u64) -> bool {
+        self.raft.raft.prs().get(id).is_some_and(|progress| progress.state == ProgressState::Replicate)
+            && self.peer_status(id).is_none_or(|status| !status.is_unfit)
+    }
+
+    /// The best of the other voters that were heard from recently: by health, then priority, then length of the log.
+    pub(super) fn best_successor_among(&self, may_lead: impl Fn(u64) -> bool) -> Option<u64> {
+        let rank = |id: u64| {
+            let progress = self.raft.raft.prs().get(id).filter(|progress| progress.recent_active)?;
+            Some((self.is_fit(id), self.priority_of(id), progress.matched, Reverse(id)))
+        };
+        let best = self.other_voters().into_iter().filter(|id| may_lead(*id)).filter_map(rank).max();
+        best.map(|(.., Reverse(id))| id)
+    }
+
+    fn matched(&self, id: u64) -> u64 {
+        self.raft.raft.prs().get(id).map_or(0, |progress| progress.matched)
+    }
+
+    /// Why a member would be a better leader than this one, if it would.
+    fn advantage_of(&self, id: u64) -> Option<TransferReason> {
+        if !self.is_fit(id) || !self.responds(id) || self.matched(id) < self.placement.committed_before {
+            return None;
+        }
+        let (own, theirs) = (u32::from(self.placement.priority), self.priority_of(id));
+        if theirs != own {
+            return (theirs > own).then_some(TransferReason::Priority);
+        }
+        let (own_ns, their_ns) = (self.quorum_rtt_ns()?, self.peer_status(id)?.quorum_rtt_ns?);
+        (own_ns.saturating_sub(FAR_RTT_NS) / 2 > their_ns).then_some(TransferReason::Distance)
+    }
+
+    /// The member that has been a better leader for long enough.
+    fn steady_candidate(&mut self) -> Option<(u64, TransferReason)> {
+        let is_better = |id: &u64| self.advantage_of(*id).is_some();
+        let best = || {
+            let rtt_ns = |id: u64| self.peer_status(id).and_then(|status| status.quorum_rtt_ns);
+            let rank = |id: &u64| (self.priority_of(*id), Reverse(rtt_ns(*id).unwrap_or(u64::MAX)));
+            self.other_voters()
+                .into_iter()
+                .filter(is_better)
+                .max_by_key(rank)
+                .map(|id| (id, self.now.mono_ns))
+        };
+        self.placement.candidate = self.placement.candidate.filter(|(id, _)| is_better(id)).or_else(best);
+        let (id, since_ns) = self.placement.candidate?;
+        let is_steady = self.now.mono_ns >= since_ns + TRANSFER_STEADY_ELECTIONS * self.election_ns;
+        // The successor would not campaign before it has applied a membership change.
+        self.advantage_of(id).filter(|_| is_steady && !self.raft.raft.has_pending_conf()).map(|why| (id, why))
+    }
+
+    /// Begins a transfer if one is due. Called with every tick.
+    pub(super) fn place_leader(&mut self) {
+        let may_transfer = self.role.is_leader && self.raft.raft.lead_transferee.is_none();
+        let transfer = if may_transfer && self.oldest_write_age_ns() > STALL_ELECTIONS * self.election_ns {
+            // Everything that this member applies stays in memory until its WAL has it.
+            let persisted = self.raft.raft.raft_log.persisted;
+            self.best_successor_among(|id| self.matched(id) > persisted).map(|id| (id, TransferReason::Stall))
+        } else if may_transfer && !self.is_on_hold() {
+            self.steady_candidate()
+        } else {
+            self.placement.candidate = None;
+            None
+        };
+        self.placement.committed_before = self.committed();
+        if let Some((to, reason)) = transfer {
+            self.placement.transferred_ns = Some(self.now.mono_ns);
+            self.effects.push(RaftEffect::Transferring { to, reason });
+            self.raft.transfer_leader(to);
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! One member has a slow disk, is far away or is lost, and clients flood another.
+
+use api::raftpb::{ConfChange, ConfChangeType, MessageType};
+use prost::Message as _;
+
+use super::harness::{Sim, Told, put, reply_to};
+use crate::config::{Config, LeaderPriority};
+use crate::effect::{Proposal, RaftInput, ReplyTo};
+use crate::limits::{RAFT_INFLIGHT_MAX, TRANSFER_HOLD_ELECTIONS, WAITING_MAX};
+use crate::now::MILLISECOND;
+
+const ALL: &[u64] = &[1, 2, 3];
+
+/// A cluster of three, its leader, and the other two.
+fn three() -> (Sim, u64, [u64; 2]) {
+    let mut sim = Sim::new(Config::default(), 3);
+    sim.tick(ALL, 35);
+    let leader = sim.leader().unwrap();
+    let others: Vec<u64> = sim.ids().into_iter().filter(|id| *id != leader).collect();
+    (sim, leader, others.try_into().unwrap())
+}
+
+fn stall(sim: &mut Sim, id: u64, is_stalled: bool) {
+    sim.members.get_mut(&id).unwrap().disk_held = is_stalled;
+}
+
+fn reply(sim: &Sim, to: ReplyTo) -> Option<Result<u64, String>> {
+    sim.told.iter().rev().find_map(|told| match told {
+        Told::Reply(of, result) if *of == to => Some(result.clone()),
+        _ => None,
+    })
+}
+
+/// Whether a write through this member succeeds without any time passing.
+fn writes_at_once(sim: &mut Sim, id: u64, stream: u32) -> bool {
+    sim.step(id, RaftInput::Propose(vec![put(id, stream)]));
+    sim.settle();
+    reply(sim, reply_to(id, stream)).is_some_and(|result| result.is_ok())
+}
+
+fn restart_with(sim: &mut Sim, id: u64, priority: u32) {
+    sim.crash(id, usize::MAX);
+    sim.config.leader_priority = LeaderPriority(priority);
+    sim.start(id);
+}
+
+#[test]
+fn a_follower_with_a_stalled_disk_serves_its_clients_and_acknowledges_nothing() {
+    let (mut sim, leader, [sick, _]) = three();
+    let durable = sim.node(sick).unwrap().durable();
+    stall(&mut sim, sick, true);
+    sim.sent.clear();
+    for stream in 0..3 * RAFT_INFLIGHT_MAX as u32 {
+        assert!(writes_at_once(&mut sim, sick, stream), "write {stream}");
+        sim.tick(ALL, usize::from(stream % 100 == 0));
+    }
+    assert!(!sim.sent.iter().any(|m| m.from() == sick && m.r#type() == MessageType::MsgAppResp));
+    assert_eq!(sim.node(sick).unwrap().durable(), durable);
+    // It forgets all of that, and gets it again.
+    sim.crash(sick, 0);
+    stall(&mut sim, sick, false);
+    sim.start(sick);
+    sim.tick(ALL, 5);
+    assert_eq!(sim.node(sick).unwrap().durable(), sim.node(leader).unwrap().committed());
+}
+
+#[test]
+fn a_membership_change_waits_for_the_local_disk() {
+    let (mut sim, leader, [sick, other]) = three();
+    stall(&mut sim, sick, true);
+    let r#type = Some(ConfChangeType::ConfChangeRemoveNode as i32);
+    let change = ConfChange { r#type, node_id: Some(other), ..ConfChange::default() };
+    sim.step(leader, RaftInput::ConfChange { reply_to: None, change });
+    sim.settle();
+    let voters = |sim: &mut Sim, id| sim.node(id).unwrap().status().voters.len();
+    assert_eq!((voters(&mut sim, leader), voters(&mut sim, sick)), (2, 3));
+    stall(&mut sim, sick, false);
+    sim.settle();
+    assert_eq!(voters(&mut sim, sick), 2);
+}
+
+#[test]
+fn a_leader_with_a_stalled_disk_hands_over_and_serves_its_clients_throughout() {
+    let (mut sim, sick, _) = three();
+    stall(&mut sim, sick, true);
+    for stream in 0..40 {
+        assert!(writes_at_once(&mut sim, sick, stream), "write {stream}");
+        sim.tick(ALL, 1);
+    }
+    assert_ne!(sim.leader(), Some(sick));
+}
+
+#[test]
+fn leadership_stays_when_all_disks_stall() {
+    let (mut sim, leader, _) = three();
+    ALL.iter().for_each(|id| stall(&mut sim, *id, true));
+    assert!(!writes_at_once(&mut sim, leader, 0));
+    sim.tick(ALL, 50);
+    assert!(!sim.sent.iter().any(|m| m.r#type() == MessageType::MsgTimeoutNow));
+    assert_eq!(sim.leader(), Some(leader));
+}
+
+#[test]
+fn a_write_to_a_lost_leader_fails_once_there_is_a_new_one() {
+    let (mut sim, lost, others) = three();
+    sim.cut = others.iter().flat_map(|id| [(lost, *id), (*id, lost)]).collect();
+    assert!(!writes_at_once(&mut sim, others[0], 0));
+    while sim.leader().is_none_or(|leader| leader == lost) {
+        assert_eq!(reply(&sim, reply_to(others[0], 0)), None);
+        sim.tick(&others, 1);
+    }
+    sim.tick(&others, 1);
+    let error = "etcdserver: request timed out, possibly due to previous leader failure";
+    assert_eq!(reply(&sim, reply_to(others[0], 0)), Some(Err(error.into())));
+}
+
+#[test]
+fn the_highest_priority_leads_but_leaves_a_manual_transfer_alone() {
+    let (mut sim, _, [preferred, other]) = three();
+    restart_with(&mut sim, preferred, 80);
+    sim.tick(ALL, 30);
+    assert_eq!(sim.leader(), Some(preferred));
+    sim.step(preferred, RaftInput::TransferLeader { to: other });
+    sim.tick(ALL, 10 * TRANSFER_HOLD_ELECTIONS as usize - 5);
+    assert_eq!(sim.leader(), Some(other));
+    sim.tick(ALL, 35);
+    assert_eq!(sim.leader(), Some(preferred));
+}
+
+#[test]
+fn a_member_with_a_low_priority_leads_only_when_it_must() {
+    let (mut sim, leader, [witness, other]) = three();
+    restart_with(&mut sim, witness, 0);
+    sim.tick(ALL, 5);
+    // Only the witness has the last entry when the leader is lost.
+    sim.cut.insert((leader, other));
+    assert!(writes_at_once(&mut sim, leader, 0));
+    sim.crash(leader, usize::MAX);
+    while sim.leader().is_none() {
+        sim.tick(ALL, 1);
+    }
+    assert_eq!(sim.leader(), Some(witness));
+    sim.tick(ALL, 30);
+    assert_eq!(sim.leader(), Some(other));
+}
+
+/// One heartbeat interval, in which the messages from and to the `far` members take 20 ms.
+fn tick_with_distance(sim: &mut Sim, far: &[u64]) {
+    ALL.iter().for_each(|id| sim.step(*id, RaftInput::Tick));
+    for _ in 0..5 {
+        let mut delayed = Vec::new();
+        while ALL.iter().fold(false, |moved, id| sim.drain(*id) | sim.work(*id) | moved) {
+            for message in std::mem::take(&mut sim.network) {
+                if far.contains(&message.from()) || far.contains(&message.to()) {
+                    delayed.push(message);
+                } else {
+                    sim.step(message.to(), RaftInput::Message(message));
+                }
+            }
+        }
+        sim.now = sim.now.plus(20 * MILLISECOND);
+        delayed.into_iter().for_each(|message| sim.step(message.to(), RaftInput::Message(message)));
+    }
+}
+
+#[test]
+fn leadership_moves_only_to_a_member_that_is_much_closer_to_a_quorum() {
+    let (mut sim, leader, [follower, _]) = three();
+    for far in [&[follower][..], ALL] {
+        (0..50).for_each(|_| tick_with_distance(&mut sim, far));
+        assert_eq!(sim.leader(), Some(leader), "{far:?}");
+    }
+    (0..30).for_each(|_| tick_with_distance(&mut sim, &[leader]));
+    assert!(sim.leader().is_some_and(|next| next != leader));
+}
+
+fn from_connection(connection: u32, stream: u32, bytes: usize) -> Proposal {
+    let body =
+        api::etcdserverpb::PutRequest { key: "k".into(), value: vec![0; bytes].into(), ..Default::default() };
+    Proposal { body: body.encode_to_vec().into(), ..put(connection.into(), stream) }
+}
+
+#[test]
+fn a_flood_delays_neither_other_connections_nor_small_requests_beside_large_ones() {
+    for (count, bytes, connection, most) in [(10_000, 10, 8, 1_200), (40, 500_000, 7, 8)] {
+        let (mut sim, leader, _) = three();
+        let before = sim.node(leader).unwrap().committed();
+        let flood = (1..=count).map(|stream| from_connection(7, stream, bytes));
+        sim.step(leader, RaftInput::Propose(flood.chain([from_connection(connection, 0, 10)]).collect()));
+        sim.settle();
+        let index = reply(&sim, reply_to(connection.into(), 0)).unwrap().unwrap();
+        assert!(index - before < most, "behind {} others", index - before);
+        assert_eq!(sim.node(leader).unwrap().committed(), before + u64::from(count) + 1);
+    }
+}
+
+#[test]
+fn only_the_flood_is_rejected() {
+    let (mut sim, leader, _) = three();
+    let flood = (1..=WAITING_MAX as u32).map(|stream| from_connection(7, stream, 0));
+    sim.step(leader, RaftInput::Propose(flood.chain([from_connection(8, 0, 0)]).collect()));
+    sim.drain(leader);
+    assert_eq!(
+        reply(&sim, reply_to(7, WAITING_MAX as u32)),
+        Some(Err("etcdserver: too many requests".into()))
+    );
+    assert_eq!(reply(&sim, reply_to(8, 0)), None);
+}
+
+#[test]
+fn expired_leases_keep_to_upstreams_rate_only_beside_upstream_members() {
+    for (has_upstream, left) in [(false, 0), (true, 2_500)] {
+        let (mut sim, leader, [other, _]) = three();
+        sim.upstream.extend(has_upstream.then_some(other));
+        let grant = |id| Proposal {
+            field: 8,
+            body: api::etcdserverpb::LeaseGrantRequest { id, ttl: 3 }.encode_to_vec().into(),
+            ..put(leader, id as u32)
+        };
+        sim.step(leader, RaftInput::Propose((1..=3_000).map(grant).collect()));
+        sim.settle();
+        while sim.members[&leader].app.leases.len() == 3_000 {
+            sim.tick(ALL, 1);
+        }
+        assert_eq!(sim.members[&leader].app.leases.len(), left);
+    }
+}
