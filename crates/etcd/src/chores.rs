@@ -1,8 +1,10 @@
 //! Work that is done now and then: removing old files, automatic compaction, returning memory to the system,
-//! the first ticks after a start, and telling clients that there is no leader.
+//! the first ticks after a start, telling clients that there is no leader, and the flight recorder.
 
 mod by_age;
 pub(crate) mod checkpoint;
+pub(crate) mod recorder;
+mod recorder_inputs;
 pub(crate) mod scrub;
 
 use std::sync::Arc;
@@ -79,8 +81,9 @@ pub(crate) async fn give_back_memory() {
     }
 }
 
-/// Warns when 80% of the file descriptors are in use.
+/// Starts the flight recorder, and warns when 80% of the file descriptors are in use.
 pub(crate) async fn watch_files(shared: Arc<Shared>) {
+    tokio::task::spawn_local(recorder::run(shared.clone()));
     loop {
         let (used, limit) = (telemetry::metrics::open_files(), telemetry::metrics::file_limit());
         if limit > 0 && used >= limit / 5 * 4 {
