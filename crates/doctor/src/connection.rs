@@ -8,6 +8,7 @@ use client::probe::{Failure, probe};
 use client::{Client, Config, Context, Endpoint, Error};
 use tokio::time::Instant;
 
+use super::activity::{self, Activity};
 use super::facts::{Denial, HashError, KvHash, Observation, Problem};
 use super::pages::{Pages, Source, now};
 
@@ -110,13 +111,14 @@ impl Connector {
     /// Tries a read, waits for `pause`, and takes a second sample.
     pub(super) async fn examine(&self, connection: &mut Connection, pause: Duration) {
         connection.read().await;
-        tokio::time::sleep(pause).await;
+        let (activity, ()) = tokio::join!(connection.activity(), tokio::time::sleep(pause));
         let id = connection.seen.member_id();
         let (status, pages) = tokio::join!(
             connection.client.call(pb::StatusRequest {}, connection.context()),
             Pages::fetch(self.source(&connection.endpoint))
         );
         let (seen, pages) = (&mut connection.seen, pages.of_member(id));
+        seen.activity = activity;
         let status =
             status.ok().filter(|status| status.header.is_some_and(|header| header.member_id == id.0));
         if let Some(status) = status.or_else(|| pages.status()) {
@@ -138,6 +140,16 @@ impl Connection {
     /// Whether requests that need a login and a leader can succeed.
     pub(super) fn is_usable(&self) -> bool {
         self.seen.denial.is_none() && self.seen.has_leader() && !self.seen.status.is_learner
+    }
+
+    /// Only Mainstay reports this, and only to a caller who is logged in.
+    async fn activity(&self) -> Activity {
+        if self.seen.denial.is_some() || self.seen.pages.mainstay.is_none() {
+            return Activity::default();
+        }
+        let source =
+            activity::Source { client: &self.client, endpoint: &self.endpoint, timeout: self.timeout };
+        Activity::fetch(source, self.seen.member_id()).await
     }
 
     async fn read(&mut self) {

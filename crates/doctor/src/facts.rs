@@ -6,6 +6,7 @@ use std::time::Duration;
 use api::etcdserverpb::{AlarmMember, StatusResponse};
 use client::probe::Failure;
 
+use super::activity::Activity;
 use super::command_line::CommandLine;
 use super::metrics::Metrics;
 use super::pages::{Pages, WaitingStatus};
@@ -84,6 +85,7 @@ pub(crate) struct Observation {
     /// Seconds until its certificate expires.
     pub(crate) certificate_left: Option<i64>,
     pub(crate) pages: Pages,
+    pub(crate) activity: Activity,
     /// `None` if it took no part in the comparison of data.
     pub(crate) hash: Option<Result<KvHash, HashError>>,
 }

@@ -77,6 +77,9 @@ kinds! {
     Lag = "lag", "A member is far behind the others";
     Quota = "quota", "A database is close to its quota";
     History = "history", "Old revisions are not being compacted";
+    Limit = "limit", "A limit is nearly reached or rejects requests";
+    WatcherLag = "watcher-lag", "A watcher is far behind and not catching up";
+    AuditDropped = "audit-dropped", "The audit log has dropped records";
     Downgrade = "downgrade", "A downgrade was enabled and not finished";
     Versions = "versions", "Members run different versions";
     Settings = "settings", "Members have different settings";
@@ -107,6 +110,8 @@ pub struct Finding {
     pub member: String,
     /// What was observed.
     pub what: String,
+    /// Sentences that help to explain it: who is responsible, and recent events.
+    pub details: Vec<String>,
     /// Alternatives, the preferred one first.
     pub remedies: Vec<Remedy>,
 }
@@ -159,7 +164,14 @@ pub enum Action {
 
 impl Finding {
     pub(crate) fn new(severity: Severity, kind: Kind, what: impl Into<String>) -> Finding {
-        Finding { severity, kind, member: String::new(), what: what.into(), remedies: Vec::new() }
+        Finding {
+            severity,
+            kind,
+            member: String::new(),
+            what: what.into(),
+            details: Vec::new(),
+            remedies: Vec::new(),
+        }
     }
 
     pub(crate) fn about(self, member: &Member) -> Finding {

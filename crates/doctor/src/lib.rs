@@ -4,10 +4,12 @@
 //!
 //! Reading order: `facts.rs` and `finding.rs` (input and output of the rules), `collect.rs` (finds the members),
 //! `connection.rs` (queries one endpoint), `pages.rs` and `metrics.rs` (what a member reports without a login),
-//! `settings.rs`, `command_line.rs` (the commands in remedies), `rules/` (no clock, no sockets), `report.rs`.
+//! `activity.rs` (what it reports to root), `settings.rs`, `command_line.rs` (the commands in remedies), `rules/` (no
+//! clock, no sockets), `report.rs`.
 
 #![allow(clippy::disallowed_methods, reason = "deadlines and the comparison of clocks")]
 
+mod activity;
 mod collect;
 mod command_line;
 mod connection;

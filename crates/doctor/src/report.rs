@@ -14,12 +14,17 @@ pub(crate) fn text(cluster: &Cluster, findings: &[Finding]) -> String {
     let members = count(if known > 0 { known } else { cluster.members.len() }, "member");
     let mut lines = vec![format!("{members}, leader: {}", leader.as_deref().unwrap_or("none"))];
     let mut previous: &[Remedy] = &[];
+    let mut previous_details: &[String] = &[];
     for finding in findings {
         // An endpoint without a member is already named in the text.
         let is_named = finding.member.is_empty()
             || finding.what.contains(&finding.member) && finding.member.contains(':');
         let member = if is_named { String::new() } else { format!("{}: ", finding.member) };
         lines.push(format!("{}: {member}{} [{}]", finding.severity.name(), finding.what, finding.kind.id()));
+        // The findings of several members often have one cause.
+        let details = finding.details.iter().filter(|detail| !previous_details.contains(detail));
+        lines.extend(details.map(|detail| format!("    - {detail}")));
+        previous_details = &finding.details;
         if finding.remedies == previous {
             lines.push("    See the remedy above.".to_owned());
         } else {
@@ -151,6 +156,7 @@ fn finding_json(finding: &Finding) -> String {
     object.field("severity", quoted(finding.severity.name())).field("kind", quoted(finding.kind.id()));
     object.field("member", quoted(&finding.member)).field("what", quoted(&finding.what));
     object.field("remedy", quoted(&paragraph(finding))).field("remedies", list(&finding.remedies, remedy));
+    object.items("details", finding.details.iter().map(|detail| quoted(detail)));
     object.end()
 }
 

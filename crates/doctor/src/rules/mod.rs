@@ -5,8 +5,10 @@
 //! - A remedy that needs quorum is offered only while there is quorum.
 //! - No remedy deletes files. A remedy that discards history or may lose writes says so.
 
+mod clients;
 mod configuration;
 mod consistency;
+mod details;
 mod host;
 mod membership;
 mod quorum;
@@ -31,11 +33,16 @@ pub(crate) fn diagnose(cluster: &Cluster) -> Vec<Finding> {
         findings.extend(membership::check_member(cluster, responder));
         findings.extend(host::check(cluster, responder));
         findings.extend(repair::check(cluster, responder));
+        findings.extend(clients::check_member(responder));
     }
     findings.extend(membership::check_size(cluster));
     findings.extend(space::check(cluster));
     findings.extend(consistency::check(cluster));
     findings.extend(configuration::check(cluster));
+    findings.extend(clients::check_limits(cluster));
+    for finding in &mut findings {
+        finding.details.extend(details::of(cluster, finding));
+    }
     findings.sort_by(|one, other| {
         other.severity.cmp(&one.severity).then(one.kind.cmp(&other.kind)).then(one.member.cmp(&other.member))
     });

@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use api::etcdserverpb::{AlarmMember, AlarmType, ResponseHeader, StatusResponse};
 use client::probe::Failure;
+use usage::report::{Limit, Report, Watcher};
 
 use super::diagnose;
+use crate::activity::Activity;
 use crate::facts::{Cluster, Contact, KvHash, Member, MemberId, Observation, Problem};
 use crate::finding::{Action, Finding, Kind};
 use crate::pages::MainstayStatus;
@@ -216,4 +218,44 @@ fn history_that_autopilot_will_compact_is_not_reported() {
     assert!(kinds(&cluster).contains(&Kind::History));
     seen(&mut cluster, 2).pages.metrics.compacts_near_quota = true;
     assert_eq!(kinds(&cluster), []);
+}
+
+#[test]
+fn only_a_watcher_that_is_not_catching_up_lags() {
+    for (lags, expected) in
+        [([5_000, 5_000], &[Kind::WatcherLag][..]), ([5_000, 4_000], &[]), ([0, 5_000], &[])]
+    {
+        let mut cluster = healthy(3);
+        let [before, usage] = lags.map(|lag| {
+            Some(Report { watchers: vec![Watcher { lag, ..Watcher::default() }], ..Report::default() })
+        });
+        seen(&mut cluster, 2).activity = Activity { usage, before, events: Vec::new() };
+        assert_eq!(kinds(&cluster), expected, "{lags:?}");
+    }
+}
+
+#[test]
+fn a_limit_is_reported_once_and_only_while_it_matters() {
+    let cases = [
+        (Some(89), [7, 7], None),
+        (Some(90), [0, 0], Some("the limit \"a\" (90 of 100 keys) is nearly reached")),
+        (
+            None,
+            [7, 9],
+            Some("the limit \"a\" (100 requests per second) rejected 6 requests during this check"),
+        ),
+    ];
+    for (used, counts, expected) in cases {
+        let mut cluster = healthy(3);
+        let limit = Limit { name: "a".into(), unit: "keys".into(), limit: 100, used, ..Limit::default() };
+        let report = |exceeded| {
+            Some(Report { limits: vec![Limit { exceeded, ..limit.clone() }], ..Report::default() })
+        };
+        for id in 1..=3 {
+            let [before, usage] = counts.map(report);
+            seen(&mut cluster, id).activity = Activity { usage, before, events: Vec::new() };
+        }
+        let found: Vec<String> = diagnose(&cluster).into_iter().map(|finding| finding.what).collect();
+        assert_eq!(found, expected.as_slice());
+    }
 }

@@ -89,7 +89,7 @@ pub(crate) fn slow_network() {
 pub(crate) fn frequent_elections() {
     let mut fixture = Fixture::start(3, &[]);
     [0, 1, 2, 0, 1].into_iter().for_each(|i| fixture.move_leader(i));
-    let finding = fixture.finding("elections").says("--election-timeout=2000");
+    let finding = fixture.finding("elections").says("--election-timeout=2000").explains("leader");
     fixture.resolve(&finding, 1);
     fixture.assert_clean();
 }

@@ -13,6 +13,7 @@ mod quorum;
 mod report;
 mod space;
 mod upstream;
+mod usage;
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -54,6 +55,9 @@ const SCENARIOS: &[(&str, fn())] = scenarios![
     space::quota_filled_with_current_data,
     space::uncompacted_history,
     space::fragmentation_and_growth,
+    usage::limits,
+    usage::lagging_watcher,
+    usage::dropped_audit_records,
     host::slow_disk,
     host::slow_network,
     host::wrong_clock_and_few_file_descriptors,

@@ -16,6 +16,7 @@ pub(crate) struct Finding {
     pub(crate) kind: String,
     pub(crate) member: String,
     pub(crate) what: String,
+    pub(crate) details: Vec<Value>,
     /// The text of all remedies.
     pub(crate) remedy: String,
     /// The steps of each remedy.
@@ -45,6 +46,7 @@ impl Report {
             kind: text(finding, "kind"),
             member: text(finding, "member"),
             what: text(finding, "what"),
+            details: list(finding, "details"),
             remedy: text(finding, "remedy"),
             remedies: list(finding, "remedies").iter().map(|remedy| list(remedy, "steps")).collect(),
         };
@@ -70,6 +72,13 @@ impl Finding {
     /// Asserts that the finding or its remedy contains this text.
     pub(crate) fn says(self, words: &str) -> Finding {
         assert!(self.what.contains(words) || self.remedy.contains(words), "no {words:?} in {self:#?}");
+        self
+    }
+
+    /// Asserts that one of the details contains this text.
+    pub(crate) fn explains(self, words: &str) -> Finding {
+        let mut details = self.details.iter().filter_map(Value::as_str);
+        assert!(details.any(|detail| detail.contains(words)), "no {words:?} in {self:#?}");
         self
     }
 

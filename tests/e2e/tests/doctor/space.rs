@@ -51,6 +51,7 @@ pub(crate) fn quota_filled_with_current_data() {
     let mut fixture = Fixture::start(1, &[QUOTA, NO_DEFRAG, NO_DISARM]);
     exhaust_quota(&fixture, |key| key);
     let finding = fixture.only(&["no-space", "alone"]).says("Raise the quota");
+    let finding = finding.explains("The prefix \"bulk/\" has 100%").explains("came from 127.0.0.1 (");
     fixture.resolve(&finding, 0);
     fixture.assert_clean();
 

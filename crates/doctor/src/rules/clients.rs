@@ -1,0 +1,127 @@
+//! What clients do to the cluster: lagging watchers and exceeded limits. Also gaps in the audit log.
+
+use std::collections::BTreeMap;
+
+use gotext::quantity;
+use usage::report::{Limit, Watcher};
+
+use crate::activity::{Activity, WATCHER_LAG_MIN};
+use crate::facts::{Cluster, Responder};
+use crate::finding::{Finding, Kind, Severity, Step};
+use crate::report::count;
+
+/// A limit that is used to this share is nearly reached.
+const LIMIT_SHARE_MAX: f64 = 0.9;
+/// The most watchers that a finding names.
+const WATCHERS_NAMED: usize = 3;
+const RELOADED: &str =
+    "in the file that --limits-file names, on every member. It is reloaded without a restart.";
+
+pub(super) fn check_member(responder: Responder<'_>) -> Vec<Finding> {
+    let findings = [watchers(&responder.seen.activity), audit(responder)];
+    findings.into_iter().flatten().map(|finding| finding.about(responder.member)).collect()
+}
+
+fn watchers(activity: &Activity) -> Option<Finding> {
+    let before = &activity.before.as_ref()?.watchers;
+    // A watcher that starts at an old revision lags too, but catches up.
+    let is_stuck = |now: &&Watcher| {
+        before.iter().any(|earlier| {
+            (&earlier.remote, &earlier.key, &earlier.range_end) == (&now.remote, &now.key, &now.range_end)
+                && (WATCHER_LAG_MIN..=now.lag).contains(&earlier.lag)
+        })
+    };
+    let mut stuck: Vec<&Watcher> = activity.usage.as_ref()?.watchers.iter().filter(is_stuck).collect();
+    stuck.sort_by_key(|watcher| std::cmp::Reverse(watcher.lag));
+    let worst = stuck.first()?;
+    let what = format!(
+        "it has {} that cannot keep up, at most {} revisions behind; a compaction will cancel such a watcher",
+        count(stuck.len(), "watcher"),
+        worst.lag
+    );
+    let describe = |Watcher { client, remote, key, lag, .. }: &&Watcher| {
+        format!("The watcher of {client} from {remote} on \"{key}\" is {lag} revisions behind.")
+    };
+    let advice = format!(
+        "Check whether the client {} is paused, overloaded or short of bandwidth. Fix that, or restart the client.",
+        worst.client
+    );
+    let details = stuck.iter().take(WATCHERS_NAMED).map(describe).collect();
+    Some(Finding { details, ..Finding::new(Severity::Warning, Kind::WatcherLag, what) }.advice(advice))
+}
+
+fn audit(Responder { member, seen }: Responder<'_>) -> Option<Finding> {
+    let dropped = seen.activity.usage.as_ref()?.audit_dropped.filter(|dropped| *dropped > 0)?;
+    let what =
+        format!("its audit log has dropped {} since the member started", count(dropped as usize, "record"));
+    let repair = "Free space on the disk that --audit-log-path is on, or use a faster one. The member's log message \
+                  \"audit log dropped records\" has the reason.";
+    let text = format!("To reset the count, restart {}, and wait until it is healthy.", member.name);
+    let steps = [Step::manual(repair), Step { text, ..Step::restart(member, Vec::new()) }];
+    Some(Finding::new(Severity::Warning, Kind::AuditDropped, what).remedy(steps))
+}
+
+/// One finding for each limit, because all members normally have the same file.
+pub(super) fn check_limits(cluster: &Cluster) -> Vec<Finding> {
+    /// A limit as the member on which it is fullest reports it, and the requests that exceeded it during the check.
+    struct Combined<'a> {
+        limit: &'a Limit,
+        exceeded: u64,
+    }
+    let mut limits: BTreeMap<(&str, &str), Combined<'_>> = BTreeMap::new();
+    for Activity { usage, before, .. } in cluster.responders().map(|one| &one.seen.activity) {
+        for limit in usage.iter().flat_map(|usage| &usage.limits) {
+            let mut earlier = before.iter().flat_map(|before| &before.limits);
+            let earlier =
+                earlier.find(|earlier| (&earlier.name, &earlier.unit) == (&limit.name, &limit.unit));
+            let combined =
+                limits.entry((&limit.name, &limit.unit)).or_insert(Combined { limit, exceeded: 0 });
+            let exceeded = earlier.map_or(0, |earlier| limit.exceeded.saturating_sub(earlier.exceeded));
+            combined.exceeded = combined.exceeded.saturating_add(exceeded);
+            if share(limit) > share(combined.limit) {
+                combined.limit = limit;
+            }
+        }
+    }
+    limits.into_values().filter_map(|one| limit_finding(one.limit, one.exceeded)).collect()
+}
+
+/// 0 for a rate, and for a limit of zero, which forbids a prefix and so is never "nearly" reached.
+fn share(limit: &Limit) -> f64 {
+    limit.used.filter(|_| limit.limit > 0).map_or(0.0, |used| used as f64 / limit.limit as f64)
+}
+
+fn limit_finding(limit: &Limit, exceeded: u64) -> Option<Finding> {
+    if exceeded == 0 && share(limit) < LIMIT_SHARE_MAX {
+        return None;
+    }
+    let amount = match limit.used {
+        Some(used) if limit.unit == "bytes" => {
+            format!("{} of {}", quantity::bytes(used), quantity::bytes(limit.limit))
+        }
+        Some(used) => format!("{used} of {} {}", limit.limit, limit.unit),
+        None => format!("{} per second", count(limit.limit as usize, "request")),
+    };
+    let state = match (exceeded, limit.warn_only) {
+        (0, _) if share(limit) < 1.0 => "is nearly reached".to_owned(),
+        (0, _) => "is reached".to_owned(),
+        (_, true) => format!("was exceeded by {} during this check", count(exceeded as usize, "request")),
+        (_, false) => format!("rejected {} during this check", count(exceeded as usize, "request")),
+    };
+    let (severity, noun) =
+        if limit.warn_only { (Severity::Note, "warn-only limit") } else { (Severity::Warning, "limit") };
+    let reduce = match limit.used {
+        Some(_) => "Delete keys under its prefix. Deletes always pass.",
+        None => {
+            "Slow the client down. The members name it in the log message about requests that exceeded a limit."
+        }
+    };
+    let finding =
+        Finding::new(severity, Kind::Limit, format!("the {noun} {:?} ({amount}) {state}", limit.name));
+    Some(
+        finding.advice(reduce).remedy_if(
+            "Or, if this usage is legitimate:",
+            [Step::manual(format!("Raise the limit {RELOADED}"))],
+        ),
+    )
+}

@@ -1,0 +1,88 @@
+//! Explains findings: the prefixes and clients that fill the database, and the events that led to a problem.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use cli::text::date_and_time;
+use gotext::quantity;
+use usage::history::{Event, EventKind};
+use usage::report::{ClientId, Prefix};
+
+use crate::facts::{Cluster, Responder};
+use crate::finding::{Finding, Kind};
+use crate::report::count;
+
+/// The most prefixes, clients of a prefix, and events that are named.
+const NAMED_MAX: usize = 3;
+/// A prefix or client with less than this share of the largest one's bytes is not named.
+const SHARE_MIN: f64 = 0.1;
+
+pub(super) fn of(cluster: &Cluster, finding: &Finding) -> Vec<String> {
+    let of_kinds =
+        |kinds: &[EventKind]| events(cluster, &finding.member, |event| kinds.contains(&event.kind));
+    match finding.kind {
+        Kind::NoSpace => [largest_prefixes(cluster), of_kinds(&[EventKind::Alarm])].concat(),
+        Kind::Quota | Kind::History | Kind::Growth | Kind::DiskFull => largest_prefixes(cluster),
+        Kind::Elections | Kind::NoLeader => of_kinds(&[EventKind::Election, EventKind::Stall]),
+        Kind::NoQuorum => of_kinds(&[EventKind::Election, EventKind::Peer]),
+        Kind::Slow | Kind::SlowDisk | Kind::Lag | Kind::Read => of_kinds(&[EventKind::Stall]),
+        Kind::DatabaseCorrupt | Kind::Repaired => of_kinds(&[EventKind::Repair]),
+        Kind::Corrupt => of_kinds(&[EventKind::Alarm, EventKind::Repair]),
+        _ => Vec::new(),
+    }
+}
+
+/// The latest events of the member with this name or, for the whole cluster, of the first member that has any.
+fn events(cluster: &Cluster, member: &str, is_relevant: impl Fn(&Event) -> bool) -> Vec<String> {
+    let latest = |Responder { member, seen }: Responder<'_>| {
+        let relevant: Vec<&Event> = seen.activity.events.iter().filter(|event| is_relevant(event)).collect();
+        let describe = |event: &&Event| {
+            format!("{}Z on {}: {}", date_and_time(event.unix_ms / 1000), member.name, event.text)
+        };
+        relevant[relevant.len().saturating_sub(NAMED_MAX)..].iter().map(describe).collect::<Vec<String>>()
+    };
+    let witnesses = cluster.responders().filter(|one| member.is_empty() || one.member.name == member);
+    witnesses.map(latest).find(|events| !events.is_empty()).unwrap_or_default()
+}
+
+/// The items that matter, the largest first.
+fn largest<T>(mut items: Vec<T>, bytes: fn(&T) -> u64) -> Vec<T> {
+    items.sort_by_key(|item| Reverse(bytes(item)));
+    let least = items.first().map_or(0.0, |largest| bytes(largest) as f64 * SHARE_MIN);
+    items.into_iter().take(NAMED_MAX).filter(|item| bytes(item) as f64 > least).collect()
+}
+
+fn largest_prefixes(cluster: &Cluster) -> Vec<String> {
+    let reports = || cluster.responders().filter_map(|one| one.seen.activity.usage.as_ref());
+    let Some(newest) = reports().max_by_key(|report| report.revision) else { return Vec::new() };
+    let total: f64 = newest.prefixes.iter().map(|row| row.history_bytes as f64).sum();
+    let describe = |row: &Prefix| {
+        // Each member knows only its own clients.
+        let mut writers: BTreeMap<&ClientId, u64> = BTreeMap::new();
+        for client in reports().flat_map(|report| &report.clients) {
+            for written in client.written.iter().filter(|written| written.prefix == row.prefix) {
+                let sum = writers.entry(&client.id).or_default();
+                *sum = sum.saturating_add(written.bytes);
+            }
+        }
+        let writers = largest(writers.into_iter().collect(), |(_, bytes)| *bytes);
+        let writers: Vec<String> =
+            writers.iter().map(|(id, bytes)| format!("{id} ({})", quantity::bytes(*bytes))).collect();
+        let writers = match writers.is_empty() {
+            true => String::new(),
+            false => format!(" Most writes to it came from {}.", writers.join(", ")),
+        };
+        let name = match row.prefix.0.is_empty() {
+            true => "The group of keys without a prefix".to_owned(),
+            false => format!("The prefix \"{}\"", row.prefix),
+        };
+        format!(
+            "{name} has {:.0}% of the data: {} in {}, and {} in old revisions.{writers}",
+            row.history_bytes as f64 / total * 100.0,
+            quantity::bytes(row.live_bytes),
+            count(row.keys as usize, "key"),
+            quantity::bytes(row.history_bytes.saturating_sub(row.live_bytes))
+        )
+    };
+    largest(newest.prefixes.iter().collect(), |row| row.history_bytes).into_iter().map(describe).collect()
+}
