@@ -46,6 +46,8 @@ pub struct Tally {
 /// How many ended calls are kept until they are taken. A connection answers fewer in one turn. Any more are
 /// not measured.
 const ENDED_MAX: usize = 16 << 10;
+/// The same limit for [`Tally::keep_calls`]. All open calls can end in one turn, and the audit log needs each of them.
+const CALLS_MAX: usize = 4 * crate::limits::OPEN_STREAMS_MAX as usize;
 
 impl Tally {
     #[inline]
@@ -69,7 +71,7 @@ impl Tally {
         if let Some(ended) = self.ended.as_mut().filter(|ended| ended.len() < ENDED_MAX) {
             ended.push((method, opened_ms));
         }
-        if let Some(calls) = self.calls.as_mut().filter(|calls| calls.len() < ENDED_MAX) {
+        if let Some(calls) = self.calls.as_mut().filter(|calls| calls.len() < CALLS_MAX) {
             calls.push(Ended { call, code, text: text.into() });
         }
     }
@@ -77,6 +79,11 @@ impl Tally {
     /// Starts to keep every call that ends, until [`Tally::take_calls`].
     pub fn keep_calls(&mut self) {
         self.calls.get_or_insert_default();
+    }
+
+    /// The calls that [`Tally::take_calls`] would pass on.
+    pub fn calls(&self) -> &[Ended] {
+        self.calls.as_deref().unwrap_or_default()
     }
 
     /// Passes the calls that ended to `each`, if they are kept.

@@ -19,6 +19,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use parking_lot::Mutex;
 
 use crate::SetupError;
+pub use rotated::Rotated;
 pub use rotation::Rotation;
 use sink::Sink;
 

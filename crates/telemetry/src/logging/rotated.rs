@@ -7,9 +7,9 @@
 //!   that sends heartbeats.
 
 use std::collections::BTreeSet;
-use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
+use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
@@ -27,7 +27,7 @@ const STAMP: &[BorrowedFormatItem<'_>] =
 const PACKED: &str = ".gz";
 
 /// The file that lines go to.
-pub(super) struct Rotated {
+pub struct Rotated {
     file: File,
     size: u64,
     old: OldFiles,
@@ -35,32 +35,91 @@ pub(super) struct Rotated {
     keeper: Option<SyncSender<()>>,
     /// The last attempt to begin a new file failed, and that was said.
     is_stuck: bool,
+    /// The file does not end with a newline, because of a crash or a failed write.
+    has_partial_line: bool,
 }
 
 impl Rotated {
     /// Opens the file, or makes it with the folders above it. `local` is the offset of local time.
     pub(super) fn open(path: &Path, rotation: Rotation, local: UtcOffset) -> Result<Rotated, String> {
-        let failed = |error| {
+        Rotated::create(path, rotation, local).map_err(|error| {
             let path = path.display();
             format!("open sink \"{path}\": open {path}: {}", gotext::os_words(&error))
-        };
-        DirBuilder::new().recursive(true).mode(0o755).create(folder_of(path)).map_err(failed)?;
-        let file = OpenOptions::new().append(true).create(true).mode(0o600).open(path).map_err(failed)?;
-        let metadata = file.metadata().map_err(failed)?;
+        })
+    }
+
+    /// Opens a file that only its owner may read, for [`Rotated::write_lines`].
+    pub fn open_private(path: &Path, rotation: Rotation) -> io::Result<Rotated> {
+        let mut rotated = Rotated::create(path, rotation, UtcOffset::UTC)?;
+        let metadata = rotated.file.metadata()?;
+        if metadata.is_file() && metadata.mode() & 0o777 != 0o600 {
+            rotated.file.set_permissions(Permissions::from_mode(0o600))?;
+        }
+        if metadata.is_file() && rotated.size > 0 {
+            let mut last = [0];
+            File::open(path)?.read_exact_at(&mut last, rotated.size - 1)?;
+            rotated.has_partial_line = last != *b"\n";
+        }
+        Ok(rotated)
+    }
+
+    fn create(path: &Path, rotation: Rotation, local: UtcOffset) -> io::Result<Rotated> {
+        let file = open_for_append(path)?;
+        let metadata = file.metadata()?;
         let size = metadata.len();
         // `/dev/null` is never full, and a new name would take it away from everybody else.
-        let max_bytes = if metadata.is_file() { rotation.max_bytes } else { u64::MAX };
+        // Neither may `/dev/stdout` be renamed, even if it stands for a regular file.
+        let is_rotated =
+            metadata.is_file() && !["/dev/stdout", "/dev/stderr"].iter().any(|name| path == Path::new(name));
+        let max_bytes = if is_rotated { rotation.max_bytes } else { u64::MAX };
         let rotation = Rotation { max_bytes, ..rotation };
         let offset = if rotation.local_time { local } else { UtcOffset::UTC };
         let has_work = rotation.max_backups > 0 || rotation.max_age_days > 0 || rotation.compress;
         let old = OldFiles { path: path.to_path_buf(), rotation, offset };
-        let keeper = if has_work { Some(old.clone().keep().map_err(failed)?) } else { None };
-        let rotated = Rotated { file, size, old, keeper, is_stuck: false };
+        let keeper = if has_work { Some(old.clone().keep()?) } else { None };
+        let rotated = Rotated { file, size, old, keeper, is_stuck: false, has_partial_line: false };
         rotated.look_after_old();
         Ok(rotated)
     }
 
     pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.rotate_before(bytes);
+        self.append(bytes)
+    }
+
+    /// Writes complete lines. After an error, a regular file has none of them.
+    pub fn write_lines(&mut self, lines: &[u8]) -> io::Result<()> {
+        let is_regular = self.follow_path()?;
+        if self.has_partial_line {
+            self.append(b"\n")?;
+            self.has_partial_line = false;
+        }
+        self.rotate_before(lines);
+        let written = self.append(lines);
+        if written.is_err() {
+            self.has_partial_line = !is_regular || self.file.set_len(self.size).is_err();
+        }
+        written
+    }
+
+    /// Makes a regular file durable.
+    pub fn sync(&self) -> io::Result<()> {
+        if self.file.metadata()?.is_file() { self.file.sync_data() } else { Ok(()) }
+    }
+
+    /// Notices that another program has moved, deleted or truncated the file. Returns whether it is a regular one.
+    fn follow_path(&mut self) -> io::Result<bool> {
+        let open = self.file.metadata()?;
+        let is_same = |named: Metadata| (named.dev(), named.ino()) == (open.dev(), open.ino());
+        self.size = open.len();
+        if open.is_file() && !fs::metadata(&self.old.path).is_ok_and(is_same) {
+            self.file = open_for_append(&self.old.path)?;
+            (self.size, self.has_partial_line) = (self.file.metadata()?.len(), false);
+        }
+        Ok(open.is_file())
+    }
+
+    fn rotate_before(&mut self, bytes: &[u8]) {
         if self.size + bytes.len() as u64 > self.old.rotation.max_bytes && self.size > 0 {
             let begun = self.begin(OffsetDateTime::now_utc());
             if let Err(error) = &begun
@@ -71,13 +130,20 @@ impl Rotated {
             }
             self.is_stuck = begun.is_err();
         }
+    }
+
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all(bytes)?;
         self.size += bytes.len() as u64;
         Ok(())
     }
 
     /// Renames the file and begins a new one. If that fails, the old one is as it was.
-    fn begin(&mut self, now: OffsetDateTime) -> io::Result<()> {
+    fn begin(&mut self, mut now: OffsetDateTime) -> io::Result<()> {
+        // Two rotations within a millisecond must not share a name.
+        while self.old.name_at(now)?.try_exists()? {
+            now += time::Duration::MILLISECOND;
+        }
         let (path, backup) = (self.old.path.clone(), self.old.name_at(now)?);
         DirBuilder::new().recursive(true).mode(0o755).create(folder_of(&path))?;
         let metadata = self.file.metadata()?;
@@ -226,6 +292,11 @@ fn open_like(options: &mut OpenOptions, path: &Path, other: &Metadata) -> io::Re
     Ok(file)
 }
 
+fn open_for_append(path: &Path) -> io::Result<File> {
+    DirBuilder::new().recursive(true).mode(0o755).create(folder_of(path))?;
+    OpenOptions::new().append(true).create(true).mode(0o600).open(path)
+}
+
 fn folder_of(path: &Path) -> &Path {
     path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
@@ -273,6 +344,15 @@ mod tests {
         assert_eq!(fs::read(dir.path().join("logs").join(&found[0])).unwrap(), [b'a'; 60]);
         assert_eq!(fs::read(dir.path().join("logs/e.log")).unwrap(), [b'b'; 60]);
         assert_eq!(fs::metadata(dir.path().join("logs/e.log")).unwrap().mode() & 0o777, 0o640);
+    }
+
+    #[test]
+    fn rotations_in_the_same_millisecond_keep_both_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut rotated = open(&dir.path().join("e.log"));
+        (0..2).for_each(|_| rotated.begin(datetime!(2024-01-09 12:00 UTC)).unwrap());
+        let expected = ["e-2024-01-09T12-00-00.000.log", "e-2024-01-09T12-00-00.001.log", "e.log"];
+        assert_eq!(names(dir.path()), expected);
     }
 
     /// The log went silent until a restart when its file had been deleted or moved by hand.

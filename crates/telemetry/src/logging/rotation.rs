@@ -23,6 +23,12 @@ pub struct Rotation {
 }
 
 impl Rotation {
+    /// Rotates at this size, or never if it is 0, and keeps this many old files, or all if it is 0.
+    pub fn by_size(mebibytes: u64, max_backups: u64) -> Rotation {
+        let max_bytes = if mebibytes == 0 { u64::MAX } else { mebibytes.saturating_mul(1 << 20) };
+        Rotation { max_bytes, max_age_days: 0, max_backups, local_time: false, compress: false }
+    }
+
     /// Reads the JSON of the flag; the errors are etcd's.
     pub fn parse(text: &str) -> Result<Rotation, crate::SetupError> {
         Rotation::read(text).map_err(crate::SetupError::LogRotation)

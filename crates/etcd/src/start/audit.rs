@@ -1,0 +1,35 @@
+//! Opens the audit log, and reports the records that it drops.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use audit::{AuditLog, OpenError, Settings};
+use config::Config;
+use telemetry::logging::Logger;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest time between two warnings.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// `None` without `--audit-log-path`.
+pub(super) fn open(config: &Config, logger: &Logger) -> Result<Option<Arc<AuditLog>>, OpenError> {
+    let path = config.raw.text("audit-log-path");
+    if path.is_empty() {
+        return Ok(None);
+    }
+    let settings = Settings {
+        path: path.into(),
+        reads: config.raw.is_on("audit-log-reads"),
+        max_mebibytes: config.raw.uint("audit-log-maxsize"),
+        max_backups: config.raw.uint("audit-log-maxbackup"),
+    };
+    let log = AuditLog::open(&settings, logger)?;
+    logger.info("opened audit log", &[("path", path.into()), ("reads", settings.reads.into())]);
+    Ok(Some(log))
+}
+
+pub(super) async fn report_drops(log: Arc<AuditLog>) {
+    loop {
+        tokio::time::sleep(if log.report_drops() { WARNING_INTERVAL } else { CHECK_INTERVAL }).await;
+    }
+}

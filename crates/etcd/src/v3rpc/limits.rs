@@ -1,0 +1,120 @@
+//! Checks requests against `--limits-file` before they are served or proposed.
+
+use std::time::Duration;
+
+use api::Status;
+use api::methods::Method;
+use api::v3electionpb::ProclaimRequest;
+use bytes::Bytes;
+use etcdserver::apply::request::{Put, Range, Txn};
+use etcdserver::auth::{Access, Caller};
+use etcdserver::effect::ReplyTo;
+use grpc::Replies;
+use limits::{CallId, Limiter, Request, Size, Store, Stored, Write};
+
+use super::{Handler, Services};
+use crate::mail::{Door, Mail};
+use crate::member::handle::{Shared, State};
+
+/// The published state, as one user may see it.
+struct UserView<'a> {
+    shared: &'a Shared,
+    state: &'a State,
+    user: &'a str,
+}
+
+impl Store for UserView<'_> {
+    fn stored(&self, key: &[u8]) -> Stored {
+        let store = &self.state.store;
+        let caller = Caller { name: self.user, revision: store.auth.revision() };
+        match store.auth.check_keys(caller, Access::Write, key, b"") {
+            Ok(()) => store.view.value_len(key).map_or(Stored::Absent, |bytes| Stored::Value(bytes as usize)),
+            Err(_) => Stored::Forbidden,
+        }
+    }
+
+    fn used(&self, prefix: &[u8]) -> Option<Size> {
+        self.shared.usage.size_of(prefix)
+    }
+}
+
+impl Handler<'_> {
+    /// Handles a call with one request on a member that has limits.
+    #[cold]
+    pub(super) fn dispatch_within_limits(
+        &mut self,
+        replies: &mut Replies,
+        call: u32,
+        method: Method,
+        message: &[u8],
+    ) -> Result<(), Status> {
+        match method {
+            Method::KvPut => self.admit_write(call, Request::Put(&Put::parse(message)?))?,
+            Method::KvTxn => self.admit_write(call, Request::Txn(&Txn::parse(message)?))?,
+            Method::KvRange | Method::KvRangeStream => {
+                self.check_rate(Request::Range(&Range::parse(message)?))?
+            }
+            Method::ElectionProclaim => {
+                let request: ProclaimRequest = api::wire::decode(Bytes::copy_from_slice(message))?;
+                let key = request.leader.unwrap_or_default().key;
+                self.check_rate(Request::Put(&Put { key: &key, value: &request.value, ..Put::default() }))?;
+            }
+            Method::Lock | Method::ElectionCampaign | Method::ElectionLeader | Method::ElectionObserve => {
+                self.check_rate(Request::Other)?;
+            }
+            _ => {}
+        }
+        let handled = self.dispatch(replies, call, method, message);
+        if handled.is_err() {
+            self.services.release_reservation(self.reply_to(call));
+        }
+        handled
+    }
+
+    /// Counts a request toward the rate of its client. A call of the lock or election service counts once, and not
+    /// with each of the calls that it consists of.
+    pub(super) fn check_rate(&self, request: Request<'_>) -> Result<(), Status> {
+        let shared = &self.services.shared;
+        let Some(limiter) = shared.limits.as_ref().filter(|_| self.connection != Door::Services.connection())
+        else {
+            return Ok(());
+        };
+        let (client, state) = (&self.attribution.source.id, shared.published.load());
+        let view = UserView { shared, state: &state, user: &client.user };
+        Ok(limiter.check_rate(client, request, &view, shared.uptime())?)
+    }
+
+    fn admit_write(&self, call: u32, request: Request<'_>) -> Result<(), Status> {
+        self.check_rate(request)?;
+        let shared = &self.services.shared;
+        let Some(limiter) = &shared.limits else { return Ok(()) };
+        let (client, state) = (&self.attribution.source.id, shared.published.load());
+        let view = UserView { shared, state: &state, user: &client.user };
+        // The member responds within the request timeout, unless it drops the proposal of a cancelled call.
+        let expires = shared.uptime() + shared.request_timeout() + Duration::from_secs(1);
+        let write = Write { call: self.services.call_id(self.reply_to(call)), request, expires };
+        Ok(limiter.reserve(&write, &view, &|| client.to_string())?)
+    }
+}
+
+impl Services {
+    fn call_id(&self, to: ReplyTo) -> CallId {
+        CallId { thread: self.thread, connection: to.connection, stream: to.stream }
+    }
+
+    /// Releases the reservation of a write that is not going to be proposed.
+    pub(super) fn release_reservation(&self, to: ReplyTo) {
+        if let Some(limiter) = &self.shared.limits {
+            limiter.release([self.call_id(to)]);
+        }
+    }
+
+    /// Releases the reservations of the writes that this mail completes, even if their clients have disconnected.
+    pub(super) fn release_reservations(&self, limiter: &Limiter, mail: &Mail) {
+        match mail {
+            Mail::Replies(replies) => limiter.release(replies.iter().map(|(to, _)| self.call_id(*to))),
+            Mail::Refused(refused) => limiter.release(refused.iter().map(|(to, _)| self.call_id(*to))),
+            _ => {}
+        }
+    }
+}
