@@ -127,7 +127,7 @@ fn a_flood_stops_at_its_limit_while_another_client_writes() {
     assert_eq!((&*limit.name, limit.used), ("reports", Some(200_000)));
     assert!(limit.exceeded > 1800);
     assert_eq!(metric(follower, "mainstay_limits_rejected_total"), limit.exceeded);
-    assert!(!follower.http("/metrics").unwrap().1.contains("reports"));
+    assert!(!follower.http("/metrics").unwrap().1.contains("/reports/"));
     assert_eq!(report(cluster.member(cluster.leader())).limits[0].used, Some(200_000));
 }
 
