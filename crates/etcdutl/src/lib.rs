@@ -21,4 +21,5 @@ pub mod restore;
 pub mod snapshot_db;
 mod target;
 
+pub use inspect::{object_name, readable_value};
 pub use recovery::FINDING_IDS;

@@ -14,6 +14,7 @@ mod yaml;
 
 pub(crate) use database::{KeyQuery, Wanted, history, record, space, typed_key, value};
 pub(crate) use log::entries;
+pub use object::{name as object_name, readable as readable_value};
 pub(crate) use snap::snapshots;
 
 /// The output format. JSON has one object per line.

@@ -10,7 +10,7 @@ const HEAD: &[u8] = b"k8s\0";
 
 /// The name of an object, like `apps/v1 Deployment default/web`; `None` if the value is not an object in
 /// protobuf.
-pub(super) fn name(value: &[u8]) -> Option<String> {
+pub fn name(value: &[u8]) -> Option<String> {
     let envelope = value.strip_prefix(HEAD)?;
     let (kind, object) = (field(envelope, 1)?, field(envelope, 2)?);
     // Every object begins with its metadata: name and namespace.
@@ -23,7 +23,7 @@ pub(super) fn name(value: &[u8]) -> Option<String> {
 }
 
 /// A value in readable form: an object as YAML, anything else unchanged.
-pub(super) fn readable(value: &[u8]) -> Result<Vec<u8>, String> {
+pub fn readable(value: &[u8]) -> Result<Vec<u8>, String> {
     if let Some(envelope) = value.strip_prefix(HEAD) {
         let part = |message, number| field(message, number).unwrap_or_default();
         let kind = part(envelope, 1);

@@ -1,0 +1,62 @@
+// Adds rows to a table: the rest of a listing that ran out of time, or live changes.
+
+import { fetchPage, isPaused, setOffline } from "./live.js";
+
+// Older changes are dropped.
+const CHANGES_MAX = 500;
+
+// The server limits the time of each request, so a full page of keys can take several.
+export async function continueListing() {
+  const rows = document.querySelector("tbody[data-rows]");
+  const more = document.getElementById("more");
+  let next;
+  while (rows && rows.children.length < rows.dataset.rows && (next = more.querySelector("[rel=next]"))) {
+    more.firstElementChild.classList.add("loading");
+    let page;
+    try {
+      page = await fetchPage(next.href);
+    } catch {
+      setOffline(true);
+    }
+    more.firstElementChild.classList.remove("loading");
+    const footer = page?.getElementById("more");
+    // The link to the next page remains, and leads to the error.
+    if (!footer) return;
+    rows.append(...page.querySelector("tbody[data-rows]").children);
+    if (!footer.querySelector("[data-total-differs]")) more.firstElementChild.replaceWith(footer.firstElementChild);
+    next.replaceWith(...footer.querySelectorAll("[rel=next]"));
+  }
+}
+
+// The stream is closed while the page is paused or hidden, and resumes after the last revision that it has shown.
+export function followChanges() {
+  const rows = document.querySelector("tbody[data-stream]");
+  if (!rows) return;
+  const url = new URL(rows.dataset.stream, location.href);
+  let source;
+  let failed = false;
+  const update = () => {
+    source?.close();
+    if (failed || isPaused() || document.hidden) return;
+    source = new EventSource(url);
+    source.addEventListener("open", () => setOffline(false));
+    source.addEventListener("rows", ({ data, lastEventId }) => {
+      url.searchParams.set("start", BigInt(lastEventId) + 1n);
+      rows.insertAdjacentHTML("afterbegin", JSON.parse(data));
+      while (rows.children.length > CHANGES_MAX) rows.lastElementChild.remove();
+    });
+    source.addEventListener("failure", ({ data }) => {
+      failed = true;
+      source.close();
+      document.getElementById("stream-error").innerHTML = JSON.parse(data);
+    });
+    source.addEventListener("error", () => {
+      source.close();
+      setOffline(true);
+      setTimeout(update, 2000);
+    });
+  };
+  document.addEventListener("pausechange", update);
+  document.addEventListener("visibilitychange", update);
+  update();
+}

@@ -1,0 +1,115 @@
+//! The actions. Each is read from the same parameters twice: to show it for review, and to run it.
+
+pub(crate) mod command;
+mod run;
+
+use api::etcdserverpb::AlarmType;
+use api::mvccpb::KeyValue;
+use usage::Key;
+
+pub(crate) use self::run::run;
+use crate::app::Visit;
+use crate::cluster::probe::Alarm;
+use crate::cluster::{Member, MemberId};
+use crate::error::Error;
+use crate::store::secret::is_secret;
+
+pub(crate) enum Action {
+    Write(Write),
+    Compact { revision: i64 },
+    Defragment(Member),
+    MoveLeader { leader: Member, to: Member },
+    Disarm(Alarm),
+    Snapshot(Member),
+}
+
+/// A change to one key, which takes effect only if the key is still as the user saw it.
+pub(crate) struct Write {
+    pub(crate) key: Vec<u8>,
+    /// `None` if the key does not exist.
+    pub(crate) current: Option<KeyValue>,
+    pub(crate) change: Change,
+}
+
+pub(crate) enum Change {
+    Put(Vec<u8>),
+    Restore(KeyValue),
+    Delete,
+}
+
+impl Action {
+    pub(crate) async fn read(visit: &Visit<'_>) -> Result<Action, Error> {
+        let (params, cluster) = (&visit.params, visit.app.monitor.cluster());
+        let responding = |id: Option<MemberId>| {
+            let found = cluster.responding().find(|(member, _)| Some(member.id) == id);
+            found.map(|(member, _)| member.clone()).ok_or(Error::MemberUnavailable)
+        };
+        let member = || responding(Some(MemberId(params.hex("member")?)));
+        Ok(match params.text("action") {
+            "put" | "restore" | "delete" => Action::Write(Write::read(visit).await?),
+            "compact" => Action::Compact { revision: positive(visit, "revision")? },
+            "defragment" => Action::Defragment(member()?),
+            "move-leader" => Action::MoveLeader { leader: responding(cluster.leader())?, to: member()? },
+            "snapshot" => Action::Snapshot(member()?),
+            "disarm" => Action::Disarm(Alarm {
+                kind: AlarmType::from_str_name(params.text("alarm")).ok_or(Error::Parameter("alarm"))?,
+                member: MemberId(params.hex("member")?),
+            }),
+            _ => return Err(Error::Parameter("action")),
+        })
+    }
+}
+
+impl Write {
+    async fn read(visit: &Visit<'_>) -> Result<Write, Error> {
+        let (key, store) = (visit.key()?, visit.app.store()?);
+        let change = match visit.params.text("action") {
+            "put" => Change::Put(typed_value(visit)?),
+            "delete" => Change::Delete,
+            _ => {
+                Change::Restore(store.get(&key, positive(visit, "rev")?).await?.ok_or(Error::NoSuchVersion)?)
+            }
+        };
+        let write = Write { current: store.get(&key, 0).await?, key, change };
+        if write.guard() == visit.params.required::<i64>("guard")? { Ok(write) } else { Err(Error::Conflict) }
+    }
+
+    /// The modification revision that the key must have; 0 if it must not exist.
+    pub(crate) fn guard(&self) -> i64 {
+        self.current.as_ref().map_or(0, |kv| kv.mod_revision)
+    }
+
+    /// A put without this would detach the key from its lease, and it would never expire.
+    pub(crate) fn keeps_lease(&self) -> bool {
+        self.current.as_ref().is_some_and(|kv| kv.lease != 0)
+    }
+
+    /// `None` for a deletion.
+    pub(crate) fn value(&self) -> Option<&[u8]> {
+        match &self.change {
+            Change::Put(value) => Some(value),
+            Change::Restore(kv) => Some(&kv.value),
+            Change::Delete => None,
+        }
+    }
+
+    /// Whether the old or the new value is a secret.
+    pub(crate) fn has_secret(&self) -> bool {
+        let value = self.value().unwrap_or_default().to_vec().into();
+        let new = KeyValue { key: self.key.clone().into(), value, ..KeyValue::default() };
+        self.current.iter().any(is_secret) || self.value().is_some() && is_secret(&new)
+    }
+}
+
+fn positive(visit: &Visit<'_>, name: &'static str) -> Result<i64, Error> {
+    Some(visit.params.required(name)?).filter(|revision| *revision > 0).ok_or(Error::Parameter(name))
+}
+
+/// Browsers send each line break of a text area as CR LF.
+fn typed_value(visit: &Visit<'_>) -> Result<Vec<u8>, Error> {
+    let text = visit.params.text("value").replace("\r\n", "\n");
+    if !visit.params.is_set("escaped") {
+        return Ok(text.into_bytes());
+    }
+    Key::unescape(&text.replace('\n', "\\n")).map(|value| value.0).ok_or(Error::Parameter("value"))
+}

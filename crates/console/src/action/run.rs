@@ -1,0 +1,105 @@
+//! Sends the request of an action.
+
+use std::time::Duration;
+
+use api::etcdserverpb as pb;
+use api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use api::etcdserverpb::request_op::Request;
+use axum::body::Body;
+use axum::http::header;
+use axum::response::{IntoResponse, Redirect, Response};
+use client::{Client, Context};
+use futures_util::{StreamExt, stream};
+
+use super::{Action, Change, Write};
+use crate::app::{App, Visit};
+use crate::error::Error;
+use crate::params::Link;
+
+pub(super) const DEFRAGMENT_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Responds with a redirect, so that reloading the result does not repeat the action.
+pub(crate) async fn run(visit: &Visit<'_>, action: Action) -> Result<Response, Error> {
+    let app = visit.app;
+    let store = app.store()?;
+    let done = match action {
+        Action::Write(write) => {
+            return Ok(Redirect::to(&apply(app, &write).await?.to_string()).into_response());
+        }
+        Action::Snapshot(member) => return snapshot(&app.connection.to(&member.endpoint)?).await,
+        Action::Compact { revision } => {
+            store.call(pb::CompactionRequest { revision, physical: false }).await?;
+            "compact"
+        }
+        Action::Defragment(member) => {
+            let client = app.connection.to(&member.endpoint)?;
+            client.call(pb::DefragmentRequest {}, Context::timeout(DEFRAGMENT_TIMEOUT)).await?;
+            "defragment"
+        }
+        Action::MoveLeader { leader, to } => {
+            let request = pb::MoveLeaderRequest { target_id: to.id.0 };
+            app.connection.to(&leader.endpoint)?.call(request, Context::timeout(store.timeout)).await?;
+            "move-leader"
+        }
+        Action::Disarm(alarm) => {
+            let action = pb::alarm_request::AlarmAction::Deactivate as i32;
+            store
+                .call(pb::AlarmRequest { action, member_id: alarm.member.0, alarm: alarm.kind as i32 })
+                .await?;
+            "disarm"
+        }
+    };
+    app.monitor.refresh().await;
+    app.checkup.request();
+    Ok(Redirect::to(&Link::to("maintenance").with("done", done).to_string()).into_response())
+}
+
+/// Returns the view that shows the result.
+async fn apply(app: &App, write: &Write) -> Result<Link, Error> {
+    let key = || write.key.clone().into();
+    let guard = pb::Compare {
+        result: CompareResult::Equal as i32,
+        target: CompareTarget::Mod as i32,
+        key: key(),
+        target_union: Some(TargetUnion::ModRevision(write.guard())),
+        ..pb::Compare::default()
+    };
+    let request = match write.value() {
+        Some(value) => Request::RequestPut(pb::PutRequest {
+            key: key(),
+            value: value.to_vec().into(),
+            ignore_lease: write.keeps_lease(),
+            ..pb::PutRequest::default()
+        }),
+        None => Request::RequestDeleteRange(pb::DeleteRangeRequest { key: key(), ..Default::default() }),
+    };
+    let success = vec![pb::RequestOp { request: Some(request) }];
+    let response =
+        app.store()?.call(pb::TxnRequest { compare: vec![guard], success, failure: Vec::new() }).await?;
+    if !response.succeeded {
+        return Err(Error::Conflict);
+    }
+    let link = app.key_link(&write.key);
+    Ok(match write.change {
+        Change::Put(_) => link.with("done", "put"),
+        Change::Restore(_) => link.with("done", "restore"),
+        Change::Delete => {
+            link.with("done", "delete").with("rev", response.header.unwrap_or_default().revision - 1)
+        }
+    })
+}
+
+/// Passes the stream on as a download. If it fails, the response is aborted, and the browser discards the file.
+async fn snapshot(client: &Client) -> Result<Response, Error> {
+    let mut parts = client.stream(pb::SnapshotRequest {}, Context::none()).await?;
+    // A denial arrives in place of the first part, and deserves a page.
+    let first = parts.message().await.map_err(|status| client::Error::of_stream(&status))?;
+    let blobs = stream::iter(first.map(Ok)).chain(parts).map(|part| part.map(|part| part.blob));
+    let name = format!(
+        "attachment; filename=\"snapshot-{}.db\"",
+        cli::remedy::timestamp(std::time::SystemTime::now())
+    );
+    let headers =
+        [(header::CONTENT_TYPE, "application/octet-stream".to_owned()), (header::CONTENT_DISPOSITION, name)];
+    Ok((headers, Body::from_stream(blobs)).into_response())
+}

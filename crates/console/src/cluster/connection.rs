@@ -1,0 +1,95 @@
+//! The clients of the console. They start without a token, because logging in needs quorum.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use client::{Client, Config, Credentials};
+
+use crate::error::{Error, is_unreachable};
+
+/// Larger responses fail, which bounds the memory of a view.
+const RESPONSE_MAX: usize = 32 << 20;
+/// Beyond this many endpoints, all clients are dropped and created again on demand.
+const CLIENTS_MAX: usize = 256;
+const LOGIN_RETRY: Duration = Duration::from_secs(1);
+/// A rejected password is rarely fixed on the server, and each attempt costs the server a password hash.
+const REJECTED_LOGIN_RETRY: Duration = Duration::from_secs(60);
+
+pub(crate) struct Connection {
+    config: Config,
+    any: RefCell<Client>,
+    by_endpoint: RefCell<BTreeMap<String, Client>>,
+    login_error: RefCell<Option<client::Error>>,
+}
+
+impl Connection {
+    pub(crate) async fn new(given: &Config) -> Result<Connection, client::Error> {
+        // Failed calls are shown in the views, so the client need not log them.
+        let config =
+            Config { log: None, max_answer_bytes: given.max_answer_bytes.min(RESPONSE_MAX), ..given.clone() };
+        let token = config.credentials.clone().filter(|given| matches!(given, Credentials::Token(_)));
+        let any = Client::connect(Config { credentials: token, ..config.clone() }).await?;
+        Ok(Connection { config, any: any.into(), by_endpoint: RefCell::default(), login_error: None.into() })
+    }
+
+    pub(crate) fn user(&self) -> Option<&str> {
+        match &self.config.credentials {
+            Some(Credentials::Password { name, .. }) => Some(name),
+            _ => None,
+        }
+    }
+
+    /// Tries until it has logged in. From then on, the clients renew their tokens themselves.
+    pub(crate) async fn log_in(&self) {
+        while self.user().is_some() {
+            match Client::connect(self.config.clone()).await {
+                Ok(client) => {
+                    self.any.replace(client);
+                    self.by_endpoint.take();
+                    self.login_error.take();
+                    return;
+                }
+                Err(error) => {
+                    let pause = if is_unreachable(&error) { LOGIN_RETRY } else { REJECTED_LOGIN_RETRY };
+                    self.login_error.replace(Some(error));
+                    tokio::time::sleep(pause).await;
+                }
+            }
+        }
+    }
+
+    /// Whether the first attempt to log in is still running.
+    pub(crate) fn is_logging_in(&self) -> bool {
+        self.user().is_some()
+            && self.any.borrow().config().credentials.is_none()
+            && self.check_login().is_ok()
+    }
+
+    pub(crate) fn check_login(&self) -> Result<(), Error> {
+        self.login_error.borrow().clone().map_or(Ok(()), |error| Err(Error::Login(error)))
+    }
+
+    /// A client of all given endpoints.
+    pub(crate) fn any(&self) -> Client {
+        self.any.borrow().clone()
+    }
+
+    pub(crate) fn to(&self, endpoint: &str) -> Result<Client, client::Error> {
+        let mut clients = self.by_endpoint.borrow_mut();
+        if let Some(client) = clients.get(endpoint) {
+            return Ok(client.clone());
+        }
+        if clients.len() >= CLIENTS_MAX {
+            clients.clear();
+        }
+        let client = self.any.borrow().only(endpoint)?;
+        clients.insert(endpoint.to_owned(), client.clone());
+        Ok(client)
+    }
+
+    /// How long a member may take to respond to a poll.
+    pub(crate) fn poll_timeout(&self) -> Duration {
+        self.config.dial_timeout.max(Duration::from_secs(1))
+    }
+}

@@ -1,0 +1,120 @@
+//! Why a view or an action failed, and what the user can do about it.
+
+use std::fmt;
+
+use api::ErrorCode;
+use api::error::Code;
+use axum::http::StatusCode;
+
+#[derive(Debug)]
+pub(crate) enum Error {
+    NotFound,
+    /// This parameter is missing or invalid.
+    Parameter(&'static str),
+    Form(axum::Error),
+    ReadOnly,
+    /// The guard of a write has failed.
+    Conflict,
+    /// The key did not exist at the requested revision.
+    NoSuchVersion,
+    Masked,
+    /// The member is not in the cluster, or does not respond.
+    MemberUnavailable,
+    TooManyStreams,
+    Login(client::Error),
+    Cluster(client::Error),
+}
+
+impl From<client::Error> for Error {
+    fn from(error: client::Error) -> Error {
+        Error::Cluster(error)
+    }
+}
+
+impl Error {
+    pub(crate) fn is(&self, code: ErrorCode) -> bool {
+        matches!(self, Error::Cluster(error) if error.is(code))
+    }
+
+    fn lacks_credentials(&self) -> bool {
+        self.is(ErrorCode::UserEmpty) || self.is(ErrorCode::InvalidAuthToken)
+    }
+
+    pub(crate) fn status(&self) -> StatusCode {
+        match self {
+            Error::NotFound | Error::NoSuchVersion => StatusCode::NOT_FOUND,
+            Error::Parameter(_) | Error::Form(_) => StatusCode::BAD_REQUEST,
+            Error::ReadOnly | Error::Masked => StatusCode::FORBIDDEN,
+            Error::Conflict => StatusCode::CONFLICT,
+            Error::TooManyStreams => StatusCode::TOO_MANY_REQUESTS,
+            _ if self.is(ErrorCode::PermissionDenied) || self.lacks_credentials() => StatusCode::FORBIDDEN,
+            Error::MemberUnavailable | Error::Login(_) | Error::Cluster(_) => StatusCode::BAD_GATEWAY,
+        }
+    }
+
+    pub(crate) fn title(&self) -> &'static str {
+        match self {
+            Error::NotFound => "Page not found",
+            Error::Parameter(_) | Error::Form(_) => "Invalid request",
+            Error::ReadOnly => "The console is read-only",
+            Error::Conflict => "The key has changed",
+            Error::NoSuchVersion => "No such version",
+            Error::Masked => "The value is masked",
+            Error::MemberUnavailable => "The member is not available",
+            Error::TooManyStreams => "Too many live views",
+            Error::Login(_) => "Not logged in",
+            _ if self.is(ErrorCode::PermissionDenied) => "Permission denied",
+            _ if self.lacks_credentials() => "Authentication is required",
+            _ if self.is(ErrorCode::Compacted) => "The revision has been compacted",
+            Error::Cluster(error) if is_unreachable(error) => "The cluster does not respond",
+            Error::Cluster(_) => "The request was rejected",
+        }
+    }
+
+    pub(crate) fn advice(&self) -> Option<&'static str> {
+        match self {
+            Error::ReadOnly => Some("Restart etcdctl console with --allow-writes."),
+            Error::Conflict => Some("Review the current value, then try again."),
+            Error::TooManyStreams => Some("Close another tab that shows changes."),
+            Error::Login(error) if is_unreachable(error) => {
+                Some("Logging in needs quorum. The console keeps trying, and the overview works without it.")
+            }
+            Error::Login(_) => Some("Restart etcdctl console with a valid user name and password."),
+            _ if self.is(ErrorCode::PermissionDenied) => Some(
+                "Grant the permission to one of the user's roles, or restart etcdctl console with another --user.",
+            ),
+            _ if self.lacks_credentials() => {
+                Some("Restart etcdctl console with --user, or with a valid token.")
+            }
+            Error::Cluster(error) if is_unreachable(error) => Some(
+                "The overview shows the state of each member. A write that timed out may still take effect.",
+            ),
+            _ => None,
+        }
+    }
+}
+
+/// Whether the same request may succeed once the cluster has recovered.
+pub(crate) fn is_unreachable(error: &client::Error) -> bool {
+    matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded)
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::NotFound => f.write_str("The console has no such page."),
+            Error::Parameter(name) => write!(f, "The parameter \"{name}\" is missing or invalid."),
+            Error::Form(error) => write!(f, "The form cannot be read: {error}."),
+            Error::ReadOnly => f.write_str("Nothing was changed."),
+            Error::Conflict => {
+                f.write_str("Another client has modified the key in the meantime. Nothing was written.")
+            }
+            Error::NoSuchVersion => f.write_str("The key does not exist at that revision."),
+            Error::Masked => f.write_str("The value looks like a secret. Reveal it first."),
+            Error::MemberUnavailable => f.write_str("It is not in the cluster, or does not respond."),
+            Error::TooManyStreams => f.write_str("The limit of concurrent change streams has been reached."),
+            Error::Login(error) => write!(f, "Logging in failed: {error}."),
+            Error::Cluster(error) => write!(f, "{error}."),
+        }
+    }
+}

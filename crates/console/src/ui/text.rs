@@ -1,0 +1,106 @@
+//! Shows arbitrary bytes. Invisible characters and invalid UTF-8 become escape sequences, which are marked so that they
+//! differ from the same characters in the data.
+
+use maud::{Markup, html};
+use usage::Key;
+
+use super::units;
+
+/// Longer keys are cut in tables and titles.
+const NAME_MAX: usize = 240;
+
+/// Text that is shown as it is, or escape sequences.
+struct Run {
+    text: String,
+    is_escaped: bool,
+}
+
+fn is_visible(c: char) -> bool {
+    matches!(c, ' '..='~') || !c.is_ascii() && !Key(c.to_string().into_bytes()).to_string().starts_with('\\')
+}
+
+fn runs(bytes: &[u8], kept: &[char]) -> Markup {
+    let mut runs: Vec<Run> = Vec::new();
+    let mut push = |text: &str, is_escaped: bool| match runs.last_mut() {
+        Some(last) if last.is_escaped == is_escaped => last.text.push_str(text),
+        _ => runs.push(Run { text: text.to_owned(), is_escaped }),
+    };
+    for chunk in bytes.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            let mut buffer = [0; 4];
+            let text = c.encode_utf8(&mut buffer);
+            if is_visible(c) || kept.contains(&c) {
+                push(text, false);
+            } else {
+                push(&Key::from(text.as_bytes()).to_string(), true);
+            }
+        }
+        if !chunk.invalid().is_empty() {
+            push(&Key::from(chunk.invalid()).to_string(), true);
+        }
+    }
+    html! { @for run in &runs { @if run.is_escaped { span.escape { (run.text) } } @else { (run.text) } } }
+}
+
+/// Keeps line breaks and tabs.
+pub(crate) fn inline(bytes: &[u8]) -> Markup {
+    runs(bytes, &['\n', '\t'])
+}
+
+/// A key or a preview, on one line. A long one is cut, and followed by its size.
+pub(crate) fn name(bytes: &[u8]) -> Markup {
+    let shown = &bytes[..boundary(bytes, NAME_MAX)];
+    html! { bdi.name { (runs(shown, &[])) @if shown.len() < bytes.len() { span.muted { "… (" (units::bytes(bytes.len() as u64)) ")" } } } }
+}
+
+/// The escaped form in at most `width` characters, for places that take no markup. The end is kept.
+pub(crate) fn label(bytes: &[u8], width: usize) -> String {
+    let text = Key::from(&bytes[bytes.len().saturating_sub(4 * width)..]).to_string();
+    match text.chars().count().saturating_sub(width) {
+        0 => text,
+        excess => std::iter::once('…').chain(text.chars().skip(excess + 1)).collect(),
+    }
+}
+
+/// Whether a text area returns these bytes unchanged.
+pub(crate) fn is_editable(bytes: &[u8]) -> bool {
+    str::from_utf8(bytes).is_ok_and(|text| text.chars().all(|c| is_visible(c) || matches!(c, '\n' | '\t')))
+}
+
+/// The last position up to `at` that does not split a character.
+pub(crate) fn boundary(bytes: &[u8], at: usize) -> usize {
+    let at = at.min(bytes.len());
+    (at.saturating_sub(3)..=at)
+        .rev()
+        .find(|at| bytes.get(*at).is_none_or(|byte| byte & 0xc0 != 0x80))
+        .unwrap_or(at)
+}
+
+/// A line of YAML or indented JSON, with its field name highlighted.
+pub(crate) fn field_line(line: &[u8]) -> Markup {
+    let indent = line.iter().take_while(|byte| matches!(byte, b' ' | b'-')).count();
+    let word = line[indent..].split(|byte| *byte == b' ').next().unwrap_or_default();
+    match word.strip_suffix(b":") {
+        Some(field) => html! {
+            (inline(&line[..indent])) span.field { (inline(field)) } (inline(&line[indent + field.len()..]))
+        },
+        None => inline(line),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn markup_is_text_and_invisible_characters_are_marked() {
+        let shown = inline(&[b"<b>\\n\x1b\xff", "\u{202e}é\n".as_bytes()].concat()).into_string();
+        assert_eq!(shown, "&lt;b&gt;\\n<span class=\"escape\">\\x1b\\xff\\u202e</span>é\n");
+    }
+
+    #[test]
+    fn cuts_do_not_split_characters() {
+        assert_eq!([0, 1, 2, 3, 4, 9].map(|at| boundary("a€".as_bytes(), at)), [0, 1, 1, 1, 4, 4]);
+        assert_eq!(label(b"/registry/pods/", 6), "…pods/");
+    }
+}

@@ -1,0 +1,133 @@
+//! The keys under a prefix: as a level of the tree, as a list, or as the results of a search.
+
+use api::ErrorCode;
+use maud::{Markup, html};
+
+use super::{breadcrumbs, problem, staleness};
+use crate::app::{App, Visit};
+use crate::error::Error;
+use crate::params::Link;
+use crate::store::listing::{self, Entry, Listing};
+use crate::store::permissions::{Readable, readable};
+use crate::store::search::{Query, search};
+use crate::store::{PAGE, Store};
+use crate::ui::layout::Page;
+use crate::ui::{Choice, card, choices, empty, text, units};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Tree,
+    List,
+    Search,
+}
+
+pub(crate) async fn page(visit: &Visit<'_>) -> Result<Page, Error> {
+    let (app, params, store) = (visit.app, &visit.params, visit.app.store()?);
+    let (prefix, from) = (visit.bytes("prefix")?, visit.bytes("from")?);
+    let query = Query { text: params.text("q"), in_values: params.is_set("values") };
+    let (mode, listing) = match (query.text, params.text("view")) {
+        ("", "list") => (Mode::List, listing::flat(&store, &prefix, &from).await),
+        ("", _) => (Mode::Tree, listing::level(&store, &prefix, &from).await),
+        _ => (Mode::Search, search(&store, &prefix, &from, query).await),
+    };
+    let content = match listing {
+        Err(error) if error.is(ErrorCode::PermissionDenied) => {
+            html! { (problem(&error)) (permitted(app, &store).await) }
+        }
+        listing => {
+            html! { section.card { (toolbar(visit, &prefix, mode)) (table(visit, &prefix, mode, &listing?)) } }
+        }
+    };
+    let encoded = app.aliases.encode(&prefix);
+    let tools = html! {
+        a.button href=(Link::to("changes").with("prefix", &encoded)) { "Watch changes" }
+        @if app.options.allow_writes { a.button href=(Link::to("edit").with("prefix", &encoded)) { "New key" } }
+    };
+    let body = html! { (staleness(&app.monitor.cluster())) (breadcrumbs(app, &prefix)) (content) };
+    Ok(Page::fixed("Keys", body).with_tools(tools))
+}
+
+fn toolbar(visit: &Visit<'_>, prefix: &[u8], mode: Mode) -> Markup {
+    let link = visit.app.prefix_link(prefix);
+    let views = [
+        Choice { title: "Tree", link: link.clone(), is_selected: mode == Mode::Tree },
+        Choice { title: "List", link: link.clone().with("view", "list"), is_selected: mode == Mode::List },
+    ];
+    html! {
+        header {
+            form.grow role="search" action="keys" {
+                (link.hidden_fields())
+                input type="search" name="q" value=(visit.params.text("q")) aria-label="Search" placeholder="Search under this prefix";
+                label title="Secret values are never searched" {
+                    input type="checkbox" name="values" value="1" checked[visit.params.is_set("values")]; "Also in values"
+                }
+                button { "Search" }
+            }
+            (choices("View", views))
+        }
+    }
+}
+
+fn table(visit: &Visit<'_>, prefix: &[u8], mode: Mode, listing: &Listing) -> Markup {
+    let is_first = !visit.params.is_set("from");
+    if listing.entries.is_empty() && listing.next.is_none() && is_first {
+        return match mode {
+            Mode::Search => {
+                empty("No matches", "The search is case-sensitive, and leaves out secret values.")
+            }
+            Mode::Tree | Mode::List => empty("No keys", "Nothing is stored under this prefix."),
+        };
+    }
+    let next = listing.next.as_ref().map(|next| visit.here().with("from", visit.app.aliases.encode(next)));
+    let remaining = units::plural(listing.remaining, "key");
+    html! {
+        div.scroll { table #keys {
+            thead { tr { th { "Name" } th.number { "Keys" } th.number { "Version" } th.number.medium { "Created" } th.number.medium { "Modified" } } }
+            tbody data-rows=(PAGE) { @for entry in &listing.entries { (row(visit.app, prefix.len(), entry)) } }
+        } }
+        footer #more {
+            @match mode {
+                Mode::Search if next.is_some() => span { (remaining) " left to search" },
+                Mode::Search => span { "The search is complete." },
+                _ if is_first => span { (remaining) },
+                _ => span data-total-differs { (remaining) " from here on" },
+            }
+            div.row {
+                @if !is_first { a.button.small href=(visit.here().without("from")) data-first { "First page" } }
+                @if let Some(next) = next { a.button.small rel="next" href=(next) { "Next page" } }
+            }
+        }
+    }
+}
+
+/// `shared` bytes at the start of the name are those of the page's prefix.
+fn row(app: &App, shared: usize, entry: &Entry) -> Markup {
+    let name = entry.name().get(shared..).filter(|rest| !rest.is_empty()).unwrap_or(entry.name());
+    html! {
+        @match entry {
+            Entry::Directory { prefix, keys } => tr {
+                td { a.entry.directory href=(app.prefix_link(prefix)) { (text::name(name)) } }
+                td.number { (units::count(*keys)) } td colspan="3" {}
+            },
+            Entry::Key(kv) => tr {
+                td { a.entry href=(app.key_link(&kv.key)) { (text::name(name)) } }
+                td {} td.number { (kv.version) } td.number.muted { (kv.create_revision) } td.number { (kv.mod_revision) }
+            },
+        }
+    }
+}
+
+/// etcd denies a range unless all of it is permitted, so a restricted user needs links to their own ranges.
+async fn permitted(app: &App, store: &Store) -> Markup {
+    let Some(user) = app.connection.user() else { return html! {} };
+    let body = match readable(store, user).await {
+        Err(error) => empty("The user's roles cannot be read", error.to_string()),
+        Ok(ranges) if ranges.is_empty() => empty("Nothing", "No role of this user has a read permission."),
+        Ok(ranges) => html! { table { tbody { @for range in &ranges { tr { td { @match range {
+            Readable::Prefix(prefix) => a.entry.directory href=(app.prefix_link(prefix)) { (text::name(prefix)) },
+            Readable::Key(key) => a.entry href=(app.key_link(key)) { (text::name(key)) },
+            Readable::Range { start, end } => { "From " (text::name(start)) " to " (text::name(end)) },
+        } } } } } } },
+    };
+    card(&format!("What {user} may read"), "", body)
+}
