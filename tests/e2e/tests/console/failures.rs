@@ -1,0 +1,48 @@
+//! The overview while members fail, and the actions on members.
+
+use harness::ours;
+
+use super::browser::Browser;
+use super::fixture::{Fixture, ROOT};
+
+#[test]
+fn an_election_and_lost_quorum_are_explained() {
+    let Some(browser) = Browser::start() else { return };
+    let mut fixture = Fixture::start(&[&ours(); 3]);
+    let first = fixture.cluster.leader();
+    let (moved, others) = ((first + 1) % 3, [first, (first + 2) % 3]);
+    let id = fixture.cluster.id(moved);
+    fixture.enable_authentication(&[]);
+    let console = fixture.console(&[ROOT, "--allow-writes", "--dial-timeout=1s"]);
+    browser.enter(&console.url);
+    browser.sees("#state", &format!("m{first} is the leader"));
+
+    browser.open(&format!("review?action=move-leader&member={id:x}"));
+    assert!(!browser.sees(".command", &format!("--user=root move-leader {id:x}")).contains(":pw"));
+    browser.click("Move leader");
+    browser.sees(".notice", "was transferred");
+    browser.click("Overview");
+    browser.sees("#state", &format!("m{moved} is the leader"));
+
+    // The open page follows without being reloaded.
+    fixture.cluster.member_mut(moved).kill();
+    browser.sees("#state", &format!("but m{moved} is unavailable"));
+    browser.sees("#events li", &format!("The previous leader, m{moved}, does not respond"));
+    browser.sees("#events li:has(.accent)", "seen by m");
+
+    fixture.cluster.member_mut(others[0]).kill();
+    browser.sees("#state", "lost quorum");
+
+    // A console that starts now cannot log in.
+    let late = fixture.console(&[ROOT, "--dial-timeout=1s"]);
+    browser.enter(&late.url);
+    browser.sees("#state", "lost quorum and cannot accept writes: 1 of 3 voting members responds");
+    browser.sees("#missing", "Logging in needs quorum");
+    browser.sees("#members tr:has(.warning)", &format!("m{}", others[1]));
+    browser.sees("#findings", "no-quorum");
+    browser.click("Error");
+    browser.sees("#findings .remedy", "tart");
+    browser.click("Keys");
+    browser.sees("h1", "Not logged in");
+    browser.assert_no_errors();
+}
