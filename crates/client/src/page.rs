@@ -2,10 +2,10 @@
 
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::body::{Bytes, Incoming};
-use hyper::{Request, Response};
+use hyper::{Request, Response, StatusCode};
 use tokio::time::{Instant, timeout_at};
 
-use crate::{Endpoint, Scheme, TlsSettings, http};
+use crate::{Client, Context, Endpoint, Scheme, TlsSettings, http};
 
 /// Most bytes that are read of a page.
 const PAGE_MAX: usize = 8 << 20;
@@ -22,6 +22,35 @@ pub async fn get(
     tls: Option<&TlsSettings>,
     until: Instant,
 ) -> Result<http::Answer, String> {
+    get_with_token(endpoint, path, tls, None, until).await
+}
+
+/// Requests a path with the credentials of `client`. If the token is rejected, this logs in again, once. If that fails,
+/// as it does without quorum, the rejection is returned.
+pub async fn get_as(
+    client: &Client,
+    endpoint: &str,
+    path: &str,
+    until: Instant,
+) -> Result<http::Answer, String> {
+    let tls = client.config().tls.as_ref();
+    let first = get_with_token(endpoint, path, tls, client.token(), until).await?;
+    if first.response.status() != StatusCode::UNAUTHORIZED || !client.can_log_in() {
+        return Ok(first);
+    }
+    match client.log_in(Context::timeout(until.saturating_duration_since(Instant::now()))).await {
+        Ok(()) => get_with_token(endpoint, path, tls, client.token(), until).await,
+        Err(_) => Ok(first),
+    }
+}
+
+async fn get_with_token(
+    endpoint: &str,
+    path: &str,
+    tls: Option<&TlsSettings>,
+    token: Option<String>,
+    until: Instant,
+) -> Result<http::Answer, String> {
     let target = Endpoint::parse(endpoint);
     let scheme = match target.scheme() {
         Scheme::Https => "https",
@@ -30,7 +59,9 @@ pub async fn get(
         Scheme::Unix | Scheme::Unixs => return Err("there is no page of metrics behind a socket file".into()),
     };
     let url = format!("{scheme}://{}{path}", target.authority());
-    let request = Request::get(url).body(Empty::<Bytes>::new()).map_err(|error| error.to_string())?;
+    let request =
+        token.iter().fold(Request::get(url), |request, token| request.header("authorization", token));
+    let request = request.body(Empty::<Bytes>::new()).map_err(|error| error.to_string())?;
     http::send_via(http::Route::LikeGrpc, &tls.cloned().unwrap_or_default(), request, until).await
 }
 

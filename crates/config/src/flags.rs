@@ -205,6 +205,13 @@ pub const OWN: &[Flag] = &[
     Flag { name: "autopilot-min-history", yaml: Some("autopilot-min-history"), kind: Kind::Duration, default: "0s", shown: "'0s'", help: "History younger than this is never compacted by --autopilot, even if writes are then rejected." },
     Flag { name: "database-checksums", yaml: Some("database-checksums"), kind: Kind::Bool, default: "true", shown: "'true'", help: "Keep a checksum for each page of the database, and verify data before it is served, copied or sent." },
     Flag { name: "scrub-interval", yaml: Some("scrub-interval"), kind: Kind::Duration, default: "24h0m0s", shown: "'24h'", help: "Interval at which the database, the WAL and the snapshot files are read again to detect corruption (0 disables this)." },
+    Flag { name: "usage-metrics", yaml: Some("usage-metrics"), kind: Kind::Bool, default: "false", shown: "'false'", help: "Export metrics that are labelled with key prefixes and client names. Anybody who can read /metrics sees those names." },
+    Flag { name: "flight-recorder", yaml: Some("flight-recorder"), kind: Kind::Bool, default: "true", shown: "'true'", help: "Record the main figures and events of the last week in the data directory." },
+    Flag { name: "limits-file", yaml: Some("limits-file"), kind: Kind::Text, default: "", shown: "''", help: "File with limits on the size of key prefixes and on the request rate of clients. It is reloaded when it changes." },
+    Flag { name: "audit-log-path", yaml: Some("audit-log-path"), kind: Kind::Text, default: "", shown: "''", help: "File to which writes, administrative requests and denied requests are logged as JSON lines." },
+    Flag { name: "audit-log-reads", yaml: Some("audit-log-reads"), kind: Kind::Bool, default: "false", shown: "'false'", help: "Also log successful reads and watches to the audit log." },
+    Flag { name: "audit-log-maxsize", yaml: Some("audit-log-maxsize"), kind: Kind::Uint, default: "100", shown: "'100'", help: "Size in MiB at which the audit log is rotated (0 disables rotation)." },
+    Flag { name: "audit-log-maxbackup", yaml: Some("audit-log-maxbackup"), kind: Kind::Uint, default: "10", shown: "'10'", help: "Number of rotated audit log files to keep (0 keeps all)." },
 ];
 
 #[rustfmt::skip]

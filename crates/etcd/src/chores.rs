@@ -81,9 +81,8 @@ pub(crate) async fn give_back_memory() {
     }
 }
 
-/// Starts the flight recorder, and warns when 80% of the file descriptors are in use.
+/// Warns when 80% of the file descriptors are in use.
 pub(crate) async fn watch_files(shared: Arc<Shared>) {
-    tokio::task::spawn_local(recorder::run(shared.clone()));
     loop {
         let (used, limit) = (telemetry::metrics::open_files(), telemetry::metrics::file_limit());
         if limit > 0 && used >= limit / 5 * 4 {

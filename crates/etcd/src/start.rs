@@ -7,6 +7,7 @@
 
 mod accept;
 mod admission;
+mod audit;
 mod core_config;
 mod descriptors;
 mod directory;
@@ -14,6 +15,7 @@ mod discovery;
 mod hand_over;
 mod initial;
 mod join;
+mod limits;
 mod lines;
 mod local;
 mod repair;
@@ -63,6 +65,7 @@ use core_config::core_config;
 pub(crate) use descriptors::raise_limit;
 use initial::Initial;
 use join::Failure;
+use limits::LimitsFile;
 pub(crate) use lines::say_advice;
 use replace::Opening;
 pub(crate) use signals::Early;
@@ -83,7 +86,14 @@ struct Listeners {
 
 /// Runs a member until it is told to stop.
 pub(crate) fn run(config: &Config, logger: &Logger, signals: &Early) -> ExitCode {
-    let failure = match start(config, logger, signals) {
+    let limits = LimitsFile::open(config).unwrap_or_else(|error| {
+        let error = format!("{}: {error}", config.raw.text("limits-file"));
+        logger.fatal("cannot use --limits-file", &[("error", error.into())])
+    });
+    let audit = audit::open(config, logger).unwrap_or_else(|error| {
+        logger.fatal("failed to start the audit log", &[("error", error.to_string().into())])
+    });
+    let failure = match start(config, logger, signals, limits, audit) {
         Ok(code) => return code,
         Err(failure) => failure,
     };
@@ -101,7 +111,13 @@ pub(crate) fn run(config: &Config, logger: &Logger, signals: &Early) -> ExitCode
     }
 }
 
-fn start(config: &Config, logger: &Logger, signals: &Early) -> Result<ExitCode, Failure> {
+fn start(
+    config: &Config,
+    logger: &Logger,
+    signals: &Early,
+    limits: Option<LimitsFile>,
+    audit: Option<Arc<::audit::AuditLog>>,
+) -> Result<ExitCode, Failure> {
     let start = Instant::now();
     check_learners(config)?;
     lines::say_directory(config, logger);
@@ -154,9 +170,11 @@ fn start(config: &Config, logger: &Logger, signals: &Early) -> Result<ExitCode, 
         network_threads: network_threads(),
         repairs,
         autopilot,
+        limits: limits.as_ref().map(|_| ::limits::Limiter::default()),
+        audit,
         start,
     });
-    run_until_stopped(&shared, lanes, listeners, signals, exporter)
+    run_until_stopped(&shared, lanes, listeners, signals, exporter, limits)
 }
 
 fn run_until_stopped(
@@ -165,6 +183,7 @@ fn run_until_stopped(
     listeners: Listeners,
     signals: &Early,
     exporter: Option<Exporter>,
+    limits: Option<LimitsFile>,
 ) -> Result<ExitCode, Failure> {
     let (config, logger) = (&shared.config, &shared.logger);
     // Logged before the lanes start, because they log lines of their own.
@@ -175,13 +194,19 @@ fn run_until_stopped(
     let local = tokio::task::LocalSet::new();
     local.spawn_local(chores::scrub::run(shared.clone(), lanes.wal.end(), lanes.db.skipped_pages()));
     local.spawn_local(chores::checkpoint::run(shared.clone()));
+    if let Some(log) = &shared.audit {
+        local.spawn_local(audit::report_drops(log.clone()));
+    }
     let threads = spawn_lanes(shared, lanes);
     let runtime = runtime::of_one_thread()?;
-    let end = local.block_on(&runtime, serve(shared.clone(), listeners, signals));
+    let end = local.block_on(&runtime, serve(shared.clone(), listeners, signals, limits));
     for thread in threads {
         if thread.join().is_err() {
             logger.error("a thread panicked", &[]);
         }
+    }
+    if let Some(log) = &shared.audit {
+        log.close();
     }
     if let Some(exporter) = exporter {
         exporter.stop(logger);
@@ -377,7 +402,12 @@ async fn until_ready(shared: &Shared, terminate: &mut Signal, interrupt: &mut Si
 
 /// The life of the process once its lanes run: waits until the member is ready, serves, waits for a signal,
 /// stops.
-async fn serve(shared: Arc<Shared>, listeners: Listeners, signals: &Early) -> Option<End> {
+async fn serve(
+    shared: Arc<Shared>,
+    listeners: Listeners,
+    signals: &Early,
+    limits: Option<LimitsFile>,
+) -> Option<End> {
     let logger = &shared.logger;
     let mut terminate = signal(SignalKind::terminate()).expect("failed to install the signal handlers");
     let mut interrupt = signal(SignalKind::interrupt()).expect("failed to install the signal handlers");
@@ -394,22 +424,13 @@ async fn serve(shared: Arc<Shared>, listeners: Listeners, signals: &Early) -> Op
     for listener in listeners.metrics {
         tokio::task::spawn_local(accept_http(listener, shared.clone(), Port::Metrics));
     }
-    tokio::task::spawn_local(chores::purge(shared.clone()));
-    tokio::task::spawn_local(chores::compact(shared.clone()));
-    tokio::task::spawn_local(chores::watch_files(shared.clone()));
-    tokio::task::spawn_local(chores::give_back_memory());
-    tokio::task::spawn_local(chores::advance_ticks(shared.clone()));
-    tokio::task::spawn_local(versions::watch(shared.clone()));
-    tokio::task::spawn_local(versions::end_downgrade(shared.clone()));
-    tokio::task::spawn_local(room::watch(shared.clone()));
-    tokio::task::spawn_local(corruption::check_periodically(shared.clone()));
-    tokio::task::spawn_local(corruption::check_compactions(shared.clone()));
-    tokio::task::spawn_local(compare::run(shared.clone()));
-    tokio::task::spawn_local(autopilot::promote(shared.clone()));
-    tokio::task::spawn_local(forward::run(shared.clone()));
+    spawn_background_tasks(&shared);
     let mut end = until_ready(&shared, &mut terminate, &mut interrupt).await;
     let mut networks = Vec::new();
     if end.is_none() {
+        if let Some(limits) = limits {
+            limits.activate(&shared).await;
+        }
         networks = serve_clients(&shared, listeners.client);
         // Not before: what nobody takes would gather for as long as there is no quorum.
         tokio::task::spawn_local(chores::watch_leader(shared.clone()));
@@ -446,6 +467,23 @@ async fn serve(shared: Arc<Shared>, listeners: Listeners, signals: &Early) -> Op
     }
     shared.member.push(MemberInput::Stop);
     end
+}
+
+fn spawn_background_tasks(shared: &Arc<Shared>) {
+    tokio::task::spawn_local(chores::purge(shared.clone()));
+    tokio::task::spawn_local(chores::compact(shared.clone()));
+    tokio::task::spawn_local(chores::watch_files(shared.clone()));
+    tokio::task::spawn_local(chores::recorder::run(shared.clone()));
+    tokio::task::spawn_local(chores::give_back_memory());
+    tokio::task::spawn_local(chores::advance_ticks(shared.clone()));
+    tokio::task::spawn_local(versions::watch(shared.clone()));
+    tokio::task::spawn_local(versions::end_downgrade(shared.clone()));
+    tokio::task::spawn_local(room::watch(shared.clone()));
+    tokio::task::spawn_local(corruption::check_periodically(shared.clone()));
+    tokio::task::spawn_local(corruption::check_compactions(shared.clone()));
+    tokio::task::spawn_local(compare::run(shared.clone()));
+    tokio::task::spawn_local(autopilot::promote(shared.clone()));
+    tokio::task::spawn_local(forward::run(shared.clone()));
 }
 
 /// Checks the limit of learners before anything is touched; the error is etcd's text.

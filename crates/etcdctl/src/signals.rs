@@ -48,6 +48,7 @@ fn end(signal: i32) {
     if HAS_LISTENER.load(Ordering::Relaxed) && [SIGINT, SIGTERM].contains(&signal) {
         return;
     }
+    let _terminal_may_be_gone = top::restore_terminal();
     if std::process::id() == 1 {
         std::process::exit(ENDED_AS_FIRST);
     }

@@ -10,8 +10,9 @@
 //! `key_index/` (which revisions each key has), `write_buf.rs` (what is not in the file yet), `records.rs` (file
 //! and buffers as one), `store.rs` and `write_txn.rs` (the writer), `view.rs` and `range.rs` (the readers),
 //! `event.rs` and `history.rs` (what watchers see), `watch/` (the hub), `compaction.rs`, `hash.rs`, `restore.rs`,
-//! `reclaimable.rs` (what a compaction would free).
+//! `reclaimable.rs` (what a compaction would free), `accounting/` (sizes by prefix).
 
+pub mod accounting;
 mod budget;
 mod compaction;
 mod error;

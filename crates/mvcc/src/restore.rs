@@ -8,7 +8,7 @@ use crate::compaction::Compactor;
 use crate::error::{Error, Result};
 use crate::event::Arena;
 use crate::key_index::Restorer;
-use crate::kv::KeyValue;
+use crate::kv::{KeyValue, put_varint, take_varint};
 use crate::range::decode;
 use crate::records::{Stored, stored, walk_whole_file};
 use crate::schema::{self, Bucket};
@@ -23,6 +23,9 @@ use std::sync::Arc;
 
 /// A store beyond this revision is refused, because it could not go on counting. No real store gets this far.
 const REVISION_MAX: i64 = i64::MAX >> 8;
+
+/// The tag of a protobuf field that `mvccpb.KeyValue` lacks. An abridged record begins with it and the length of its value.
+const ABRIDGED: u8 = 15 << 3;
 
 /// What was found in the file besides the keys.
 #[derive(Debug, Default)]
@@ -195,7 +198,11 @@ impl KeyReader {
     /// record is kept as it is, so that it is still rejected.
     pub fn abridge(record: &[u8], out: &mut Vec<u8>) {
         match KeyValue::decode(record) {
-            Ok(kv) => KeyValue { value: &[], ..kv }.encode(out),
+            Ok(kv) => {
+                out.push(ABRIDGED);
+                put_varint(out, kv.value.len() as u64);
+                KeyValue { value: &[], ..kv }.encode(out);
+            }
             Err(_) => out.extend_from_slice(record),
         }
     }
@@ -214,8 +221,10 @@ impl KeyReader {
         }
         keys.records += 1;
         keys.attach(kv.key, if tombstone { 0 } else { kv.lease });
+        let abridged_len = value.strip_prefix(&[ABRIDGED]).and_then(|mut rest| take_varint(&mut rest).ok());
+        let value_len = abridged_len.unwrap_or(kv.value.len() as u64) as u32;
         self.restorer
-            .push(kv.key, revision, kv.create_revision, kv.version, tombstone)
+            .push(kv.key, revision, kv.create_revision, kv.version, (!tombstone).then_some(value_len))
             .map_err(|error| Error::Corrupt(format!("revision {revision}: {error}")))
     }
 }

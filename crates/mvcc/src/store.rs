@@ -9,6 +9,7 @@
 //!   them: a file is never ahead of its own index or behind it
 //! - the small buckets in memory hold what those of the file will hold once all buffers are in it
 
+use crate::accounting::Census;
 use crate::compaction::Compactor;
 use crate::event::Arena;
 use crate::hash::CompactionHash;
@@ -108,6 +109,11 @@ impl Store {
     /// metrics count that.
     pub fn count_range(&mut self) {
         self.counts.ranges += 1;
+    }
+
+    /// Keeps the size of these prefixes current, instead of that of any earlier ones. Call this between transactions.
+    pub fn track(&mut self, prefixes: &[Vec<u8>]) -> Census {
+        self.index.track(prefixes)
     }
 
     /// Begins a transaction; it makes one new revision if it changes anything.

@@ -3,6 +3,7 @@
 //! Cloning a view increments one reference count, and a view never waits for anybody. It pins pages of the
 //! file and records of the index, so a view that is kept makes both grow: hold it for the length of a read.
 
+use crate::accounting::Accounts;
 use crate::error::{Error, Result};
 use crate::event::{Arena, EventBatch};
 use crate::hash::{self, CompactionHash, HashKv};
@@ -51,6 +52,16 @@ impl View {
     /// The store's revision.
     pub fn revision(&self) -> i64 {
         self.0.revision
+    }
+
+    /// Keys and bytes by prefix. Holding them pins nothing.
+    pub fn accounts(&self) -> &Arc<Accounts> {
+        self.0.index.accounts()
+    }
+
+    /// The length of the key's current value, without reading the file. `None` if the key does not exist.
+    pub fn value_len(&self, key: &[u8]) -> Option<u32> {
+        self.0.index.value_len(key)
     }
 
     /// The revision of the last compaction that was scheduled; below it nothing can be read. -1 before the

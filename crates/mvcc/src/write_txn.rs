@@ -159,7 +159,8 @@ impl<'a> WriteTxn<'a> {
         self.counts.puts += 1;
         self.counts.put_bytes += (key.len() + value.len()) as u64;
         let store = &mut *self.store;
-        let info = store.index.put(key, revision);
+        let value_len = u32::try_from(value.len()).expect("messages are shorter than 4 GiB");
+        let info = store.index.put(key, revision, value_len);
         let kv = KeyValue {
             key,
             create_revision: info.created,

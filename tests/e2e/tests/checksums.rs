@@ -193,7 +193,7 @@ fn checksums_can_be_turned_off_and_on_again() {
     let mut member = Member::start(&ours(), &scratch.path().join("m"), off());
     for (key, next) in [("a", options(&[])), ("b", off()), ("c", options(&[]))] {
         put(&member, &[key]);
-        assert_eq!(member.data_dir().join("member/mainstay").exists(), key != "a");
+        assert_eq!(member.data_dir().join("member/mainstay/checksums.0").exists(), key != "a");
         member.stop();
         member.swap(&ours(), next);
         member.start_again();

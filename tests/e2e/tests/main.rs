@@ -6,6 +6,7 @@
 #![allow(clippy::disallowed_methods, reason = "processes are waited for")]
 
 mod addresses;
+mod audit;
 mod autopilot;
 mod backup;
 mod calls;
@@ -20,6 +21,7 @@ mod cluster_rights;
 mod cluster_users;
 mod company;
 mod connections;
+mod console;
 mod corruption_loop;
 mod damage;
 mod docs;
@@ -34,6 +36,7 @@ mod helm;
 mod hostile;
 mod kill_loop;
 mod leader_ends;
+mod limits;
 mod locks;
 mod minority;
 mod monitoring;
@@ -46,3 +49,5 @@ mod stalled_disk;
 mod start_stop;
 mod tarball;
 mod tls;
+mod top;
+mod usage;

@@ -51,10 +51,12 @@ pub(super) const CLOCKLESS: &[&str] = &["bolt/unit", "etcdserver/unit"];
 /// Suites that mostly wait for timeouts. Two of them run in place of one other suite.
 pub(super) const MOSTLY_IDLE: &[&str] = &[
     "e2e/cluster_old",
+    "e2e/console",
     "e2e/h2spec",
     "e2e/locks",
     "e2e/minority",
     "e2e/monitoring",
+    "e2e/top",
     "parity/discovery",
     "parity/discovery_srv",
     "parity/every_row",
@@ -77,6 +79,7 @@ pub(super) const SECONDS: &[(&str, u32)] = &[
     ("parity/every_row", 65),
     ("e2e/cluster_mixed", 60),
     ("e2e/company", 60),
+    ("e2e/console", 60),
     ("parity/proxy", 60),
     ("etcdctl/side_by_side", 55),
     ("e2e/backup", 50),

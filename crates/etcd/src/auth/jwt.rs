@@ -101,6 +101,11 @@ impl Jwt {
         Some(Identity { username: username.into(), auth_revision: revision as u64 })
     }
 
+    /// The user of a valid token.
+    pub(super) fn user(&self, token: &str) -> Option<String> {
+        Some(self.claims(token).ok()?.get("username")?.as_str()?.to_owned())
+    }
+
     /// The claims of a token, if its signature is right and it is valid now.
     fn claims(&self, token: &str) -> Result<Map<String, Value>, &'static str> {
         let parts: Vec<&str> = token.splitn(4, '.').collect();

@@ -139,6 +139,19 @@ impl Authority {
         })
     }
 
+    /// The name behind credentials, for accounting. Unlike [`Authority::identify`], it logs nothing.
+    pub(crate) fn user_of(&self, auth: &AuthState, credentials: &Credentials) -> Option<String> {
+        match (credentials, &self.provider) {
+            (Credentials::CommonName(name), _) => Some(name.to_string()),
+            (Credentials::Token(_), _) if !auth.enabled() => None,
+            (Credentials::Token(token), Provider::Simple(tokens)) => {
+                tokens.identity(token, auth.revision()).map(|identity| identity.username.to_string())
+            }
+            (Credentials::Token(token), Provider::Jwt(jwt)) => jwt.user(token),
+            (Credentials::None, _) | (_, Provider::Nobody) => None,
+        }
+    }
+
     /// The user in whose name a request goes into the log. A certificate tells it while auth is off, too: auth may be
     /// on by the time the request is applied.
     pub(crate) fn proposer(

@@ -10,6 +10,7 @@ use super::{
     Arrival, Port, debug, field, gateway, measured, not_found, redirect, set, status, text, unless_get,
     version,
 };
+use crate::auth::Credentials;
 use crate::member::handle::Shared;
 
 /// Subtrees of the JSON gateway.
@@ -17,16 +18,24 @@ const GATEWAY: [&str; 2] = ["/v3/", "/v3beta/"];
 
 pub(super) async fn answer(shared: &Arc<Shared>, arrival: &Arrival, request: Request) -> Response {
     let host = hostname(field(request.headers(), "host"));
+    let audit_denial = || {
+        super::audit::record(shared, arrival, &Credentials::None, request.uri().path(), StatusCode::FORBIDDEN)
+    };
     if arrival.port == Port::Client && !is_welcome(&shared.config.host_whitelist, host) {
         let words = "rejecting HTTP request to prevent DNS rebinding attacks";
         shared.logger.warn(words, &[("host", host.into())]);
+        audit_denial();
         return text(StatusCode::MISDIRECTED_REQUEST, misdirected(host));
     }
     if arrival.port == Port::NamedClient && would_mislead(shared, request.uri().path()) {
         let words = "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
+        audit_denial();
         return text(StatusCode::BAD_REQUEST, words);
     }
-    let allowed = allowed_origin(&shared.config.cors, field(request.headers(), "origin")).map(str::to_string);
+    // `--cors` allows every origin by default, and web pages must not learn the names of keys and clients.
+    let is_private = request.uri().path().starts_with(usage::report::PATH);
+    let allowed = allowed_origin(&shared.config.cors, field(request.headers(), "origin"));
+    let allowed = allowed.filter(|_| !is_private).map(str::to_string);
     let mut response = match *request.method() {
         Method::OPTIONS => StatusCode::OK.into_response(),
         _ => route(shared, arrival, request).await,
@@ -65,6 +74,9 @@ async fn route(shared: &Arc<Shared>, arrival: &Arrival, request: Request) -> Res
                 Some(rejection) => rejection,
                 None => status::status(shared).await,
             };
+        }
+        usage::report::PATH | usage::history::PATH => {
+            return super::usage::serve(shared, arrival, request).await;
         }
         "/debug/requests" | "/debug/events" if debug::has_requests(shared) => return debug::no_requests(),
         _ if gateways.iter().any(|subtree| path.starts_with(subtree)) => {

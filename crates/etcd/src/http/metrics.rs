@@ -11,8 +11,12 @@ use flate2::write::GzEncoder;
 use crate::member::handle::Shared;
 
 /// All metrics, compressed if the scraper accepts that.
-pub(super) fn metrics(shared: &Shared, headers: &HeaderMap) -> Response {
-    let page = super::scrape::page(shared);
+pub(super) async fn metrics(shared: &Shared, headers: &HeaderMap) -> Response {
+    let report = if shared.config.raw.is_on("usage-metrics") { shared.usage_report().await } else { None };
+    let mut page = super::scrape::page(shared);
+    if let Some(report) = report {
+        super::usage_metrics::put(&mut page, report);
+    }
     shared.metrics.http.scrapes.add(1);
     let (form, escaping) = negotiate(super::field(headers, "accept"));
     let page = match form {

@@ -4,12 +4,14 @@
 //! redirected, and so is one that is known only with a slash at its end. Any other path is not found.
 //!
 //! Reading order: this file (ports and paths), `client.rs`, `health.rs`,
-//! `version.rs`, `metrics.rs`, `debug.rs`, `gateway/`, `peer.rs`, `peer_raft.rs`, `peer_lease.rs`.
+//! `version.rs`, `metrics.rs`, `usage.rs`, `audit.rs`, `debug.rs`, `gateway/`, `peer.rs`, `peer_raft.rs`, `peer_lease.rs`.
 
+mod audit;
 mod client;
 mod debug;
 mod gateway;
 mod health;
+mod history;
 mod metrics;
 mod peer;
 mod peer_accept;
@@ -20,6 +22,8 @@ mod peer_repair;
 mod query;
 mod scrape;
 mod status;
+mod usage;
+mod usage_metrics;
 mod version;
 pub(crate) mod waiting;
 
@@ -65,13 +69,15 @@ pub(crate) struct Arrival {
     pub(crate) goes_on: Option<mpsc::Sender<()>>,
     /// Counts the answers of the JSON gateway until the client has read them.
     pub(crate) unread: Arc<Share>,
+    /// The client's connection.
+    pub(crate) source: Arc<accounting::Source>,
 }
 
 impl Arrival {
     /// A request on a port that is not for clients.
     pub(crate) fn of(port: Port) -> Arrival {
         let unread = Share::new(Account::new(usize::MAX, Arc::default()));
-        Arrival { port, thread: 0, goes_on: None, unread }
+        Arrival { port, thread: 0, goes_on: None, unread, source: Arc::default() }
     }
 }
 
@@ -90,9 +96,11 @@ pub(crate) async fn serve_client(
         _ if stream.is_secure() => Port::SecureClient,
         _ => Port::Client,
     };
+    let source =
+        Arc::new(accounting::Source::new(stream.remote(), &stream.common_name().unwrap_or_default()));
     let (goes_on, mut is_over) = mpsc::channel(1);
     let stream = Prefixed::new(stream, first).counted(unread.clone());
-    let arrival = Arrival { port, thread, goes_on: Some(goes_on), unread };
+    let arrival = Arrival { port, thread, goes_on: Some(goes_on), unread, source };
     serve(stream, shared, arrival, stops).await;
     // If the connection has become a websocket, it counts as a connection until that ends.
     let _nobody_holds_it = is_over.recv().await;
@@ -145,7 +153,7 @@ async fn metrics_port(shared: &Arc<Shared>, request: Request) -> Response {
 /// Health checks and metrics, which client ports serve, too. `None` for any other path.
 async fn measured(shared: &Arc<Shared>, request: Request) -> Option<Response> {
     if request.uri().path() == "/metrics" {
-        return Some(metrics::metrics(shared, request.headers()));
+        return Some(metrics::metrics(shared, &request.into_parts().0.headers).await);
     }
     let answer = health::answer(shared, &request);
     answer.await

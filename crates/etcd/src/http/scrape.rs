@@ -28,9 +28,23 @@ pub(crate) fn page(shared: &Shared) -> Page {
     certificates(&mut page, &shared.config);
     shared.metrics.peers.put(&mut page, &api::ids::hex(shared.member_id).to_string());
     shared.metrics.scrub.put(&mut page);
+    limits_and_audit(&mut page, shared);
     process(&mut page);
     never(&mut page);
     page
+}
+
+fn limits_and_audit(page: &mut Page, shared: &Shared) {
+    if let Some(limiter) = &shared.limits {
+        let totals = limiter.totals();
+        page.value("mainstay_limits_file_valid", flag(limiter.is_file_valid()));
+        page.value("mainstay_limits_rejected_total", totals.rejected as f64);
+        page.value("mainstay_limits_warnings_total", totals.warned as f64);
+    }
+    if let Some(log) = &shared.audit {
+        page.value("mainstay_audit_dropped_total", log.dropped() as f64);
+        page.value("mainstay_audit_records_total", log.written() as f64);
+    }
 }
 
 fn flag(on: bool) -> f64 {
@@ -76,8 +90,24 @@ fn identity(page: &mut Page, shared: &Shared, state: &State) {
     }
 }
 
-/// The files are read at every scrape, as at every handshake, so that a renewal shows at once.
 fn certificates(page: &mut Page, config: &Config) {
+    for file in certificate_expiry(config) {
+        let labels = [("file", file.path.as_str()), ("flag", &file.flag)];
+        page.labelled("mainstay_certificate_expiry_timestamp_seconds", &labels, file.expiry as f64);
+    }
+}
+
+/// A configured file of certificates.
+pub(super) struct CertificateFile {
+    pub(super) flag: String,
+    path: String,
+    /// In Unix seconds; 0 if the file cannot be read.
+    pub(super) expiry: i64,
+}
+
+/// The files are read at every scrape, as at every handshake, so that a renewal shows at once.
+pub(super) fn certificate_expiry(config: &Config) -> Vec<CertificateFile> {
+    let mut files = Vec::new();
     for (prefix, security) in
         [("", Security::of_clients(&config.raw)), ("peer-", Security::of_peers(&config.raw))]
     {
@@ -92,14 +122,14 @@ fn certificates(page: &mut Page, config: &Config) {
                 continue;
             }
             let expiry = pki::files::expiry_times(file).ok().and_then(|times| times.into_iter().reduce(pick));
-            let labels = [("file", file.as_str()), ("flag", &format!("{prefix}{flag}"))];
-            page.labelled(
-                "mainstay_certificate_expiry_timestamp_seconds",
-                &labels,
-                expiry.unwrap_or(0) as f64,
-            );
+            files.push(CertificateFile {
+                flag: format!("{prefix}{flag}"),
+                path: file.clone(),
+                expiry: expiry.unwrap_or(0),
+            });
         }
     }
+    files
 }
 
 fn merged(threads: &[Thread], of: impl Fn(&Thread) -> &Histogram) -> Snapshot {

@@ -3,11 +3,14 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use accounting::Summary;
 use api::Status;
 use bytes::Bytes;
 use etcdserver::apply::reply::Reply;
 use etcdserver::effect::{LeaseQuestion, LeaseTimes, Renewal, ReplyTo};
+use tokio::sync::oneshot;
 use transport::http::plain::PlainAnswer;
+use usage::report::Stage;
 
 use super::Order;
 
@@ -39,6 +42,10 @@ pub(crate) enum Mail {
     TokenKnown(ReplyTo),
     /// Calls that took long. This comes before their answers.
     Slow(Vec<(ReplyTo, CallStats)>),
+    /// Calls that belong to the slowest ones. This comes before their answers too.
+    Slowest(Vec<(ReplyTo, SlowCall)>),
+    /// A usage report, to be returned with this thread's part.
+    Usage(Box<Summary>, oneshot::Sender<Box<Summary>>),
     /// The answer to a request that is not gRPC.
     Plain(ReplyTo, PlainAnswer),
     /// An order of a caller inside this process.
@@ -55,6 +62,14 @@ pub(crate) enum Done {
     Chunk(Bytes),
     /// The end of a stream.
     End(Result<(), Status>),
+}
+
+/// A call for the list of the slowest requests, except for its client.
+pub(crate) struct SlowCall {
+    pub(crate) method: &'static str,
+    pub(crate) key: usage::Key,
+    /// Together they are the whole call.
+    pub(crate) stages: [(Stage, Duration); 2],
 }
 
 /// What is logged about a slow call, except for its client.

@@ -48,6 +48,8 @@ pub(crate) enum MemberInput {
     FastForward(usize),
     /// Hand leadership to a member; 0 leaves the choice to raft.
     TransferLeader(u64),
+    /// Keep the size of these prefixes current in `Usage::tracked`, instead of that of earlier ones.
+    Track(Vec<Vec<u8>>),
     /// Stop. Everything that is applied is written to the database file first, and waiting proposals are
     /// refused.
     Stop,

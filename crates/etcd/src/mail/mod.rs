@@ -5,7 +5,7 @@ mod input;
 mod mailbox;
 mod order;
 
-pub(crate) use answer::{CallStats, Done, Mail};
+pub(crate) use answer::{CallStats, Done, Mail, SlowCall};
 pub(crate) use input::MemberInput;
 pub(crate) use mailbox::{TaskMailbox, ThreadMailbox};
 pub(crate) use order::{CONNECTIONS_MAX, Door, Order, Pipe, Pipes, What};

@@ -2,10 +2,11 @@
 //! them.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
+use accounting::Source;
 use api::Status;
 use api::error::Code;
 use api::methods::Method;
@@ -44,6 +45,7 @@ pub(crate) const CONNECTIONS_MAX: u32 = Door::Services.connection();
 pub(crate) struct Order {
     pub(crate) door: Door,
     pub(crate) common_name: Option<Arc<str>>,
+    pub(crate) source: Arc<Source>,
     pub(crate) pipe: Arc<Pipe>,
     pub(crate) what: What,
 }
@@ -62,6 +64,8 @@ pub(crate) enum What {
 pub(crate) struct Pipe {
     /// The call's number on its connection; 0 before it has one.
     pub(crate) call: AtomicU32,
+    /// The client for whom the call is made, with its user.
+    pub(crate) source: OnceLock<Arc<Source>>,
     pub(crate) ready: Mutex<Ready>,
 }
 

@@ -27,7 +27,9 @@ use crate::member::forward::Forward;
 use crate::member::heartbeats::Heartbeats;
 use crate::member::keepalives::Keepalives;
 use crate::member::peer_calls::PeerCalls;
+use crate::member::recorder::Recorder;
 use crate::member::repair::Repairs;
+use crate::member::usage::Usage;
 
 /// State for readers on all threads, replaced after every batch of applied entries.
 pub(crate) struct State {
@@ -104,6 +106,12 @@ pub(crate) struct Shared {
     is_removed: AtomicBool,
     /// The state of automatic repairs.
     pub(crate) repairs: Arc<Repairs>,
+    pub(crate) usage: Usage,
+    /// `None` without `--limits-file`.
+    pub(crate) limits: Option<limits::Limiter>,
+    /// `None` without `--audit-log-path`.
+    pub(crate) audit: Option<Arc<audit::AuditLog>>,
+    pub(crate) recorder: Recorder,
     /// Whether the process is stopping.
     pub(crate) is_stopping: AtomicBool,
     start: Instant,
@@ -126,6 +134,8 @@ pub(crate) struct Parts {
     pub(crate) member: Arc<ThreadMailbox<MemberInput>>,
     pub(crate) transport: Transport,
     pub(crate) repairs: Arc<Repairs>,
+    pub(crate) limits: Option<limits::Limiter>,
+    pub(crate) audit: Option<Arc<audit::AuditLog>>,
     pub(crate) start: Instant,
 }
 
@@ -166,6 +176,10 @@ impl Shared {
             removed: Notify::new(),
             is_removed: AtomicBool::new(false),
             repairs: parts.repairs,
+            usage: Usage::new(),
+            limits: parts.limits,
+            audit: parts.audit,
+            recorder: Recorder::default(),
             is_stopping: AtomicBool::new(false),
             start: parts.start,
         })
@@ -179,6 +193,11 @@ impl Shared {
     /// The current time in milliseconds, on the clock that connections use.
     pub(crate) fn now_ms(&self) -> u64 {
         self.start.elapsed().as_millis() as u64
+    }
+
+    /// The time since the member started.
+    pub(crate) fn uptime(&self) -> std::time::Duration {
+        self.start.elapsed()
     }
 
     /// The moment that `mono_ns` means on the clock of `etcdserver`.

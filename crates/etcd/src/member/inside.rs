@@ -25,6 +25,8 @@ pub(crate) struct Caller {
     pub(crate) door: Door,
     /// The common name in the certificate of the client for whom the calls are made, if it identifies a user.
     pub(crate) common_name: Option<Arc<str>>,
+    /// That client.
+    pub(crate) source: Arc<accounting::Source>,
 }
 
 impl Caller {
@@ -58,8 +60,14 @@ pub(crate) struct Call {
 
 impl Call {
     fn order(&self, what: What) {
-        let Caller { shared, thread, door, common_name } = &self.caller;
-        let order = Order { door: *door, common_name: common_name.clone(), pipe: self.pipe.clone(), what };
+        let Caller { shared, thread, door, common_name, source } = &self.caller;
+        let order = Order {
+            door: *door,
+            common_name: common_name.clone(),
+            source: source.clone(),
+            pipe: self.pipe.clone(),
+            what,
+        };
         shared.networks[usize::from(*thread)].push(Mail::Inside(order));
     }
 

@@ -43,6 +43,7 @@ struct Outgoing {
     lease_times: Vec<(LeaseQuestion, LeaseTimes)>,
     refused: Vec<(ReplyTo, Status)>,
     slow: Vec<(ReplyTo, CallStats)>,
+    slowest: Vec<(ReplyTo, crate::mail::SlowCall)>,
 }
 
 /// Somebody who waits for the database file to hold everything up to an index.
@@ -66,6 +67,8 @@ pub(crate) struct Lane {
     versions_wanted: bool,
     meter: Meter,
     compaction: measure::Compaction,
+    /// The prefixes of the last `MemberInput::Track`.
+    tracked: Vec<Vec<u8>>,
     stopping: bool,
 }
 
@@ -107,6 +110,7 @@ impl Lane {
             peers: BTreeMap::new(),
             versions_wanted: false,
             compaction: measure::Compaction::default(),
+            tracked: Vec::new(),
             stopping: false,
         }
     }
@@ -180,6 +184,10 @@ impl Lane {
                 self.say(Input::Raft(RaftInput::ConfChange { reply_to, change }));
             }
             MemberInput::TransferLeader(to) => self.say(Input::Raft(RaftInput::TransferLeader { to })),
+            MemberInput::Track(prefixes) => {
+                self.tracked = prefixes;
+                self.track_prefixes();
+            }
             MemberInput::Stop => self.stopping = true,
         }
     }
@@ -273,6 +281,7 @@ impl Lane {
                 mail.push(Mail::Events(events.clone()));
             }
             post(&mut mail, &mut outgoing.slow, Mail::Slow);
+            post(&mut mail, &mut outgoing.slowest, Mail::Slowest);
             post(&mut mail, &mut outgoing.replies, Mail::Replies);
             post(&mut mail, &mut outgoing.read_ready, Mail::ReadReady);
             post(&mut mail, &mut outgoing.renewed, Mail::Renewed);

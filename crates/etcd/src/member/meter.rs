@@ -10,12 +10,14 @@ use std::time::{Duration, Instant};
 use api::error::ErrorCode;
 use etcdserver::apply::policy::field;
 use etcdserver::apply::reply::{HeaderIds, Reply};
+use etcdserver::apply::request::{DeleteRange, Put, Txn};
 use etcdserver::apply::{Applied, alarm};
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use telemetry::logging::{requests, users};
+use usage::report::Stage;
 
-use crate::mail::CallStats;
+use crate::mail::{CallStats, SlowCall};
 use crate::member::handle::Shared;
 
 /// Measures requests from their arrival to their end.
@@ -31,6 +33,8 @@ pub(super) struct Meter {
     slow_call: Duration,
     /// Calls to report, by request id.
     calls: HashMap<u64, CallStats, FixedState>,
+    /// Calls for the list of the slowest ones, by request id.
+    slowest: HashMap<u64, SlowCall, FixedState>,
 }
 
 /// Most appends that are tracked. A sole voter has one or two under way.
@@ -45,6 +49,7 @@ impl Meter {
             slow_apply: shared.config.slow_apply,
             slow_call: shared.slow_call(),
             calls: HashMap::default(),
+            slowest: HashMap::default(),
         }
     }
 
@@ -99,6 +104,9 @@ impl Meter {
         if let Some(whole) = whole.filter(|whole| *whole > self.slow_call) {
             self.note_call(shared, applied, whole);
         }
+        if let Some(whole) = whole.filter(|whole| shared.is_among_slowest(*whole)) {
+            self.note_slowest(applied, took, whole);
+        }
         // Writing the log lines must not count towards the next request.
         if took > self.slow_apply || !success {
             self.lap = Instant::now();
@@ -127,16 +135,8 @@ impl Meter {
     }
 
     fn note_call(&mut self, shared: &Shared, applied: &Applied<'_>, took: Duration) {
-        let (method, told) = match applied.envelope.field {
-            field::PUT => ("/etcdserverpb.KV/Put", true),
-            field::DELETE_RANGE => ("/etcdserverpb.KV/DeleteRange", true),
-            field::TXN => ("/etcdserverpb.KV/Txn", true),
-            field::COMPACTION => ("/etcdserverpb.KV/Compact", false),
-            field::LEASE_GRANT => ("/etcdserverpb.Lease/LeaseGrant", false),
-            field::LEASE_REVOKE => ("/etcdserverpb.Lease/LeaseRevoke", false),
-            field::ALARM => ("/etcdserverpb.Maintenance/Alarm", false),
-            _ => return,
-        };
+        let Some(method) = method_of(applied.envelope.field) else { return };
+        let told = matches!(applied.envelope.field, field::PUT | field::DELETE_RANGE | field::TXN);
         let mut stats = CallStats::untold(method, took);
         if told {
             let ids = shared.published.load().store.ids;
@@ -162,6 +162,25 @@ impl Meter {
         self.calls.insert(applied.envelope.id, stats);
     }
 
+    fn note_slowest(&mut self, applied: &Applied<'_>, took: Duration, whole: Duration) {
+        let (field, body) = (applied.envelope.field, applied.envelope.body);
+        let Some(method) = method_of(field) else { return };
+        let key = match field {
+            field::PUT => Put::parse(body).ok().map(|put| put.key),
+            field::DELETE_RANGE => DeleteRange::parse(body).ok().map(|delete| delete.key),
+            field::TXN => Txn::parse(body).ok().map(|txn| accounting::first_key(&txn)),
+            _ => None,
+        };
+        let key = accounting::abbreviate(key.unwrap_or_default());
+        let stages = [(Stage::Consensus, whole.saturating_sub(took)), (Stage::Apply, took)];
+        self.slowest.insert(applied.envelope.id, SlowCall { method, key, stages });
+    }
+
+    /// Takes the call with this request id, if it belongs to the slowest ones.
+    pub(super) fn take_slowest(&mut self, id: u64) -> Option<SlowCall> {
+        if self.slowest.is_empty() { None } else { self.slowest.remove(&id) }
+    }
+
     /// Takes the statistics of the call with this request id, if it was slow.
     pub(super) fn take_call(&mut self, id: u64) -> Option<CallStats> {
         self.calls.remove(&id)
@@ -171,10 +190,25 @@ impl Meter {
     /// any more (`waiting` counts them), the time of arrival of those that were refused.
     pub(super) fn end(&mut self, waiting: usize) {
         self.calls.clear();
+        self.slowest.clear();
         if waiting == 0 {
             self.proposed = None;
         }
     }
+}
+
+/// The method whose calls are measured here, by the field of their request.
+fn method_of(field: u32) -> Option<&'static str> {
+    Some(match field {
+        field::PUT => "/etcdserverpb.KV/Put",
+        field::DELETE_RANGE => "/etcdserverpb.KV/DeleteRange",
+        field::TXN => "/etcdserverpb.KV/Txn",
+        field::COMPACTION => "/etcdserverpb.KV/Compact",
+        field::LEASE_GRANT => "/etcdserverpb.Lease/LeaseGrant",
+        field::LEASE_REVOKE => "/etcdserverpb.Lease/LeaseRevoke",
+        field::ALARM => "/etcdserverpb.Maintenance/Alarm",
+        _ => return None,
+    })
 }
 
 /// Logs that the database has reached its quota, for which this member raises the alarm.
@@ -246,6 +280,7 @@ mod tests {
             slow_apply: Duration::ZERO,
             slow_call: Duration::ZERO,
             calls: HashMap::default(),
+            slowest: HashMap::default(),
         }
     }
 

@@ -14,7 +14,7 @@
 //! thread), `caller.rs` (who may do what), `inside.rs` (calls that start in this process), `forward.rs` and `peer_calls.rs` (lease requests
 //! that only the leader can answer, on both sides), `change.rs` (membership changes), `versions.rs` and
 //! `corruption.rs` (what a leader compares between members), `room.rs` (disk space of the other members),
-//! `space.rs` (automatic space management).
+//! `space.rs` (automatic space management), `usage.rs` and `recorder.rs` (accounting and its history).
 
 pub(crate) mod ask;
 pub(crate) mod autopilot;
@@ -34,8 +34,10 @@ pub(crate) mod lines;
 pub(crate) mod log;
 pub(crate) mod meter;
 pub(crate) mod peer_calls;
+pub(crate) mod recorder;
 pub(crate) mod repair;
 pub(crate) mod room;
 mod space;
+pub(crate) mod usage;
 pub(crate) mod versions;
 pub(crate) mod waiting;

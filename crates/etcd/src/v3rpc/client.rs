@@ -4,6 +4,7 @@ use std::io::IoSlice;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use accounting::Source;
 use bytes::Buf;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
@@ -11,6 +12,7 @@ use tokio::sync::Notify;
 use transport::net::io::Stream;
 
 use super::unread::Backlog;
+use super::usage::Attribution;
 use super::{Handler, Services, Waiting};
 use crate::mail::{Door, Pipes};
 
@@ -49,6 +51,7 @@ pub(crate) struct Client {
     pub(crate) pipes: Option<Box<Pipes>>,
     /// The name in the client's certificate, if it stands for a user.
     pub(crate) common_name: Option<Arc<str>>,
+    pub(super) attribution: Attribution,
     /// Input that is not used yet.
     carry: Vec<u8>,
     /// The socket did not take all output.
@@ -77,7 +80,9 @@ impl Client {
         first: Vec<u8>,
     ) -> Client {
         let connection = grpc::Connection::new(settings, now_ms);
-        Client { stream: Some(stream), common_name, carry: first, ..Client::of(connection) }
+        let source = Source::new(stream.remote(), &stream.common_name().unwrap_or_default());
+        let attribution = Attribution::new(Arc::new(source));
+        Client { stream: Some(stream), common_name, attribution, carry: first, ..Client::of(connection) }
     }
 
     /// A connection for calls that begin in this process. Their times are kept if they are to be measured.
@@ -96,6 +101,7 @@ impl Client {
             stream: None,
             pipes: None,
             common_name: None,
+            attribution: Attribution::new(Arc::default()),
             carry: Vec::new(),
             wants_write: false,
             has_had_its_turn: false,
@@ -155,7 +161,8 @@ impl Client {
         if services.metrics().measures_calls() {
             self.connection.replies().tally().keep_times();
         }
-        let mut handler = Handler::new(services, &mut self.calls, number, self.common_name.as_ref());
+        let mut handler =
+            Handler::new(services, &mut self.calls, number, self.common_name.as_ref(), &mut self.attribution);
         let before = handler.services.received;
         let received = self.connection.receive(now, input, &mut handler);
         self.received[0] += services.received - before;
@@ -178,6 +185,7 @@ impl Client {
         if number != Door::Services.connection() {
             services.count(self.connection.replies());
         }
+        services.end_audits(number, self.connection.replies());
         services.end_traces(number, self.connection.replies(), self.stream.as_deref());
         let Some(stream) = self.stream.clone() else { return self.hand_on() };
         let mut share = TURN_WRITE_BYTES;
@@ -197,6 +205,7 @@ impl Client {
             match stream.write(&slices[..filled]) {
                 Ok(Some(written)) => {
                     share -= written;
+                    self.attribution.account.sent_bytes.add(written as u64);
                     self.connection.output().advance(written);
                 }
                 Ok(None) => {
@@ -251,7 +260,8 @@ impl Client {
     /// Runs the timers that are due.
     pub(crate) fn on_time(&mut self, number: u32, services: &mut Services) -> State {
         let now = services.now_ms();
-        let mut handler = Handler::new(services, &mut self.calls, number, self.common_name.as_ref());
+        let mut handler =
+            Handler::new(services, &mut self.calls, number, self.common_name.as_ref(), &mut self.attribution);
         match self.connection.on_time(now, &mut handler) {
             Ok(()) => State::Open,
             Err(_) => State::Closed,
@@ -260,9 +270,11 @@ impl Client {
 
     /// Ends the calls of a closed connection, and tells those who work on them.
     pub(crate) fn abandon(&mut self, number: u32, services: &mut Services) {
-        let mut handler = Handler::new(services, &mut self.calls, number, self.common_name.as_ref());
+        let mut handler =
+            Handler::new(services, &mut self.calls, number, self.common_name.as_ref(), &mut self.attribution);
         self.connection.abandon(&mut handler);
         services.count(self.connection.replies());
+        services.end_audits(number, self.connection.replies());
         services.end_traces(number, self.connection.replies(), self.stream.as_deref());
         services.forget_traces(number);
         let watches = self
@@ -281,8 +293,8 @@ mod tests {
     use grpc::Metadata;
 
     use super::*;
+    use crate::v3rpc::sink::tests::Echo;
     use crate::v3rpc::sink_method;
-    use crate::v3rpc::tests::Echo;
 
     /// The histogram of handling times had no calls of the JSON gateway.
     #[test]

@@ -15,6 +15,12 @@ use crate::mail::Mail;
 impl Services {
     /// Handles one piece of mail.
     pub(crate) fn deliver(&mut self, mail: Mail, clients: &mut Clients) {
+        if let Some(limiter) = &self.shared.limits {
+            self.release_reservations(limiter, &mail);
+        }
+        if let Some(audit) = &mut self.audit {
+            audit.observe(&mail, clients);
+        }
         match mail {
             Mail::Replies(replies) => {
                 for (to, result) in replies {
@@ -60,6 +66,17 @@ impl Services {
                         stats::line(&self.shared, &client.remote(), stats);
                     }
                 }
+            }
+            Mail::Slowest(calls) => {
+                for (to, call) in calls {
+                    if let Some(client) = clients.get(&to.connection) {
+                        self.shared.record_slow(client.source_of(to.stream), call);
+                    }
+                }
+            }
+            Mail::Usage(mut summary, sender) => {
+                self.summarize(&mut summary, clients);
+                let _caller_may_have_gone = sender.send(summary);
             }
             Mail::Plain(to, part) => self.deliver_plain(to, part, clients),
             Mail::TokenKnown(to) => self.release(to, clients),
@@ -172,6 +189,7 @@ impl Services {
                 match tried {
                     Ok(()) => self.turn.proposals.push(proposal),
                     Err(status) => {
+                        self.release_reservation(to);
                         client.connection.replies().reply_status(to.stream, status.code, &status.message);
                         self.touch(to.connection, client);
                     }
@@ -195,6 +213,7 @@ impl Services {
         {
             replies.reply_status(to.stream, status.code, &status.message);
         }
+        self.charge_work(client, to.stream);
         self.touch(to.connection, client);
     }
 

@@ -4,23 +4,25 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::client::Client;
+use super::usage::Attribution;
 use super::{Clients, Handler, Services, sink_method};
 use crate::mail::{Door, Order, What};
 
 impl Services {
     /// Carries out an order of a caller in this process.
     pub(super) fn take_order(&mut self, order: Order, clients: &mut Clients) {
-        let Order { door, common_name, pipe, what } = order;
+        let Order { door, common_name, source, pipe, what } = order;
         let (number, now) = (door.connection(), self.now_ms());
         let client = clients.entry(number).or_insert_with(|| {
             let measures_calls = door == Door::Gateway && self.metrics().measures_calls();
             Box::new(Client::inside(self.shared.grpc.clone(), now, measures_calls))
         });
         self.begin_reads();
-        let Client { connection, calls, pipes, .. } = &mut **client;
+        client.attribution = Attribution::new(source);
+        let Client { connection, calls, pipes, attribution, .. } = &mut **client;
         let pipes = pipes.as_mut().expect("a connection without a socket has them");
         let call = pipe.call.load(Ordering::Relaxed);
-        let mut handler = Handler::new(&mut *self, calls, number, common_name.as_ref());
+        let mut handler = Handler::new(&mut *self, calls, number, common_name.as_ref(), attribution);
         // Numbers of calls are used again some day, so this one may belong to another call by now.
         let is_open = pipes.open.get(&call).is_some_and(|known| Arc::ptr_eq(known, &pipe));
         match what {
@@ -28,6 +30,7 @@ impl Services {
                 match connection.open(now, sink_method(method), meta, &message, &mut handler) {
                     Some(call) => {
                         pipe.call.store(call, Ordering::Relaxed);
+                        pipe.source.get_or_init(|| handler.attribution.source.clone());
                         pipes.open.insert(call, pipe);
                     }
                     None => pipe.end(self.refuse_for_unread()),

@@ -35,6 +35,7 @@ const BYTES_PER_WORK: usize = 16;
 impl Handler<'_> {
     pub(super) fn put(&mut self, call: u32, message: &[u8]) -> Result<(), Status> {
         let put = Put::parse(message)?;
+        self.attribution.account.wrote(put.key, message.len());
         let cost = quota::put_cost(&put);
         if self.exceeds_quota(cost) {
             return self.refuse_for_quota(call);
@@ -45,6 +46,7 @@ impl Handler<'_> {
 
     pub(super) fn delete_range(&mut self, call: u32, message: &[u8]) -> Result<(), Status> {
         let delete = DeleteRange::parse(message)?;
+        self.attribution.account.wrote(delete.key, message.len());
         validate::delete_range(&delete)?;
         self.propose(call, field::DELETE_RANGE, to_propose::<DeleteRangeRequest>(message, delete.odd)?)?;
         self.doubt_under_alarm(call)
@@ -85,6 +87,7 @@ impl Handler<'_> {
         if txn.is_read_only() {
             return self.read(replies, call, Method::KvTxn, message, txn.is_serializable());
         }
+        self.attribution.account.wrote(accounting::first_key(&txn), message.len());
         // Its answer is made when it is applied, which cannot wait for others to read theirs.
         if self.services.unread.is_full() && super::unread::reads_lists(&txn) {
             return Err(self.services.refuse_for_unread());
@@ -143,7 +146,9 @@ impl Handler<'_> {
             }
             self.services.reading = self.connection;
             let read = (method, since, &self.who);
-            return self.services.serve_read(&state, read, message, replies, call, self.calls);
+            let served = self.services.serve_read(&state, read, message, replies, call, self.calls);
+            self.attribution.account.work.add(std::mem::take(&mut self.services.work));
+            return served;
         }
         let to = self.reply_to(call);
         self.services.turn.reads.push(to);
@@ -200,6 +205,8 @@ impl Services {
                 let is_crowded = self.answered_bytes > TURN_ANSWER_BYTES && !parsed.is_single_key();
                 let (budget, began) = (self.offload.budget(is_crowded), self.lap);
                 let response = parsed.execute(&state.store, caller, &budget, self.buffer_for(&parsed));
+                self.count_read(state, &parsed);
+                self.work += budget.spent().max(1);
                 let before = self.answered_bytes;
                 let sent = match budget.interruption() {
                     None => self.respond((&parsed, request, since), response, replies, call),
@@ -226,7 +233,9 @@ impl Services {
             }
             Method::KvRangeStream => {
                 let bytes = self.shared.config.max_request_bytes as usize;
-                let mut stream = RangeStream::new(&state.store, caller, &Range::parse(request)?, bytes)?;
+                let range = Range::parse(request)?;
+                self.reads.count(state.store.view.accounts(), range.key);
+                let mut stream = RangeStream::new(&state.store, caller, &range, bytes)?;
                 let queued = replies.queued_bytes();
                 let is_over = feed_range(state, &mut stream, replies, call)?;
                 self.answered_bytes += replies.queued_bytes().saturating_sub(queued);

@@ -137,8 +137,8 @@ impl Services {
 
     /// Begins further keepalives of a stream that has room for their answers.
     pub(super) fn go_on_with_renewals(&mut self, connection: u32, call: u32, client: &mut Client) {
-        let Client { connection: codec, calls, common_name, .. } = client;
-        Handler::new(self, calls, connection, common_name.as_ref()).renew(codec.replies(), call);
+        let Client { connection: codec, calls, common_name, attribution, .. } = client;
+        Handler::new(self, calls, connection, common_name.as_ref(), attribution).renew(codec.replies(), call);
         self.touch(connection, client);
     }
 

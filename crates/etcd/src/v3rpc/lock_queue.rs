@@ -5,7 +5,8 @@
 //! continues as that user, with the user's current permissions. If the wait fails, the server removes the key itself:
 //! the key would otherwise hold the lock for a client that was given an error.
 //!
-//! Every error of such a call reaches the client as Unknown with the plain text of that error, as in etcd.
+//! Every error of such a call reaches the client as Unknown with the plain text of that error, as in etcd. Only
+//! the rejection by a limit keeps its code.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -114,7 +115,13 @@ impl Handler<'_> {
             Credentials::CommonName(name) => (None, Some(name.clone())),
             Credentials::None => (None, None),
         };
-        let caller = Caller { shared, thread, door: Door::Services, common_name };
+        let caller = Caller {
+            shared,
+            thread,
+            door: Door::Services,
+            common_name,
+            source: self.attribution.source.clone(),
+        };
         let parent = self.trace_parent(call);
         let parent = parent.as_ref().map(|parent| ("traceparent", parent.as_bytes()));
         Service { caller, meta: Metadata::of(token.into_iter().chain(parent)) }
@@ -196,7 +203,10 @@ pub(super) struct Service {
 impl Service {
     async fn unary<M: Message + Default>(&self, method: Method, request: &impl Message) -> Result<M, Status> {
         let answer = self.caller.unary(method, self.meta.clone(), request.encode_to_vec().into()).await;
-        let answer = answer.map_err(|status| Status::unknown(status.message))?;
+        let answer = answer.map_err(|status| match limits::is_rejection(status.code, &status.message) {
+            true => status,
+            false => Status::unknown(status.message),
+        })?;
         M::decode(answer).map_err(|error| Status::unknown(error.to_string()))
     }
 

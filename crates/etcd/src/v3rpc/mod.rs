@@ -10,8 +10,10 @@
 //! `quota.rs`, `lease.rs`, `renewals.rs`,
 //! `watch.rs`, `cluster.rs`, `maintenance.rs`, `snapshot.rs`, `downgrade.rs`, `health.rs`; `rights.rs` (callers
 //! and their permissions), `auth.rs`; `inside.rs` (calls of this process), `lock_queue.rs`, `lock.rs`,
-//! `election.rs`; `stats.rs`, `traces.rs` (metrics, log lines and spans).
+//! `election.rs`; `stats.rs`, `traces.rs`, `usage.rs` (metrics, log lines, spans and accounting); `limits.rs`,
+//! `audit.rs`.
 
+mod audit;
 mod auth;
 mod background;
 mod client;
@@ -24,6 +26,7 @@ mod http1;
 mod inside;
 mod kv;
 mod lease;
+mod limits;
 mod lock;
 mod lock_queue;
 mod maintenance;
@@ -39,6 +42,7 @@ mod stop;
 mod thread;
 mod traces;
 mod unread;
+mod usage;
 mod waiting;
 mod watch;
 
@@ -143,6 +147,12 @@ pub(crate) struct Services {
     held: rights::HeldBytes,
     /// Spans of calls; `None` without distributed tracing.
     traces: Option<Box<CallTraces>>,
+    /// Records of open calls; `None` without an audit log.
+    audit: Option<Box<audit::CallAudit>>,
+    registry: accounting::Registry,
+    reads: accounting::ReadCounter,
+    /// The work of reads that has not been charged to their client yet.
+    work: u64,
 }
 
 /// What the codec calls while it parses the input of one connection.
@@ -152,6 +162,7 @@ pub(crate) struct Handler<'a> {
     pub(crate) connection: u32,
     /// The name in the client's certificate, if it stands for a user.
     pub(crate) common_name: Option<&'a Arc<str>>,
+    attribution: &'a mut usage::Attribution,
     /// Who makes the current call.
     pub(crate) who: Credentials,
     /// Whether the current call, if it is a stream of answers, must end when there is no leader.
@@ -174,6 +185,7 @@ impl Services {
             limits,
             held: rights::HeldBytes::default(),
             traces: shared.traces.as_ref().map(|traces| Box::new(CallTraces::new(traces))),
+            audit: shared.audit.clone().map(|log| Box::new(audit::CallAudit::new(log))),
             thread,
             shared,
             turn: Turn::default(),
@@ -190,6 +202,9 @@ impl Services {
             refusals: unread::Refusals::default(),
             batch: Vec::new(),
             drained: Vec::new(),
+            registry: accounting::Registry::default(),
+            reads: accounting::ReadCounter::default(),
+            work: 0,
         }
     }
 
@@ -340,6 +355,19 @@ impl Handler<'_> {
     }
 
     fn unary(
+        &mut self,
+        replies: &mut Replies,
+        call: u32,
+        method: Method,
+        message: &[u8],
+    ) -> Result<(), Status> {
+        match self.services.shared.limits {
+            None => self.dispatch(replies, call, method, message),
+            Some(_) => self.dispatch_within_limits(replies, call, method, message),
+        }
+    }
+
+    fn dispatch(
         &mut self,
         replies: &mut Replies,
         call: u32,

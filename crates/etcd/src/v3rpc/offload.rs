@@ -104,7 +104,7 @@ struct Job {
 }
 
 enum Output {
-    Read { read: Read, response: Response, took: Duration },
+    Read { read: Read, response: Response, took: Duration, work: u64 },
     Encoded(Vec<u8>),
 }
 
@@ -119,7 +119,7 @@ impl Work {
                 let caller = auth::caller(identity.as_deref());
                 let response =
                     Request::parse(read.method, &read.request)?.execute(&state, caller, budget, Vec::new());
-                Ok(Output::Read { read, response, took: began.elapsed() })
+                Ok(Output::Read { read, response, took: began.elapsed(), work: budget.spent() })
             }
             Work::Txn(txn) => {
                 let mut encoded = Vec::new();
@@ -260,7 +260,8 @@ impl Services {
         }
         let replies = client.connection.replies();
         let sent = output.and_then(|output| match output {
-            Output::Read { read, response, took } => {
+            Output::Read { read, response, took, work } => {
+                self.work += work;
                 (self.reading, self.lap) = (to.connection, Instant::now() - took);
                 let request = Request::parse(read.method, &read.request)?;
                 self.respond((&request, &read.request, read.since), response, replies, to.stream)
@@ -273,6 +274,7 @@ impl Services {
         if let Err(status) = sent {
             replies.reply_status(to.stream, status.code, &status.message);
         }
+        self.charge_work(client, to.stream);
         self.touch(to.connection, client);
     }
 }

@@ -22,6 +22,7 @@ use grpc::Replies;
 use pb::alarm_request::AlarmAction;
 
 use super::client::{Calls, Client};
+use super::usage::Attribution;
 use super::{Clients, Handler, Services, Waiting};
 use crate::auth::{self, Credentials};
 use crate::mail::Mail;
@@ -114,8 +115,17 @@ impl<'a> Handler<'a> {
         calls: &'a mut Calls,
         connection: u32,
         common_name: Option<&'a Arc<str>>,
+        attribution: &'a mut Attribution,
     ) -> Handler<'a> {
-        Handler { services, calls, connection, common_name, who: Credentials::None, with_leader: false }
+        Handler {
+            services,
+            calls,
+            connection,
+            common_name,
+            attribution,
+            who: Credentials::None,
+            with_leader: false,
+        }
     }
 
     /// Who makes the current call; `None` for nobody, and while auth is off.
@@ -217,6 +227,8 @@ impl<'a> Handler<'a> {
         };
         if let Some(Waiting::Held(held)) = self.calls.remove(&call) {
             self.who = held.who.clone();
+            self.attribute();
+            self.audit_user(call);
         }
         let matters = self.services.shared.published.load().store.auth.enabled();
         if !matters || !self.is_held(call, method, with_leader, None) {
@@ -229,12 +241,15 @@ impl Services {
     /// Continues a held call.
     pub(super) fn release(&mut self, to: ReplyTo, clients: &mut Clients) {
         let Some(client) = clients.get_mut(&to.connection) else { return };
-        let Client { connection, calls, common_name, .. } = &mut **client;
         let call = to.stream;
+        client.attribution = Attribution::new(client.source_of(call).clone());
+        let Client { connection, calls, common_name, attribution, .. } = &mut **client;
         match calls.remove(&call) {
             Some(Waiting::Held(mut held)) => {
-                let mut handler = Handler::new(self, calls, to.connection, common_name.as_ref());
+                let mut handler = Handler::new(self, calls, to.connection, common_name.as_ref(), attribution);
                 handler.who = held.who.clone();
+                handler.attribute();
+                handler.audit_user(call);
                 handler.with_leader = held.with_leader;
                 let (method, replies) = (held.method, connection.replies());
                 let messages = std::mem::take(&mut held.messages);
@@ -262,8 +277,8 @@ impl Services {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::v3rpc::sink::tests::Echo;
     use crate::v3rpc::sink_method;
-    use crate::v3rpc::tests::Echo;
 
     /// After a malformed message had ended a held watch, each further message made a watcher, for a caller whom nobody
     /// had checked. It stayed for as long as the process.

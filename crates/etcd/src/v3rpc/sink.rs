@@ -53,6 +53,9 @@ impl grpc::Sink for Handler<'_> {
         self.services.call_started(self.connection, method, meta, Some(message.len()));
         self.trace(replies, call, method, meta, Some(message));
         self.who = Credentials::of(meta, self.common_name);
+        self.attribute();
+        self.count_request(method, message.len());
+        self.audit_call(replies, call, method, message);
         self.with_leader = meta.has_leader();
         let answer = self.admit(method.row(), meta, message).and_then(|()| {
             match self.is_held(call, method, meta.has_leader(), Some(message)) {
@@ -73,11 +76,14 @@ impl grpc::Sink for Handler<'_> {
         let method = method_of(method);
         self.services.call_started(self.connection, method, meta, None);
         self.trace(replies, call, method, meta, None);
+        self.who = Credentials::of(meta, self.common_name);
+        self.attribute();
+        self.count_request(method, 0);
+        self.audit_call(replies, call, method, &[]);
         if let Err(status) = self.admit(method.row(), meta, &[]) {
             replies.finish(call, status.code, &status.message);
             return;
         }
-        self.who = Credentials::of(meta, self.common_name);
         if !self.is_held(call, method, meta.has_leader(), None) {
             self.open(call, method, meta.has_leader());
         }
@@ -88,6 +94,7 @@ impl grpc::Sink for Handler<'_> {
             self.services.metrics().message_received(method_of(method), message.len());
         }
         self.services.received += 1;
+        self.count_message(call, method_of(method), message.len());
         self.message(replies, call, method_of(method), message);
     }
 
@@ -129,8 +136,9 @@ impl grpc::Sink for Handler<'_> {
         let unread = Share::new(self.services.unread.clone());
         let is_named = self.common_name.is_some_and(|name| !name.is_empty());
         let port = if is_named { http::Port::NamedClient } else { http::Port::SecureClient };
+        let source = self.attribution.source.clone();
         tokio::task::spawn_local(async move {
-            let arrival = http::Arrival { port, thread, goes_on: None, unread };
+            let arrival = http::Arrival { port, thread, goes_on: None, unread, source };
             let tell = |part| shared.tell_call(to, Mail::Plain(to, part));
             let answer = http::answer_plain(shared.clone(), arrival, request, &permits, &tell);
             let _client_may_go = gone
@@ -149,7 +157,8 @@ impl Handler<'_> {
         let who = self.who.clone();
         match method {
             Method::Watch => {
-                self.calls.insert(call, Waiting::Watch { with_leader, who });
+                let source = self.attribution.source.clone();
+                self.calls.insert(call, Waiting::Watch { with_leader, who, source });
                 self.services.open_watches(self.connection, call);
             }
             Method::LeaseKeepAlive => {
@@ -189,11 +198,13 @@ impl Handler<'_> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
     /// Answers each call and message with itself.
-    pub(super) struct Echo;
+    pub(crate) struct Echo;
 
     impl grpc::Sink for Echo {
         fn method(&mut self, _: &[u8]) -> Option<grpc::Method> {

@@ -12,10 +12,11 @@ use etcdserver::effect::{Asker, ReplyTo};
 use etcdserver::read::Served;
 use telemetry::logging::{Level, requests};
 use telemetry::metrics;
+use usage::report::Stage;
 
 use super::client::Client;
 use super::{Services, method_of};
-use crate::mail::{CallStats, Door, Mail};
+use crate::mail::{CallStats, Door, Mail, SlowCall};
 use crate::member::handle::Shared;
 
 impl Services {
@@ -44,6 +45,9 @@ impl Services {
         metrics.ranges.bump(1);
         metrics::of(&metrics.range_seconds, served.is_ok()).observe_own(took);
         metrics::of(&metrics.range_requests, served.is_ok()).observe_own(whole);
+        if self.shared.is_among_slowest(whole) {
+            self.note_slow_read(call, Method::KvRange, request.key, took, whole);
+        }
         if took <= self.limits.0 && whole <= self.limits.1 {
             return;
         }
@@ -91,6 +95,9 @@ impl Services {
         metrics.ranges.bump(ranges);
         metrics.txns.bump(u64::from(ranges > 1));
         metrics::of(&metrics.txn_requests, served.is_ok()).observe_own(whole);
+        if self.shared.is_among_slowest(whole) {
+            self.note_slow_read(call, Method::KvTxn, accounting::first_key(request), took, whole);
+        }
         if took > self.limits.0 {
             let response = if served.is_ok() { txn_response(answer) } else { String::new() };
             self.slow_read("read-only txn ", requests::txn(request), response, served.as_ref().err(), took);
@@ -135,6 +142,19 @@ impl Services {
             return;
         }
         let took = Duration::from_millis(self.now_ms().saturating_sub(begun_ms));
+        // Waiting is the purpose of a lock and of a campaign.
+        let is_listed =
+            method.row().kind == Kind::Unary && !matches!(method, Method::Lock | Method::ElectionCampaign);
+        if is_listed && self.shared.is_among_slowest(took) {
+            let stage = match method {
+                Method::KvRange => Stage::Wait,
+                _ if is_told(method) => Stage::Consensus,
+                _ => Stage::Other,
+            };
+            let stages = [(Stage::Other, Duration::ZERO), (stage, took)];
+            let call = SlowCall { method: method.path(), key: usage::Key::default(), stages };
+            self.shared.record_slow(client.source_of(to.stream), call);
+        }
         if let Some(stats) = late(method, took, self.limits.1) {
             line(&self.shared, &client.remote(), stats);
         }
@@ -145,6 +165,14 @@ impl Services {
     fn tell(&self, call: u32, stats: CallStats) {
         let to = ReplyTo { asker: Asker::Network(self.thread), connection: self.reading, stream: call };
         self.shared.networks[usize::from(self.thread)].push(Mail::Slow(vec![(to, stats)]));
+    }
+
+    #[cold]
+    fn note_slow_read(&self, call: u32, method: Method, key: &[u8], took: Duration, whole: Duration) {
+        let to = ReplyTo { asker: Asker::Network(self.thread), connection: self.reading, stream: call };
+        let stages = [(Stage::Wait, whole - took), (Stage::Read, took)];
+        let call = SlowCall { method: method.path(), key: accounting::abbreviate(key), stages };
+        self.shared.networks[usize::from(self.thread)].push(Mail::Slowest(vec![(to, call)]));
     }
 
     fn slow_read(

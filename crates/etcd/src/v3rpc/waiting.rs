@@ -56,6 +56,8 @@ pub(crate) enum Waiting {
         with_leader: bool,
         /// Who watches.
         who: Credentials,
+        /// Its client.
+        source: Arc<accounting::Source>,
     },
     /// A call whose token is not known here yet.
     Held(Box<rights::Held>),
@@ -139,7 +141,8 @@ mod tests {
     /// Watches through a member whose disk was full told nothing for as long as that lasted, while the cluster went on.
     #[test]
     fn without_news_watches_end_and_keepalives_go_on() {
-        let watch = |with_leader| Waiting::Watch { with_leader, who: Credentials::None };
+        let watch =
+            |with_leader| Waiting::Watch { with_leader, who: Credentials::None, source: Arc::default() };
         assert!(watch(true).needs_news() && !watch(false).needs_news());
         let renewals = Box::default();
         assert!(!Waiting::KeepAlive { renewals, with_leader: true, who: Credentials::None }.needs_news());

@@ -110,6 +110,14 @@ impl WatchService {
         }
     }
 
+    /// Visits the watchers of each stream, given its connection and call.
+    pub(super) fn each_stream(&self, mut visit: impl FnMut(u32, u32, &[mvcc::watch::WatcherStatus<'_>])) {
+        for (stream, watchers) in self.hub.streams() {
+            let (connection, call) = place_of(stream);
+            visit(connection, call, &watchers);
+        }
+    }
+
     /// A stream has room again.
     pub(super) fn drained(&mut self, connection: u32, call: u32) {
         self.hub.stream_drained(stream_of(connection, call));
@@ -157,7 +165,7 @@ impl Handler<'_> {
     /// Checks the permission to watch; the error is the reason that the client gets. A negative start
     /// revision is not checked here, because the hub refuses it with an error of its own. A permission that
     /// is revoked later does not end a watcher, as in etcd.
-    fn check_watch(&self, call: u32, state: &State, create: &pb::WatchCreateRequest) -> Result<(), String> {
+    fn check_watch(&self, call: u32, state: &State, create: &pb::WatchCreateRequest) -> Result<(), Status> {
         let who = match self.calls.get(&call) {
             Some(Waiting::Watch { who, .. }) if state.store.auth.enabled() && create.start_revision >= 0 => {
                 who
@@ -165,17 +173,16 @@ impl Handler<'_> {
             _ => return Ok(()),
         };
         let key = if create.key.is_empty() { &[0][..] } else { &create.key };
-        let check = || {
-            let identity = self.identity_of(who)?;
-            let caller = auth::caller(identity.as_deref());
-            Ok(state.store.auth.check_keys(caller, Access::Read, key, &create.range_end)?)
-        };
-        check().map_err(|error: Status| error.to_string())
+        let identity = self.identity_of(who)?;
+        let caller = auth::caller(identity.as_deref());
+        Ok(state.store.auth.check_keys(caller, Access::Read, key, &create.range_end)?)
     }
 
     fn create_watch(&mut self, replies: &mut Replies, call: u32, create: pb::WatchCreateRequest) {
         let state = self.state();
-        let allowed = self.check_watch(call, &state, &create);
+        let allowed =
+            self.check_watch(call, &state, &create).and_then(|()| self.check_rate(limits::Request::Other));
+        let record = self.watcher_record(&create);
         let traced = self.services.traces.is_some().then(|| create.clone());
         let filters = create.filters;
         let has = |filter: FilterType| filters.contains(&(filter as i32));
@@ -191,13 +198,16 @@ impl Handler<'_> {
             progress_notify: create.progress_notify,
             fragment: create.fragment,
         };
-        let created = allowed.and_then(|()| {
+        let created = allowed.clone().map_err(|status| status.to_string()).and_then(|()| {
             self.services
                 .watch
                 .hub
                 .create(spec, &state.store.view)
                 .map_err(|error| error.message().to_string())
         });
+        if let Some(record) = record {
+            self.audit_watcher(record, &allowed, created.is_ok());
+        }
         if let (Some(create), Ok(id)) = (&traced, &created) {
             self.trace_watcher(call, *id, create);
         }
@@ -515,8 +525,8 @@ mod tests {
     use grpc::Taken;
 
     use super::*;
+    use crate::v3rpc::sink::tests::Echo;
     use crate::v3rpc::sink_method;
-    use crate::v3rpc::tests::Echo;
 
     /// Each of many watchers on one stream had its own copy of a large value, all at once.
     #[test]

@@ -7,6 +7,7 @@ mod bar;
 mod check;
 mod compaction;
 mod completion;
+mod console;
 mod defrag;
 mod del;
 mod doctor;
@@ -23,6 +24,7 @@ mod options;
 mod put;
 mod role;
 mod snapshot;
+mod top;
 mod txn;
 mod user;
 mod version;
@@ -60,6 +62,7 @@ static ROOT: Command = Command {
         &watch::COMMAND,
         &alarm::COMMAND,
         &backup::COMMAND,
+        &console::COMMAND,
         &defrag::COMMAND,
         &doctor::COMMAND,
         &downgrade::COMMAND,
@@ -67,6 +70,7 @@ static ROOT: Command = Command {
         &member::COMMAND,
         &move_leader::COMMAND,
         &snapshot::COMMAND,
+        &top::COMMAND,
         &elect::COMMAND,
         &lock::COMMAND,
         &auth::COMMAND,

@@ -61,7 +61,7 @@ fn fill_txn(encoded: &[u8], ranges: &mut Ranges, budget: &Budget, out: &mut Vec<
         let tag = (field.number << 3) as u8;
         match field.value {
             Value::Bytes(op) if field.number == RESPONSES => {
-                nest(out, tag | 2, |out| fill_op(op, ranges, budget, out))?
+                nest(out, tag | 2, |out| fill_op(op, ranges, budget, out))?;
             }
             Value::Bytes(header) => put_bytes(out, tag | 2, header),
             Value::Varint(succeeded) => put_number(out, tag, succeeded),

@@ -413,6 +413,11 @@ impl Member {
         &self.applier
     }
 
+    /// See [`mvcc::Store::track`]. It must be repeated when the store has been replaced.
+    pub fn track_prefixes(&mut self, prefixes: &[Vec<u8>]) -> mvcc::accounting::Census {
+        self.applier.store_mut().track(prefixes)
+    }
+
     /// Sizes of the database file as of the last commit.
     pub fn sizes(&self) -> bolt::Sizes {
         self.file.sizes

@@ -184,7 +184,7 @@ impl Node {
         self.hear(&message);
         match message.msg_type {
             eraftpb::MessageType::MsgHeartbeat | eraftpb::MessageType::MsgHeartbeatResponse => {
-                self.take_heartbeat(message)
+                self.take_heartbeat(message);
             }
             eraftpb::MessageType::MsgAppend => self.take_append(message),
             _ => self.raft_step(message),

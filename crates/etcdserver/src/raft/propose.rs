@@ -224,7 +224,7 @@ impl Node {
             match proposal.reply_to {
                 Some(reply_to) if data.len() > self.proposals.max_request_bytes => too_large.push(reply_to),
                 Some(reply_to) if !self.proposals.accepts(Flow::of(reply_to, data.len()), data.len()) => {
-                    too_many.push(reply_to)
+                    too_many.push(reply_to);
                 }
                 Some(reply_to) => {
                     self.proposals.waiting.insert(id, reply_to, now_ns, data.len());

@@ -75,14 +75,14 @@ fn dead_part(slab: &Slab, slot: u32, at: i64) -> Option<Dead> {
 
 /// Reports the records of a given-up chain from `record` on, newest first. If `left` is used up first,
 /// returns the record to continue with. Ends where an earlier compaction has cut the chain.
-fn report(slab: &Slab, record: u32, left: &mut usize, dead: &mut dyn FnMut(Revision, bool)) -> u32 {
+fn report(slab: &Slab, record: u32, left: &mut usize, dead: &mut dyn FnMut(u32)) -> u32 {
     let mut record = record;
     while record != NONE {
         if *left == 0 {
             return record;
         }
         *left -= 1;
-        dead(slab.revision(record), slab.is_tombstone(record));
+        dead(record);
         record = if slab.is_cut(record) { NONE } else { slab.previous(record) };
     }
     NONE
@@ -127,7 +127,7 @@ impl KeyIndex {
         let (block, next_leaf) = self.tree.leaf(&from);
         let block = std::sync::Arc::clone(block);
         cursor.next_key = next_leaf.map(<[u8]>::to_vec);
-        let mut removed = Vec::new();
+        let (mut removed, mut key) = (Vec::new(), Vec::new());
         for index in block.lower_bound(&from)..block.len() {
             let slot = block.slots()[index];
             let resumed = std::mem::replace(&mut cursor.next_record, NONE);
@@ -136,10 +136,18 @@ impl KeyIndex {
                 continue;
             };
             let first = if resumed == NONE { part.first } else { resumed };
-            let rest = report(&self.records.slab, first, left, dead);
+            key.clear();
+            key.extend_from_slice(block.prefix());
+            key.extend_from_slice(block.suffix(index));
+            let (slab, mut bytes) = (&self.records.slab, 0);
+            let rest = report(slab, first, left, &mut |record| {
+                bytes += key.len() as u64 + u64::from(slab.value_len(record));
+                dead(slab.revision(record), slab.is_tombstone(record));
+            });
+            self.ledger.release(&key, bytes);
             if rest != NONE {
                 cursor.next_record = rest;
-                cursor.next_key = Some(block.key(index));
+                cursor.next_key = Some(key);
                 break;
             }
             match part.keeper {

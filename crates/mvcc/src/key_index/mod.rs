@@ -12,8 +12,8 @@
 //!   a view keeps answering for all revisions from the compact revision of its making on;
 //! - the tree of a view counts the live keys as of the view's newest revision.
 //!
-//! Limits: four billion keys and four billion records; a record takes 32 bytes, and a key with one record about
-//! 75 in all.
+//! Limits: four billion keys and four billion records; a record takes 36 bytes, and a key with one record about
+//! 80 in all.
 
 mod block;
 mod compact;
@@ -37,6 +37,7 @@ pub use restore::{RestoreError, Restorer};
 use slab::{NEWEST, NONE, Record, Slab};
 use tree::Tree;
 
+use crate::accounting::{Accounts, Census, Change, Ledger, LiveSize};
 use crate::{Budget, Revision};
 
 /// What the index knows of a key that exists at some revision.
@@ -66,6 +67,7 @@ pub struct KeyIndex {
     tree: Tree,
     records: Allocator,
     last: Revision,
+    ledger: Ledger,
 }
 
 /// A snapshot of the index; cheap to make and to clone. Reading takes no lock.
@@ -78,6 +80,7 @@ pub struct IndexView {
     tree: Tree,
     slab: Arc<Slab>,
     last: Revision,
+    accounts: Arc<Accounts>,
     _token: Token,
 }
 
@@ -209,7 +212,12 @@ impl<'a> Reading<'a> {
 impl KeyIndex {
     /// An index without keys.
     pub fn new() -> KeyIndex {
-        KeyIndex { tree: Tree::new(), records: Allocator::new(), last: Revision::default() }
+        KeyIndex {
+            tree: Tree::new(),
+            records: Allocator::new(),
+            last: Revision::default(),
+            ledger: Ledger::new(),
+        }
     }
 
     /// A snapshot of what has been written so far. One that is taken during a transaction has the changes
@@ -219,6 +227,7 @@ impl KeyIndex {
             tree: self.tree.clone(),
             slab: Arc::clone(&self.records.slab),
             last: self.last,
+            accounts: Arc::clone(self.ledger.accounts()),
             _token: self.records.token(),
         }
     }
@@ -232,12 +241,24 @@ impl KeyIndex {
         self.last = revision;
     }
 
-    /// Records a put. Revisions must ascend over all calls.
-    pub fn put(&mut self, key: &[u8], revision: Revision) -> PutInfo {
+    /// Replaces the tracked prefixes.
+    pub(crate) fn track(&mut self, prefixes: &[Vec<u8>]) -> Census {
+        self.ledger.track(prefixes, self.reader())
+    }
+
+    /// Records a put of a value of `value_len` bytes. Revisions must ascend over all calls.
+    pub fn put(&mut self, key: &[u8], revision: Revision, value_len: u32) -> PutInfo {
         self.advance(revision);
-        let mut record =
-            Record { revision, created: revision.main, version: 1, tombstone: false, previous: NONE };
+        let mut record = Record {
+            revision,
+            created: revision.main,
+            version: 1,
+            tombstone: false,
+            previous: NONE,
+            value_len,
+        };
         let Some(slot) = self.tree.find(key) else {
+            self.ledger.record(key, Change { before: None, after: Some(value_len) });
             let id = self.records.new_record(&record);
             let slot = self.records.new_slot(id);
             let slab = &self.records.slab;
@@ -245,17 +266,16 @@ impl KeyIndex {
             return PutInfo { created: record.created, version: 1, previous: None };
         };
         record.previous = self.records.slab.head(slot);
-        let old = self.records.slab.record(record.previous);
-        if old.tombstone {
-            self.tree.set_live(key, true);
-        } else {
-            record.created = old.created;
-            record.version = old.version + 1;
+        let old = self.records.slab.state(record.previous);
+        match old {
+            Some(old) => (record.created, record.version) = (old.created, old.version + 1),
+            None => self.tree.set_live(key, true),
         }
+        let before = old.map(|_| self.records.slab.value_len(record.previous));
+        self.ledger.record(key, Change { before, after: Some(value_len) });
         let id = self.records.new_record(&record);
         self.records.slab.publish(slot, id);
-        let previous = (!old.tombstone).then_some(old.revision);
-        PutInfo { created: record.created, version: record.version, previous }
+        PutInfo { created: record.created, version: record.version, previous: old.map(|old| old.modified) }
     }
 
     /// Records a deletion; false, and nothing recorded, when the key does not exist.
@@ -266,8 +286,8 @@ impl KeyIndex {
             return false;
         }
         self.advance(revision);
-        let record = Record { revision, created: 0, version: 0, tombstone: true, previous };
-        let id = self.records.new_record(&record);
+        self.ledger.record(key, Change { before: Some(self.records.slab.value_len(previous)), after: None });
+        let id = self.records.new_record(&Record::tombstone(revision, previous));
         self.records.slab.publish(slot, id);
         self.tree.set_live(key, false);
         true
@@ -282,7 +302,7 @@ impl KeyIndex {
         deleted: &mut dyn FnMut(&[u8], Revision),
     ) {
         assert!(first > self.last, "revision {first} is not after {}", self.last);
-        let KeyIndex { tree, records, last } = self;
+        let KeyIndex { tree, records, last, ledger } = self;
         let (mut revision, mut scratch) = (first, Vec::new());
         tree.visit(key, end, &mut |block, range| {
             for index in range {
@@ -291,17 +311,13 @@ impl KeyIndex {
                 if records.slab.is_tombstone(previous) {
                     continue;
                 }
-                let id = records.new_record(&Record {
-                    revision,
-                    created: 0,
-                    version: 0,
-                    tombstone: true,
-                    previous,
-                });
+                let id = records.new_record(&Record::tombstone(revision, previous));
                 records.slab.publish(slot, id);
                 scratch.clear();
                 scratch.extend_from_slice(block.prefix());
                 scratch.extend_from_slice(block.suffix(index));
+                ledger
+                    .record(&scratch, Change { before: Some(records.slab.value_len(previous)), after: None });
                 deleted(&scratch, records.slab.revision(previous));
                 *last = revision;
                 revision.sub += 1;
@@ -381,6 +397,33 @@ impl Default for KeyIndex {
 impl IndexView {
     pub(crate) fn reading(&self) -> Reading<'_> {
         Reading { tree: &self.tree, slab: &self.slab, last: self.last, budget: None }
+    }
+
+    pub(crate) fn accounts(&self) -> &Arc<Accounts> {
+        &self.accounts
+    }
+
+    /// The length of the key's value at the view's newest revision.
+    pub(crate) fn value_len(&self, key: &[u8]) -> Option<u32> {
+        self.slab.visible_len(self.tree.find(key)?, self.last)
+    }
+
+    /// Adds up the keys under a prefix at the view's newest revision.
+    pub(crate) fn live_size(&self, prefix: &[u8]) -> LiveSize {
+        let mut size = LiveSize::default();
+        let last_below_max = prefix.iter().rposition(|byte| *byte < u8::MAX);
+        let end = last_below_max.map(|at| [&prefix[..at], &[prefix[at] + 1]].concat());
+        self.tree.visit(prefix, end.as_deref(), &mut |block, range| {
+            for index in range {
+                if let Some(value_len) = self.slab.visible_len(block.slots()[index], self.last) {
+                    size.keys += 1;
+                    size.bytes +=
+                        (block.prefix().len() + block.suffix(index).len()) as u64 + u64::from(value_len);
+                }
+            }
+            true
+        });
+        size
     }
 
     /// The newest transaction this view has. A transaction that changed nothing in the index does not count.

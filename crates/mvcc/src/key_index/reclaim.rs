@@ -217,6 +217,7 @@ mod tests {
     /// Two records of one slot: the older, and the one that stays.
     fn two_records(records: &mut Allocator) -> (u32, u32) {
         let record = |main, previous| Record {
+            value_len: 0,
             revision: Revision::new(main, 0),
             created: main,
             version: 1,
@@ -270,6 +271,7 @@ mod tests {
         for main in 0..100 {
             let revision = Revision::new(main, 0);
             newest = records.new_record(&Record {
+                value_len: 0,
                 revision,
                 created: 0,
                 version: 1,

@@ -18,6 +18,7 @@ use super::slab::{MAX_VERSION, NONE};
 use super::tree::Builder;
 use super::{KeyIndex, RestoreError as Error};
 use crate::Revision;
+use crate::accounting::{Change, Ledger};
 
 /// Records in one run: sorting stays within the processor's cache.
 const RUN_RECORDS: usize = 1 << 16;
@@ -153,14 +154,15 @@ impl Restorer {
         Restorer::default()
     }
 
-    /// Adds the next record: a put with the create revision and version stored in it, or a tombstone.
+    /// Adds the next record: a put with the create revision and version stored in it and the length of its
+    /// value, or a tombstone, which has no length.
     pub fn push(
         &mut self,
         key: &[u8],
         revision: Revision,
         created: i64,
         version: i64,
-        tombstone: bool,
+        value_len: Option<u32>,
     ) -> Result<(), RestoreError> {
         if let Some(after) = self.last.filter(|last| *last >= revision) {
             return Err(Error::OutOfOrder { revision, after });
@@ -170,7 +172,8 @@ impl Restorer {
             return Err(Error::OutOfRange(revision));
         }
         self.last = Some(revision);
-        self.gathered.push(key, Entry { main: revision.main, created, version, sub, tombstone });
+        let (tombstone, value_len) = (value_len.is_none(), value_len.unwrap_or(0));
+        self.gathered.push(key, Entry { main: revision.main, created, version, sub, tombstone, value_len });
         if self.gathered.is_full() {
             self.close_run();
         }
@@ -189,7 +192,7 @@ impl Restorer {
         }
         drop(self.gathered);
         drop(self.packer);
-        let mut records = Allocator::new();
+        let (mut records, mut ledger) = (Allocator::new(), Ledger::new());
         let mut builder = Builder::default();
         let mut merge = Merge::new(&self.runs);
         let mut key = Vec::new();
@@ -197,16 +200,19 @@ impl Restorer {
             key.clear();
             key.extend_from_slice(lowest);
             let mut newest = NONE;
-            let mut live = false;
+            let mut before = None;
             while merge.key() == Some(&key[..]) {
                 merge.take(&mut |entry| {
                     newest = records.new_record(&entry.after(newest));
-                    live = !entry.tombstone;
+                    let after = (!entry.tombstone).then_some(entry.value_len);
+                    ledger.record(&key, Change { before, after });
+                    before = after;
                 });
             }
             let slot = records.new_slot(newest);
-            builder.push(&key, slot, live);
+            builder.push(&key, slot, before.is_some());
         }
-        KeyIndex { tree: builder.finish(), records, last: self.last.unwrap_or_default() }
+        ledger.forget_writes();
+        KeyIndex { tree: builder.finish(), records, last: self.last.unwrap_or_default(), ledger }
     }
 }

@@ -19,6 +19,7 @@ pub(super) struct Entry {
     pub(super) version: i64,
     pub(super) sub: u32,
     pub(super) tombstone: bool,
+    pub(super) value_len: u32,
 }
 
 /// The record is a tombstone.
@@ -37,6 +38,7 @@ impl Entry {
             version: self.version,
             tombstone: self.tombstone,
             previous,
+            value_len: self.value_len,
         }
     }
 
@@ -54,6 +56,7 @@ impl Entry {
         if self.sub > 0 {
             put_varint(out, u64::from(self.sub));
         }
+        put_varint(out, u64::from(self.value_len));
     }
 
     fn unpack(base: i64, bytes: &mut &[u8]) -> Entry {
@@ -65,7 +68,8 @@ impl Entry {
             (main.wrapping_sub(unpack_number(bytes) as i64), unpack_number(bytes) as i64)
         };
         let sub = if first & SUB == 0 { 0 } else { unpack_number(bytes) as u32 };
-        Entry { main, created, version, sub, tombstone: first & TOMBSTONE != 0 }
+        let value_len = unpack_number(bytes) as u32;
+        Entry { main, created, version, sub, tombstone: first & TOMBSTONE != 0, value_len }
     }
 }
 
@@ -249,7 +253,8 @@ mod tests {
 
     #[test]
     fn a_record_is_unpacked_as_it_was_packed() {
-        let plain = Entry { main: 1_000_007, created: 1_000_007, version: 1, sub: 0, tombstone: false };
+        let plain =
+            Entry { main: 1_000_007, created: 1_000_007, version: 1, sub: 0, tombstone: false, value_len: 9 };
         let entries = [
             plain,
             Entry { sub: u32::MAX, ..plain },

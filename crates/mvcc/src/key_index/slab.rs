@@ -93,17 +93,27 @@ pub(super) struct Record {
     pub(super) version: i64,
     pub(super) tombstone: bool,
     pub(super) previous: u32,
+    /// 0 for a tombstone.
+    pub(super) value_len: u32,
+}
+
+impl Record {
+    pub(super) fn tombstone(revision: Revision, previous: u32) -> Record {
+        Record { revision, created: 0, version: 0, tombstone: true, previous, value_len: 0 }
+    }
 }
 
 /// What readers and the writer share; see the head of this file.
 pub(super) struct Slab {
     records: Chunks<Cell, 12>,
+    /// Apart from the cells, because reads do not need them.
+    value_lens: Chunks<AtomicU32, 12>,
     heads: Chunks<AtomicU32, 14>,
 }
 
 impl Slab {
     pub(super) fn new() -> Slab {
-        Slab { records: Chunks::new(), heads: Chunks::new() }
+        Slab { records: Chunks::new(), value_lens: Chunks::new(), heads: Chunks::new() }
     }
 
     /// The newest record of a slot.
@@ -133,16 +143,19 @@ impl Slab {
         self.records.get(record).link.load(Ordering::Relaxed) as u32
     }
 
-    pub(super) fn record(&self, record: u32) -> Record {
+    pub(super) fn value_len(&self, record: u32) -> u32 {
+        self.value_lens.get(record).load(Ordering::Relaxed)
+    }
+
+    /// The key as of this record; `None` for a tombstone.
+    pub(super) fn state(&self, record: u32) -> Option<KeyState> {
         let cell = self.records.get(record);
         let version = cell.version.load(Ordering::Relaxed);
-        Record {
-            revision: self.revision(record),
+        (version & TOMBSTONE == 0).then(|| KeyState {
+            modified: self.revision(record),
             created: cell.created.load(Ordering::Relaxed) as i64,
             version: (version >> FLAG_BITS) as i64,
-            tombstone: version & TOMBSTONE != 0,
-            previous: self.previous(record),
-        }
+        })
     }
 
     /// The newest record of the chain from `head` on that is not after `at`.
@@ -161,11 +174,13 @@ impl Slab {
     /// What a reader at revision `at` sees of the chain from `head` on.
     pub(super) fn visible(&self, head: u32, at: Revision) -> Option<KeyState> {
         let record = self.newest(head, at);
-        if record == NONE || self.is_tombstone(record) {
-            return None;
-        }
-        let Record { revision, created, version, .. } = self.record(record);
-        Some(KeyState { modified: revision, created, version })
+        if record == NONE { None } else { self.state(record) }
+    }
+
+    /// The length of the value that a reader at revision `at` sees in `slot`.
+    pub(super) fn visible_len(&self, slot: u32, at: Revision) -> Option<u32> {
+        let record = self.newest(self.head(slot), at);
+        (record != NONE && !self.is_tombstone(record)).then(|| self.value_len(record))
     }
 
     /// Whether a reader at revision `at` sees the key of `slot`.
@@ -178,6 +193,7 @@ impl Slab {
 
     pub(super) fn reserve_record(&self, record: u32) {
         self.records.reserve(record);
+        self.value_lens.reserve(record);
     }
 
     pub(super) fn reserve_slot(&self, slot: u32) {
@@ -194,6 +210,7 @@ impl Slab {
         let flags = if record.tombstone { TOMBSTONE } else { 0 };
         cell.version.store((record.version as u64) << FLAG_BITS | flags, Ordering::Relaxed);
         cell.link.store(u64::from(sub) << 32 | u64::from(record.previous), Ordering::Relaxed);
+        self.value_lens.get(id).store(record.value_len, Ordering::Relaxed);
     }
 
     /// Makes a filled record the newest of its slot.
@@ -225,6 +242,6 @@ impl Slab {
 
     #[cfg(test)]
     pub(super) fn footprint(&self) -> usize {
-        self.records.footprint() + self.heads.footprint()
+        self.records.footprint() + self.value_lens.footprint() + self.heads.footprint()
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of the store: against a simple model, against files written by Go, and against bugs that etcd has
 //! had.
 
+mod accounting;
 mod budget;
 mod checkpoint;
 mod concurrent;

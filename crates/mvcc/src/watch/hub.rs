@@ -23,7 +23,7 @@ use bytes::Bytes;
 use super::catch_up::Behind;
 use super::group::{Place, Synced};
 use super::slots::Slots;
-use super::{CreateError, HubCounts, HubOutput, Kind, Map, Options, WHOLE_STREAM, WatchSpec};
+use super::{CreateError, HubCounts, HubOutput, Kind, Map, Options, WHOLE_STREAM, WatchSpec, WatcherStatus};
 use crate::{EventBatch, RangeEnd, Result, View};
 use planted::Fault;
 
@@ -132,6 +132,20 @@ impl Hub {
             watchers: self.watchers.len() - self.dead,
             slow: self.behind.len() + self.stalled,
         }
+    }
+
+    /// Every stream, with its watchers that have not ended.
+    pub fn streams(&self) -> impl Iterator<Item = (u64, Vec<WatcherStatus<'_>>)> {
+        let status = |number: &u32| {
+            let Watcher { key, end, state, .. } = self.watchers.get(*number);
+            let lag = match *state {
+                State::Synced(_) | State::Future { .. } => 0,
+                State::Behind { position, .. } | State::Stalled { position } => self.revision + 1 - position,
+                State::Dead => return None,
+            };
+            Some(WatcherStatus { key, end, lag: lag.max(0).cast_unsigned() })
+        };
+        self.streams.iter().map(move |(id, stream)| (*id, stream.ids.values().filter_map(status).collect()))
     }
 
     /// Creates a watcher and returns its id. Nothing is put out for it before this returns, so that the

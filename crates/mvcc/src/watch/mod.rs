@@ -29,6 +29,17 @@ pub use hub::Hub;
 
 use crate::RangeEnd;
 
+/// A watcher, for reports.
+#[derive(Clone, Copy, Debug)]
+pub struct WatcherStatus<'a> {
+    /// The start of its range.
+    pub key: &'a [u8],
+    /// The end of its range.
+    pub end: &'a RangeEnd,
+    /// How many revisions the hub has that were not yet looked at for it.
+    pub lag: u64,
+}
+
 /// A map whose keys clients have a say in. It must not be a hash map: they could choose keys that collide.
 type Map<K, V> = std::collections::BTreeMap<K, V>;
 

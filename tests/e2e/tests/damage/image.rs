@@ -71,7 +71,7 @@ impl Image {
     /// Creates a data directory with sparse files.
     pub(crate) fn write(&self, data_dir: &Path) {
         let member = data_dir.join("member");
-        let derived = self.has_checksums().then_some("mainstay");
+        let derived = self.0.keys().any(|name| name.starts_with("mainstay/")).then_some("mainstay");
         for dir in ["snap", "wal"].into_iter().chain(derived) {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(member.join(dir)).unwrap();
         }

@@ -7,7 +7,7 @@ use parity::semantics::request::{
     Op, PutOptions, RangeOptions, grant, prefix, put, range, then, time_to_live,
 };
 use parity::semantics::streams::At;
-use parity::semantics::{Difference, Group, Outcome, Target, same};
+use parity::semantics::{Difference, Group, Outcome, Side, Target, same};
 
 /// What a busy machine may add.
 const SLACK: Duration = Duration::from_secs(5);
@@ -101,7 +101,7 @@ async fn restarted(t: &Target) -> Outcome {
     same("leases", found.kvs.iter().map(|kv| kv.lease).collect::<Vec<_>>(), [26]).at("LE-027")
 }
 
-/// Leases expire in rounds of at most 500, one every half second.
+/// Upstream expires leases in rounds of at most 500, one every half second. We have no such limit.
 async fn many_leases_expire_together(t: &Target) -> Outcome {
     let begun = Instant::now();
     // All of them must get their keys before the first one expires, on a busy machine too.
@@ -128,7 +128,9 @@ async fn many_leases_expire_together(t: &Target) -> Outcome {
         let (left, since) = (count().await?, first.elapsed());
         // The number of rounds that can have begun by now. A round takes a moment itself.
         let rounds = 1 + since.as_millis() as usize / 450;
-        holds(&format!("at most {rounds} rounds of 500"), MANY - left <= rounds * 500, (left, since))?;
+        if t.side() == Side::Go {
+            holds(&format!("at most {rounds} rounds of 500"), MANY - left <= rounds * 500, (left, since))?;
+        }
         holds(
             "all gone about 2 s after the first",
             since < Duration::from_millis(2000) + SLACK + apart,

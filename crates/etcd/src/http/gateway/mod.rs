@@ -46,8 +46,13 @@ const LARGE_BYTES: usize = 256 << 10;
 
 /// Answers a request below one of the gateway's prefixes.
 pub(super) async fn answer(shared: &Arc<Shared>, arrival: &Arrival, request: Request) -> Response {
-    let caller =
-        Caller { shared: shared.clone(), thread: arrival.thread, door: Door::Gateway, common_name: None };
+    let caller = Caller {
+        shared: shared.clone(),
+        thread: arrival.thread,
+        door: Door::Gateway,
+        common_name: None,
+        source: arrival.source.clone(),
+    };
     if socket::is_wanted(&request) {
         return socket::answer(caller, arrival, request);
     }

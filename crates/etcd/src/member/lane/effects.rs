@@ -71,6 +71,7 @@ impl Lane {
                 let store = self.member.applier().store();
                 self.compaction.restart(store);
                 self.shared.compaction_finished.store(store.compact_revision(), Ordering::Release);
+                self.track_prefixes();
                 self.publish_and_send();
                 self.shared.tell_networks(|| Mail::Replaced);
             }
@@ -150,6 +151,7 @@ impl Lane {
             if let Some(stats) = meter.take_call(id) {
                 outgoing.slow.push((to, stats));
             }
+            outgoing.slowest.extend(meter.take_slowest(id).map(|call| (to, call)));
             outgoing.replies.push((to, result));
         }
         meter.end(waiting);

@@ -1,5 +1,6 @@
 //! Metrics and log lines of the member thread about its own work.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use mvcc::{CompactionProgress, Store};
@@ -74,6 +75,18 @@ impl Lane {
                     ("compact-revision", hash.compact_revision.into()),
                 ],
             );
+        }
+    }
+
+    /// Makes the store track the wanted prefixes. Their first count can take long, so another thread does it.
+    pub(super) fn track_prefixes(&mut self) {
+        let census = self.member.track_prefixes(&self.tracked);
+        self.shared.usage.tracked.store(Arc::new(census.prefixes().to_vec()));
+        if !self.tracked.is_empty()
+            && let Err(error) = std::thread::Builder::new().name("census".into()).spawn(|| census.run())
+        {
+            let fields = [("error", error.to_string().into())];
+            self.shared.logger.warn("failed to count the keys of limited prefixes", &fields);
         }
     }
 

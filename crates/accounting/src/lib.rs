@@ -1,0 +1,41 @@
+//! Accounting by client, and the slowest requests. The store accounts for prefixes itself, in [`mvcc::accounting`].
+//!
+//! Must not know: sockets, threads, clocks, credentials, how a request is served.
+//!
+//! Reading order: `clients.rs` and `written.rs` (what each network thread counts), `reads.rs`, `slow.rs`, `summary.rs`
+//! (joins the threads' figures to a report).
+
+mod clients;
+mod reads;
+mod slow;
+mod summary;
+mod written;
+
+use etcdserver::apply::request::{Op, Txn};
+
+pub use clients::{Account, Counter, Registry, Source};
+pub use reads::ReadCounter;
+pub use slow::{SLOW_MIN, SlowLog, Threshold};
+pub use summary::{Summary, prefixes};
+
+/// The most bytes of a key that a report has.
+const KEY_LEN_MAX: usize = 256;
+
+/// The beginning of a key, for a report.
+pub fn abbreviate(key: &[u8]) -> usage::Key {
+    key[..key.len().min(KEY_LEN_MAX)].into()
+}
+
+/// The key of a transaction's first write, or else of its first range.
+pub fn first_key<'a>(txn: &Txn<'a>) -> &'a [u8] {
+    fn find<'a>(txn: &Txn<'a>, wants_write: bool) -> Option<&'a [u8]> {
+        txn.success.iter().chain(&txn.failure).find_map(|op| match op {
+            Op::Put(put) => Some(put.key),
+            Op::DeleteRange(delete) => Some(delete.key),
+            Op::Range(range) => (!wants_write).then_some(range.key),
+            Op::Txn(nested) => find(nested, wants_write),
+            Op::Empty => None,
+        })
+    }
+    find(txn, true).or_else(|| find(txn, false)).unwrap_or_default()
+}

@@ -1,0 +1,51 @@
+//! `/mainstay/usage`: who and what uses this member.
+
+use api::error::{Code, ErrorCode};
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::Response;
+use usage::report::Certificate;
+
+use super::{Arrival, field, json, set, text, unless_get};
+use crate::auth::Credentials;
+use crate::member::caller::check_root;
+use crate::member::handle::Shared;
+
+/// Serves the report and the history, which name keys and clients.
+pub(super) async fn serve(shared: &Shared, arrival: &Arrival, request: Request) -> Response {
+    if let Some(rejection) = unless_get(&request) {
+        return rejection;
+    }
+    let (request, _body) = request.into_parts();
+    let caller = match field(&request.headers, "authorization") {
+        "" => {
+            let name = Some(arrival.source.id.certificate.clone()).filter(|name| !name.is_empty());
+            shared.auth.name_that_counts(name).map_or(Credentials::None, Credentials::CommonName)
+        }
+        token => Credentials::of_token(token.as_bytes()),
+    };
+    if let Err(status) = check_root(shared, &caller).await {
+        let is_denied =
+            status.code == Code::PermissionDenied.number() || status == ErrorCode::UserNotFound.into();
+        let code = if is_denied { StatusCode::FORBIDDEN } else { StatusCode::UNAUTHORIZED };
+        super::audit::record(shared, arrival, &caller, request.uri.path(), code);
+        return text(code, format!("{}\n", status.message));
+    }
+    let mut response = match request.uri.path() {
+        usage::history::PATH => super::history::history(shared, request.uri.query().unwrap_or_default()),
+        _ => report(shared).await,
+    };
+    super::audit::record(shared, arrival, &caller, request.uri.path(), response.status());
+    set(&mut response, "cache-control", "no-store");
+    response
+}
+
+async fn report(shared: &Shared) -> Response {
+    let Some(mut report) = shared.usage_report().await else {
+        return text(StatusCode::SERVICE_UNAVAILABLE, "the member is busy or stopping\n");
+    };
+    let certificates = super::scrape::certificate_expiry(&shared.config).into_iter();
+    report.certificates =
+        certificates.map(|file| Certificate { flag: file.flag, not_after_unix: file.expiry }).collect();
+    json(serde_json::to_string(&report).expect("a report has no maps") + "\n")
+}

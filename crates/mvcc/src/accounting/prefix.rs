@@ -1,0 +1,94 @@
+//! The prefix under which a key is accounted.
+
+/// Slashes beyond this length do not end a prefix.
+const LEN_MAX: usize = 128;
+
+/// The first two directories of a key, or three if the second is only a group of others, as in
+/// `/registry/apps.example.com/widgets/`. For Kubernetes this is the resource.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Prefix {
+    bytes: Box<[u8]>,
+    /// Whether further slashes make no difference.
+    is_complete: bool,
+}
+
+impl Prefix {
+    /// The prefix of a key. It is empty if the key has no directory.
+    pub fn of(key: &[u8]) -> Prefix {
+        let Split { len, is_complete, .. } = split(key);
+        Prefix { bytes: key[..len].into(), is_complete }
+    }
+
+    /// Empty, or ending with a slash.
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// Whether this is the prefix of `key`. It is faster than [`Prefix::of`].
+    #[inline]
+    pub fn is_of(&self, key: &[u8]) -> bool {
+        key.starts_with(&self.bytes) && (self.is_complete || next_directory(key, self.bytes.len()).is_none())
+    }
+}
+
+/// The lengths of a key's first directory and of its prefix.
+pub(super) struct Split {
+    pub(super) top_len: usize,
+    pub(super) len: usize,
+    is_complete: bool,
+}
+
+pub(super) fn split(key: &[u8]) -> Split {
+    let top_len = next_directory(key, 0).unwrap_or(0);
+    let Some(second) = next_directory(key, top_len) else {
+        return Split { top_len, len: top_len, is_complete: false };
+    };
+    let name = &key[top_len..second - 1];
+    if !(name.contains(&b'.') || matches!(name, b"services" | b"registry")) {
+        return Split { top_len, len: second, is_complete: true };
+    }
+    let third = next_directory(key, second);
+    Split { top_len, len: third.unwrap_or(second), is_complete: third.is_some() }
+}
+
+/// The end of the directory that starts at `from`. A leading slash ends none.
+#[inline]
+fn next_directory(key: &[u8], from: usize) -> Option<usize> {
+    let from = from.max(1);
+    let rest = key.get(from..key.len().min(LEN_MAX))?;
+    // Most calls find nothing, and `contains` compares a word at a time.
+    rest.contains(&b'/').then(|| from + 1 + rest.iter().take_while(|byte| **byte != b'/').count())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn prefixes_of_kubernetes_are_resources() {
+        for (key, prefix) in [
+            ("/registry/pods/default/web", "/registry/pods/"),
+            ("/registry/services/specs/default/web", "/registry/services/specs/"),
+            ("/registry/cert-manager.io/orders/default/a", "/registry/cert-manager.io/orders/"),
+            ("/tenant/registry/pods/default/web", "/tenant/registry/pods/"),
+            ("/registry/health", "/registry/"),
+            ("app/users/7/name", "app/users/"),
+            ("compact_rev_key", ""),
+            ("/key", ""),
+            ("", ""),
+        ] {
+            assert_eq!(Prefix::of(key.as_bytes()).as_bytes(), prefix.as_bytes(), "{key}");
+        }
+        assert_eq!(Prefix::of(format!("/a/{}/b", "x".repeat(LEN_MAX)).as_bytes()).as_bytes(), b"/a/");
+    }
+
+    proptest! {
+        #[test]
+        fn is_of_agrees_with_of(one in "[a./]{0,7}", other in "[a./]{0,7}") {
+            let prefix = Prefix::of(one.as_bytes());
+            prop_assert_eq!(prefix.is_of(other.as_bytes()), prefix == Prefix::of(other.as_bytes()));
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! The reports of the usage API, which members serve and tools read.
+//!
+//! Must not know: sockets, threads, clocks, how a request is served.
+//!
+//! Reading order: `report.rs` and `history.rs` (the JSON that members serve), `key.rs` (keys as text).
+
+pub mod history;
+mod key;
+pub mod report;
+
+pub use key::Key;
