@@ -75,7 +75,7 @@ fn sizes_agree_with_inspect_after_compactions_restarts_and_snapshots() {
     let follower = (leader + 1) % 3;
     let mut load = |cluster: &Cluster| {
         runtime().block_on(async {
-            random_load(&Link::new(&cluster.member(leader).client_url()), &mut random).await
+            random_load(&Link::new(&cluster.member(leader).client_url()), &mut random).await;
         });
     };
     for misses_load in [false, true, false] {

@@ -40,6 +40,8 @@ const OUTER: &[&str] = &[
     "etcdutl",
     "backup",
     "doctor",
+    "top",
+    "console",
     "etcdctl",
 ];
 

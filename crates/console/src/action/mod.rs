@@ -14,6 +14,7 @@ use crate::cluster::{Member, MemberId};
 use crate::error::Error;
 use crate::store::secret::is_secret;
 
+#[allow(clippy::large_enum_variant, reason = "a request has one action, which is never stored")]
 pub(crate) enum Action {
     Write(Write),
     Compact { revision: i64 },

@@ -19,7 +19,13 @@ const GATEWAY: [&str; 2] = ["/v3/", "/v3beta/"];
 pub(super) async fn answer(shared: &Arc<Shared>, arrival: &Arrival, request: Request) -> Response {
     let host = hostname(field(request.headers(), "host"));
     let audit_denial = || {
-        super::audit::record(shared, arrival, &Credentials::None, request.uri().path(), StatusCode::FORBIDDEN)
+        super::audit::record(
+            shared,
+            arrival,
+            &Credentials::None,
+            request.uri().path(),
+            StatusCode::FORBIDDEN,
+        );
     };
     if arrival.port == Port::Client && !is_welcome(&shared.config.host_whitelist, host) {
         let words = "rejecting HTTP request to prevent DNS rebinding attacks";

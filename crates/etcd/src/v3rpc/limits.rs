@@ -52,7 +52,7 @@ impl Handler<'_> {
             Method::KvPut => self.admit_write(call, Request::Put(&Put::parse(message)?))?,
             Method::KvTxn => self.admit_write(call, Request::Txn(&Txn::parse(message)?))?,
             Method::KvRange | Method::KvRangeStream => {
-                self.check_rate(Request::Range(&Range::parse(message)?))?
+                self.check_rate(Request::Range(&Range::parse(message)?))?;
             }
             Method::ElectionProclaim => {
                 let request: ProclaimRequest = api::wire::decode(Bytes::copy_from_slice(message))?;
