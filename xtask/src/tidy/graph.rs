@@ -32,6 +32,7 @@ const RUNTIMES: &[&str] = &[
 const OUTER: &[&str] = &[
     "client",
     "telemetry",
+    "audit",
     "transport",
     "rafthttp",
     "proxy",
