@@ -57,7 +57,7 @@ fn sections(recording: &str) -> Vec<(Vec<String>, String)> {
 
 /// Commands of our own, which no help text of Go's lists.
 const OWN: [(&str, &[&str]); 2] =
-    [("etcdctl", &["backup", "doctor"]), ("etcdutl", &["check", "inspect", "repair"])];
+    [("etcdctl", &["backup", "console", "doctor", "top"]), ("etcdutl", &["check", "inspect", "repair"])];
 
 /// What a program says, without its own commands.
 fn said(program: &std::path::Path, words: &[&str]) -> Vec<String> {
