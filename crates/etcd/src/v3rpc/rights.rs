@@ -242,7 +242,9 @@ impl Services {
     pub(super) fn release(&mut self, to: ReplyTo, clients: &mut Clients) {
         let Some(client) = clients.get_mut(&to.connection) else { return };
         let call = to.stream;
-        client.attribution = Attribution::new(client.source_of(call).clone());
+        if client.pipes.is_some() {
+            client.attribution = Attribution::new(client.source_of(call).clone());
+        }
         let Client { connection, calls, common_name, attribution, .. } = &mut **client;
         match calls.remove(&call) {
             Some(Waiting::Held(mut held)) => {
