@@ -185,6 +185,7 @@ impl<'a> Object<'a> {
             Value::List(list) => put_list(self.name(name), list, |out, item| put_bytes(out, item)),
             Value::Number(number) => self.name(name).push_str(&number.to_string()),
             Value::Id(id) => self.text(name, &format!("{id:x}")),
+            Value::Lease(id) => self.text(name, &format!("{id:016x}")),
             Value::Bool(on) => self.name(name).push_str(if *on { "true" } else { "false" }),
             Value::Word(word) => self.text(name, word),
         }
@@ -229,7 +230,7 @@ mod tests {
         record.time = UNIX_EPOCH + Duration::from_micros(86_400_000_042);
         record.applied(&Reply::Put { revision: 7, prev: Some("secret".into()) });
         record.ended(Outcome::of_status(1, ""), 9);
-        let expected = r#"{"time":"1970-01-02T00:00:00.000042Z","user":"al\\nice","address":"::1","method":"/etcdserverpb.KV/Put","outcome":"ok","revision":7,"key":"<a>\\\"\\xff","lease":"ff"}"#;
+        let expected = r#"{"time":"1970-01-02T00:00:00.000042Z","user":"al\\nice","address":"::1","method":"/etcdserverpb.KV/Put","outcome":"ok","revision":7,"key":"<a>\\\"\\xff","lease":"00000000000000ff"}"#;
         assert_eq!(line(&record), format!("{expected}\n"));
     }
 

@@ -24,8 +24,10 @@ pub(crate) enum Value {
     Bytes(Box<[u8]>),
     List(Vec<Box<[u8]>>),
     Number(i64),
-    /// The id of a lease or a member. It is written in hex, as etcdctl prints it.
+    /// The id of a member. It is written in hex, as etcdctl prints it.
     Id(u64),
+    /// The id of a lease, which etcdctl pads with zeros.
+    Lease(u64),
     Bool(bool),
     Word(&'static str),
 }
@@ -61,6 +63,7 @@ enum Kind {
     Bytes,
     Number,
     Id,
+    Lease,
     Bool,
     Urls,
     Enum(&'static [&'static str]),
@@ -81,7 +84,7 @@ const PERMISSION: &[Spec] = &[
     Spec(2, "key", Kind::Bytes),
     Spec(3, "range_end", Kind::Bytes),
 ];
-const LEADER_KEY: &[Spec] = &[NAME, Spec(2, "key", Kind::Bytes), Spec(4, "lease", Kind::Id)];
+const LEADER_KEY: &[Spec] = &[NAME, Spec(2, "key", Kind::Bytes), Spec(4, "lease", Kind::Lease)];
 const ALARM: &[Spec] = &[
     Spec(1, "action", Kind::Enum(&["get", "activate", "deactivate"])),
     Spec(2, "member", Kind::Id),
@@ -94,12 +97,12 @@ fn describe(method: Method) -> (Class, &'static [Spec]) {
     use Method as M;
     match method {
         M::KvRange | M::KvRangeStream => (Read, &[KEY, RANGE_END, Spec(4, "at_revision", Kind::Number)]),
-        M::KvPut => (Change, &[KEY, Spec(3, "lease", Kind::Id)]),
+        M::KvPut => (Change, &[KEY, Spec(3, "lease", Kind::Lease)]),
         M::KvDeleteRange => (Change, &[KEY, RANGE_END]),
         M::KvCompact => (Change, &[Spec(1, "at_revision", Kind::Number)]),
-        M::LeaseGrant => (Change, &[Spec(1, "ttl", Kind::Number), Spec(2, "lease", Kind::Id)]),
-        M::LeaseRevoke => (Change, &[Spec(1, "lease", Kind::Id)]),
-        M::LeaseTimeToLive => (Read, &[Spec(1, "lease", Kind::Id)]),
+        M::LeaseGrant => (Change, &[Spec(1, "ttl", Kind::Number), Spec(2, "lease", Kind::Lease)]),
+        M::LeaseRevoke => (Change, &[Spec(1, "lease", Kind::Lease)]),
+        M::LeaseTimeToLive => (Read, &[Spec(1, "lease", Kind::Lease)]),
         M::MemberAdd => (Change, &[Spec(1, "peer_urls", Kind::Urls), Spec(2, "learner", Kind::Bool)]),
         M::MemberUpdate => (Change, &[MEMBER, Spec(2, "peer_urls", Kind::Urls)]),
         M::MemberRemove | M::MemberPromote | M::MaintenanceMoveLeader => (Change, &[MEMBER]),
@@ -125,7 +128,7 @@ fn describe(method: Method) -> (Class, &'static [Spec]) {
         M::AuthRoleGet => (Read, &[ROLE]),
         M::AuthStatus | M::AuthUserList | M::AuthRoleList => (Read, &[]),
         M::LeaseLeases | M::MemberList | M::MaintenanceStatus => (Read, &[]),
-        M::Lock | M::ElectionCampaign => (Change, &[NAME, Spec(2, "lease", Kind::Id)]),
+        M::Lock | M::ElectionCampaign => (Change, &[NAME, Spec(2, "lease", Kind::Lease)]),
         M::Unlock => (Change, &[KEY]),
         M::ElectionProclaim | M::ElectionResign => (Change, &[Spec(1, "", Kind::Message(LEADER_KEY))]),
         M::ElectionLeader | M::ElectionObserve => (Read, &[NAME]),
@@ -180,7 +183,7 @@ impl Subject {
             Reply::DeleteRange { deleted, .. } => self.set("deleted", Value::Number(*deleted)),
             Reply::Txn { succeeded, .. } => self.set("succeeded", Value::Bool(*succeeded)),
             Reply::DeferredTxn(txn) => self.set("succeeded", Value::Bool(txn.succeeded)),
-            Reply::LeaseGrant { id, .. } => self.set("lease", Value::Id(id.cast_unsigned())),
+            Reply::LeaseGrant { id, .. } => self.set("lease", Value::Lease(id.cast_unsigned())),
             Reply::Members { added: Some(member), .. } => self.set("member", Value::Id(member.id)),
             _ => {}
         }
@@ -191,7 +194,7 @@ impl Subject {
         let field = |(_, value): &(&str, Value)| match value {
             Value::Bytes(bytes) => bytes.len(),
             Value::List(list) => list.iter().map(|item| size_of_val(item) + item.len()).sum(),
-            Value::Number(_) | Value::Id(_) | Value::Bool(_) | Value::Word(_) => 0,
+            Value::Number(_) | Value::Id(_) | Value::Lease(_) | Value::Bool(_) | Value::Word(_) => 0,
         };
         let operation = |op: &Operation| size_of::<Operation>() + op.key.len() + op.range_end.len();
         self.fields.iter().map(field).chain(self.operations.iter().map(operation)).sum()
@@ -222,6 +225,7 @@ impl Subject {
                 (Kind::Bytes, wire::Value::Bytes(bytes)) => self.set(name, Value::Bytes(bytes.into())),
                 (Kind::Number, wire::Value::Varint(n)) => self.set(name, Value::Number(n.cast_signed())),
                 (Kind::Id, wire::Value::Varint(id)) => self.set(name, Value::Id(id)),
+                (Kind::Lease, wire::Value::Varint(id)) => self.set(name, Value::Lease(id)),
                 (Kind::Bool, wire::Value::Varint(n)) => self.set(name, Value::Bool(n != 0)),
                 // Protobuf readers take the low 32 bits of an enum.
                 (Kind::Enum(words), wire::Value::Varint(n)) => {
@@ -299,7 +303,7 @@ mod tests {
                     assert!(values.eq(words.iter().map(|word| word.to_lowercase())), "{name}");
                 }
                 (Kind::Bytes | Kind::Urls, schema::Kind::Bytes | schema::Kind::String)
-                | (Kind::Number | Kind::Id, schema::Kind::Int64 | schema::Kind::Uint64)
+                | (Kind::Number | Kind::Id | Kind::Lease, schema::Kind::Int64 | schema::Kind::Uint64)
                 | (Kind::Bool, schema::Kind::Bool) => {}
                 _ => panic!("{}.{name} has another type", message.name),
             }

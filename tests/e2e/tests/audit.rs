@@ -81,7 +81,7 @@ fn writes_and_administration_are_recorded_without_secrets() {
         let change =
             pb::AuthUserChangePasswordRequest { name: "root".into(), password, ..Default::default() };
         root.call(change).await.unwrap();
-        (token, format!("{lease:x}"))
+        (token, format!("{lease:016x}"))
     });
     member.stop();
     let text = fs::read_to_string(&log).unwrap();
@@ -97,7 +97,7 @@ fn writes_and_administration_are_recorded_without_secrets() {
         json!({"method": "/etcdserverpb.KV/Txn"}),
         json!({"user": "root", "ops": ops, "succeeded": true, "revision": 4}),
         json!({"user": "alice", "key": "a/", "range_end": "a0", "deleted": 1, "revision": 5}),
-        json!({"key": "a/2", "lease": "bad", "outcome": "failed", "code": "NotFound", "revision": null}),
+        json!({"key": "a/2", "lease": "0000000000000bad", "outcome": "failed", "code": "NotFound", "revision": null}),
         json!({"method": "/etcdserverpb.Lease/LeaseGrant", "lease": lease, "ttl": 60}),
         json!({"method": "/v3electionpb.Election/Campaign", "user": "alice", "name": "a/e", "revision": 6}),
         json!({"method": "/etcdserverpb.KV/Compact", "at_revision": 3, "outcome": "ok"}),

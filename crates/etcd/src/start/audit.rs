@@ -15,6 +15,9 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) fn open(config: &Config, logger: &Logger) -> Result<Option<Arc<AuditLog>>, OpenError> {
     let path = config.raw.text("audit-log-path");
     if path.is_empty() {
+        if config.raw.is_on("audit-log-reads") {
+            logger.warn("--audit-log-reads has no effect without --audit-log-path", &[]);
+        }
         return Ok(None);
     }
     let settings = Settings {
