@@ -5,6 +5,7 @@ use doctor::Severity;
 
 use super::Cluster;
 use super::checkup::Diagnosis;
+use super::probe::Unavailable;
 use crate::ui::Tone;
 use crate::ui::units::plural;
 
@@ -38,7 +39,11 @@ pub(crate) fn assess(cluster: &Cluster, diagnosis: Option<&Diagnosis>) -> Health
     let led = cluster
         .leader()
         .map_or("it has a leader".to_owned(), |id| format!("{} is the leader", cluster.name_of(id)));
-    let is_down = |member: &&super::Member| !member.status.as_ref().is_ok_and(|status| status.has_leader);
+    let is_down = |member: &&super::Member| match &member.status {
+        Ok(status) => !status.has_leader,
+        // Without the member list, an unknown address says nothing about the member.
+        Err(reason) => cluster.has_member_list || *reason != Unavailable::AddressUnknown,
+    };
     let down: Vec<&str> = cluster.members.iter().filter(is_down).map(|member| member.name.as_str()).collect();
     if !down.is_empty() {
         let verb = if down.len() == 1 { "is" } else { "are" };
@@ -56,6 +61,10 @@ pub(crate) fn assess(cluster: &Cluster, diagnosis: Option<&Diagnosis>) -> Health
             plural(problems as u64, "problem")
         );
         return health(Tone::Warning, "Needs attention", &sentence);
+    }
+    if !cluster.has_member_list {
+        let sentence = format!("The cluster has quorum and {led}, but its member list cannot be read.");
+        return health(Tone::Warning, "Partly known", &sentence);
     }
     let members = match cluster.members.len() {
         1 => "its member responds".to_owned(),

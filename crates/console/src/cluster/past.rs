@@ -93,8 +93,30 @@ pub(crate) async fn load(app: &Rc<App>, period: Period) -> Past {
     }
     events.retain(|(_, event)| event.unix_ms >= now.saturating_sub(period.seconds * 1000));
     events.sort_by_key(|(_, event)| event.unix_ms);
-    events.reverse();
+    let events = merge(events);
     Past { period, end_unix_seconds: now / 1000, is_loading: responses.is_none(), tracks, events }
+}
+
+/// Joins the records that several members have of one event, and puts the newest first.
+fn merge(oldest_first: Vec<(String, Event)>) -> Vec<(String, Event)> {
+    const SAME_EVENT_MS: u64 = 2000;
+    const LOOKBACK: usize = 32;
+    let mut merged: Vec<(Vec<String>, Event)> = Vec::new();
+    for (source, event) in oldest_first {
+        let same = merged.iter_mut().rev().take(LOOKBACK).find(|(sources, other)| {
+            other.text == event.text
+                && event.unix_ms - other.unix_ms <= SAME_EVENT_MS
+                && !sources.contains(&source)
+        });
+        match same {
+            Some((sources, _)) => {
+                sources.push(source);
+                sources.sort();
+            }
+            None => merged.push((vec![source], event)),
+        }
+    }
+    merged.into_iter().rev().map(|(sources, event)| (sources.join(", "), event)).collect()
 }
 
 /// Longer periods change more slowly and have larger responses, so they are fetched less often.

@@ -27,7 +27,7 @@ pub(crate) enum Entry {
 #[derive(Default)]
 pub(crate) struct Listing {
     pub(crate) entries: Vec<Entry>,
-    /// The keys from the start of this page to the end of the prefix.
+    /// The keys from the start of this page to the end of the prefix. For a level, only its first page has this.
     pub(crate) remaining: u64,
     /// Where the next page starts.
     pub(crate) next: Option<Vec<u8>>,
@@ -51,7 +51,11 @@ pub(crate) async fn level(store: &Store, prefix: &[u8], from: &[u8]) -> Result<L
     let started = Instant::now();
     let (start, end) = prefix_range(prefix);
     let mut cursor = from.max(&start).to_vec();
-    let (mut listing, mut window, mut is_costly) = (Listing::default(), None::<Vec<u8>>, false);
+    // A page may continue one that ran out of time, so it starts with the names that resemble its first.
+    let stem = &from[..from.len().saturating_sub(2)];
+    let mut window = Some(prefix_end(stem))
+        .filter(|end| end.starts_with(prefix) && end.len() > prefix.len() && *end > cursor);
+    let (mut listing, mut is_costly) = (Listing::default(), false);
     loop {
         let sent = Instant::now();
         let response = keys(store, &cursor, window.as_ref().unwrap_or(&end)).await?;

@@ -14,13 +14,15 @@ const ROWS_MAX: usize = 200;
 pub(crate) enum Column {
     /// Sorted in ascending order at first.
     Text(&'static str),
+    /// Like `Text`, in a narrow column.
+    Word(&'static str),
     /// Sorted in descending order at first.
     Number(&'static str),
 }
 
 impl Column {
     fn title(self) -> &'static str {
-        let (Column::Text(title) | Column::Number(title)) = self;
+        let (Column::Text(title) | Column::Word(title) | Column::Number(title)) = self;
         title
     }
 
@@ -105,7 +107,8 @@ pub(crate) fn sortable<const N: usize>(
     html! {
         div.scroll { table.sortable {
             thead { tr { @for (at, column) in columns.iter().enumerate() {
-                th.number[column.is_number()] aria-sort=[(at == sorted).then_some(order)] { a href=(link(at)) { (column.title()) } }
+                th.number[column.is_number()].word[matches!(column, Column::Word(_))]
+                    aria-sort=[(at == sorted).then_some(order)] { a href=(link(at)) { (column.title()) } }
             } } }
             tbody { @for row in rows.iter().take(ROWS_MAX) {
                 tr { @for (cell, column) in row.iter().zip(columns) { td.number[column.is_number()] { (cell.markup) } } }

@@ -53,12 +53,15 @@ pub(crate) fn name(bytes: &[u8]) -> Markup {
     html! { bdi.name { (runs(shown, &[])) @if shown.len() < bytes.len() { span.muted { "… (" (units::bytes(bytes.len() as u64)) ")" } } } }
 }
 
-/// The escaped form in at most `width` characters, for places that take no markup. The end is kept.
+/// The escaped form in at most `width` characters, for places that take no markup. The end is kept, from a slash on if possible.
 pub(crate) fn label(bytes: &[u8], width: usize) -> String {
     let text = Key::from(&bytes[bytes.len().saturating_sub(4 * width)..]).to_string();
     match text.chars().count().saturating_sub(width) {
         0 => text,
-        excess => std::iter::once('…').chain(text.chars().skip(excess + 1)).collect(),
+        excess => {
+            let end: String = text.chars().skip(excess + 1).collect();
+            format!("…{}", &end[end.trim_end_matches('/').find('/').unwrap_or(0)..])
+        }
     }
 }
 
@@ -101,6 +104,6 @@ mod tests {
     #[test]
     fn cuts_do_not_split_characters() {
         assert_eq!([0, 1, 2, 3, 4, 9].map(|at| boundary("a€".as_bytes(), at)), [0, 1, 1, 1, 4, 4]);
-        assert_eq!(label(b"/registry/pods/", 6), "…pods/");
+        assert_eq!([6, 10].map(|width| label(b"/registry/pods/", width)), ["…pods/", "…/pods/"]);
     }
 }

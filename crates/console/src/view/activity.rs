@@ -9,7 +9,7 @@ use crate::cluster::Cluster;
 use crate::cluster::accounting::{self, ClientUsage};
 use crate::params::Link;
 use crate::ui::layout::Page;
-use crate::ui::table::Column::{Number, Text};
+use crate::ui::table::Column::{Number, Text, Word};
 use crate::ui::table::{self, Cell};
 use crate::ui::{Tone, badge, card, empty, fact, text, units};
 
@@ -41,7 +41,7 @@ pub(crate) fn clients(visit: &Visit<'_>) -> Page {
         Text("Writes most to"),
         Number("Requests/s"),
         Number("Writes/s"),
-        Number("Keys read/s"),
+        Number("Work/s"),
         Number("Received"),
         Number("Sent"),
         Number("Watchers"),
@@ -80,7 +80,7 @@ pub(crate) fn clients(visit: &Visit<'_>) -> Page {
         } else {
             table::sortable(visit, columns, "Received", rows)
         };
-        card(&title, "Bytes and granted leases are totals since each member started", body)
+        card(&title, "Work is about the number of keys examined. Bytes and leases are totals", body)
     })
 }
 
@@ -104,7 +104,7 @@ pub(crate) fn watchers(visit: &Visit<'_>) -> Page {
     if let Some(explanation) = no_accounting(&cluster) {
         return Page::live("Watchers", html! { (explanation) (watcher_counts(&cluster)) });
     }
-    let columns = [Text("Key or range"), Text("Client"), Text("Connection"), Text("Member"), Number("Lag")];
+    let columns = [Text("Key or range"), Text("Client"), Text("Connection"), Word("Member"), Number("Lag")];
     page(visit, "Watchers", |cluster| {
         let (mut rows, mut total) = (Vec::new(), 0);
         for one in accounting::reports(cluster) {
@@ -144,11 +144,11 @@ fn watcher_counts(cluster: &Cluster) -> Markup {
 
 pub(crate) fn slow_requests(visit: &Visit<'_>) -> Page {
     let columns = [
-        Text("Method"),
+        Word("Method"),
         Text("Key"),
         Text("Client"),
-        Text("Member"),
-        Text("Slowest stage"),
+        Word("Member"),
+        Word("Slowest stage"),
         Number("Duration"),
         Number("Time"),
     ];
@@ -158,7 +158,7 @@ pub(crate) fn slow_requests(visit: &Visit<'_>) -> Page {
             rows.extend(one.latest.slow_requests.iter().map(|slow| {
                 let part = units::percent(units::share(slow.stage_us, slow.duration_us));
                 [
-                    Cell::text(slow.method.rsplit('.').next().unwrap_or_default()),
+                    Cell::text(slow.method.rsplit('/').next().unwrap_or_default()),
                     Cell::text(slow.key.to_string())
                         .shown_as(html! { span title=(slow.key.to_string()) { (text::name(&slow.key.0)) } }),
                     client_cell(&slow.client, "clients"),

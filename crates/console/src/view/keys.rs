@@ -90,10 +90,11 @@ fn table(visit: &Visit<'_>, prefix: &[u8], mode: Mode, listing: &Listing) -> Mar
                 Mode::Search if next.is_some() => span { (remaining) " left to search" },
                 Mode::Search => span { "The search is complete." },
                 _ if is_first => span { (remaining) },
-                _ => span data-total-differs { (remaining) " from here on" },
+                Mode::Tree => span data-total-differs {},
+                Mode::List => span data-total-differs { (remaining) " from here on" },
             }
             div.row {
-                @if !is_first { a.button.small href=(visit.here().without("from")) data-first { "First page" } }
+                @if !is_first { a.button.small href=(visit.here().without("from")) { "First page" } }
                 @if let Some(next) = next { a.button.small rel="next" href=(next) { "Next page" } }
             }
         }

@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use crate::cluster::probe::Status;
+use crate::cluster::probe::{Status, Unavailable};
 use crate::cluster::{Cluster, Member};
 use crate::ui::units::{self, share};
 use crate::ui::{Tone, badge, card, meter, text};
@@ -43,6 +43,7 @@ pub(super) fn render(cluster: &Cluster) -> Markup {
 
 pub(super) fn role(cluster: &Cluster, member: &Member) -> Markup {
     match &member.status {
+        Err(Unavailable::AddressUnknown) => badge(Tone::Neutral, "Unknown"),
         Err(_) => badge(Tone::Bad, "Unreachable"),
         Ok(status) if !status.has_leader => badge(Tone::Warning, "No leader"),
         Ok(_) if cluster.leader() == Some(member.id) => badge(Tone::Accent, "Leader"),

@@ -27,7 +27,7 @@ use crate::ui::{Choice, Tone, choices, empty, loading, notice, text};
 pub(crate) fn failure(visit: &Visit<'_>, error: &Error) -> Page {
     let key = visit.key().ok().filter(|_| visit.route != "key" || visit.params.is_set("rev"));
     let body = html! {
-        (problem(error))
+        div.notice.bad role="alert" { (explanation(error)) }
         div.row {
             @if let Some(key) = key { a.button href=(visit.app.key_link(&key)) { "Show the current value" } }
             a.button href="overview" { "Go to the overview" }
@@ -36,13 +36,15 @@ pub(crate) fn failure(visit: &Visit<'_>, error: &Error) -> Page {
     Page::fixed(error.title(), body)
 }
 
+/// An error inside a page that has another title.
 fn problem(error: &Error) -> Markup {
+    html! { div.notice.bad role="alert" { p { strong { (error.title()) } } (explanation(error)) } }
+}
+
+fn explanation(error: &Error) -> Markup {
     html! {
-        div.notice.bad role="alert" {
-            p { strong { (error.title()) } }
-            p { (text::inline(error.to_string().as_bytes())) }
-            @if let Some(advice) = error.advice() { p { (advice) } }
-        }
+        p { (text::inline(error.to_string().as_bytes())) }
+        @if let Some(advice) = error.advice() { p { (advice) } }
     }
 }
 

@@ -124,7 +124,7 @@ fn secrets_are_masked(browser: &Browser, fixture: &Fixture, client: &Client) {
         format!("review?action=delete&key={KEY}&guard={revision}"),
     ] {
         browser.open(&view);
-        browser.sees("main", "asked");
+        browser.sees(".page", if view.starts_with("changes") { "Masked" } else { "masked" });
         assert!(!browser.source().contains("stringDataValue"), "{view}");
     }
     browser.open("keys?values=1&q=stringDataValue");
