@@ -1,11 +1,10 @@
 //! `console`: the command that starts the web console.
 
-use cli::text::variable;
 use cli::{BAD_CONNECTION, Command, Exit, Flag, Invocation, Outcome, out};
 use console::{Options, Server, StartError};
-use doctor::GlobalFlags;
 
-use crate::global::{FLAGS, Session, block_on};
+use super::doctor::global_flags;
+use crate::global::{Session, block_on};
 
 pub(super) static COMMAND: Command = Command {
     name: "console",
@@ -53,14 +52,4 @@ fn run(invocation: &Invocation) -> Outcome {
         out(server.url() + "\n")?;
         Err(Exit::error(format!("cannot accept connections: {}", server.run().await)))
     })
-}
-
-/// `invocation` is the command line before the environment was merged into it.
-fn global_flags(invocation: &Invocation) -> GlobalFlags {
-    let names = || FLAGS.iter().map(|flag| flag.name);
-    let given = names().filter(|name| invocation.is_given(name));
-    GlobalFlags {
-        given: given.map(|name| (name, invocation.text(name).to_owned())).collect(),
-        from_environment: names().filter(|name| std::env::var_os(variable(name)).is_some()).collect(),
-    }
 }

@@ -62,7 +62,7 @@ fn run(invocation: &Invocation) -> Outcome {
 }
 
 /// `invocation` is the command line before the environment was merged into it.
-fn global_flags(invocation: &Invocation) -> GlobalFlags {
+pub(super) fn global_flags(invocation: &Invocation) -> GlobalFlags {
     let names = || FLAGS.iter().map(|flag| flag.name);
     let given = names().filter(|name| invocation.is_given(name));
     GlobalFlags {
