@@ -42,7 +42,6 @@ usage: cargo xtask VERB
   fuzz [ARGS]      fuzz the parsers of external input with AFL++: [--minutes N] [TARGET...] (default: an hour each)
   profile          record a profile of the release binaries for profile-guided optimization
   dist             build the tarball, container image, SBOM and packages of a release, in target/dist
-  dist --compile   only compile the binaries of a release
   dist --binaries DIR
                    build the same artifacts from etcd, etcdctl and etcdutl in DIR, without compiling them
 ";
@@ -64,7 +63,6 @@ fn main() -> ExitCode {
         ("fuzz", arguments) => fuzz::run(arguments),
         ("profile", []) => dist::profile::record(),
         ("dist", []) => dist::run(),
-        ("dist", [flag]) if flag == "--compile" => dist::build().map(drop),
         ("dist", [flag, programs]) if flag == "--binaries" => dist::pack(Path::new(programs)),
         ("dist", [programs]) if !programs.starts_with('-') => dist::pack(Path::new(programs)),
         ("help" | "--help" | "-h", _) => {
