@@ -180,7 +180,9 @@ fn find(tool: &'static Tool, mut arguments: Vec<Vec<u8>>) -> Result<Found, Misus
 }
 
 fn suggestions(command: &Command, typed: &str) -> String {
-    did_you_mean(command.children.iter().map(|child| child.name.to_owned()), &typed.to_lowercase())
+    // Almost any short word is within two letters of `top`, and upstream suggests nothing for those.
+    let candidates = command.children.iter().filter(|child| !child.is_new || child.name.len() > 3);
+    did_you_mean(candidates.map(|child| child.name.to_owned()), &typed.to_lowercase())
 }
 
 /// Names that begin with what was typed, or differ by two letters at most.
