@@ -8,12 +8,12 @@ use etcdutl::restore::AsOf;
 use etcdutl::snapshot_db::SnapshotDb;
 
 use super::reader::{BadFile, Reader, Snapshot};
-use super::target::Target;
+use super::target::{Target, start_time};
 use super::time::precise;
 use super::{counted, revisions, warn};
 use crate::Error;
 use crate::past::{RestorePlan, gaps, plan, restorable_ranges};
-use crate::{Changes, Life};
+use crate::{Changes, Full, Life};
 
 /// Corrupt files that a restore works around before it gives up. Each one can cost a copy of the database.
 const BAD_FILES_MAX: usize = 100;
@@ -88,7 +88,8 @@ pub(super) fn replay<T>(
             warn(&format!("{}; other files were used instead", bad.message));
         }
         let revision = if is_as_is { snapshot.revision } else { revision };
-        let origin = format!("timeline {}, {}", usable.name, recorded(reader, &usable, &snapshot, revision));
+        let origin =
+            format!("timeline {}, {}", usable.name, recorded(reader, &usable, &snapshot.full, revision));
         return Ok(Replayed { output, revision, origin });
     }
     Err(unrestorable(target, &usable, &bad_files, is_compacted))
@@ -110,15 +111,16 @@ fn events<'a>(
     })
 }
 
-/// When the backup recorded a revision.
-fn recorded(reader: &Reader, life: &Life, snapshot: &Snapshot, revision: i64) -> String {
+/// When the backup recorded a revision, as a time that `--time` accepts.
+fn recorded(reader: &Reader, life: &Life, snapshot: &Full, revision: i64) -> String {
     let files = life.changes.iter().filter(|file| (file.first..=file.last).contains(&revision));
     // The restore did not need a file that cannot be read here, and the snapshot's time is a correct bound.
     let changes = files.filter_map(|file| reader.change_file(life, file).ok()).flatten();
     match changes.filter(|change| change.revision() == revision).map(|change| change.at).min() {
-        Some(time) => format!("recorded at {}", precise(time)),
-        None if revision >= snapshot.full.revision => format!("recorded at {}", precise(snapshot.full.at)),
-        None => format!("written before {}", precise(snapshot.full.at)),
+        // The first changes are received before any file is written.
+        Some(time) => format!("recorded at {}", precise(time.max(start_time(life)))),
+        None if revision >= snapshot.revision => format!("recorded at {}", precise(snapshot.at)),
+        None => format!("written before {}", precise(snapshot.at)),
     }
 }
 
@@ -147,4 +149,22 @@ fn unrestorable(target: Target<'_>, usable: &Life, bad_files: &[BadFile], is_com
             write!(text, ". To restore the closest earlier state, use --timeline {name} --revision {last}");
     }
     Error::Unrestorable(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::reader::tests::{Fixture, change};
+    use super::*;
+
+    /// The time printed for the first revision preceded the backup, so `--time` rejected it.
+    #[test]
+    fn no_revision_is_recorded_before_the_backup_begins() {
+        let mut backup = Fixture::new();
+        let snapshot = Full { revision: 10, at: 120 };
+        backup.life.full.push(snapshot.clone());
+        backup.write(300, [change(10, 110, 0), change(11, 210, 0)]);
+        let shown = |revision| recorded(&backup.reader, &backup.life, &snapshot, revision);
+        assert_eq!(shown(10), "recorded at 1970-01-01T00:00:00.120Z");
+        assert_eq!(shown(11), "recorded at 1970-01-01T00:00:00.210Z");
+    }
 }

@@ -111,7 +111,8 @@ fn first_revision(life: &Life) -> i64 {
     life.full.iter().map(|full| full.revision).chain(changes).min().unwrap_or(0)
 }
 
-fn start_time(life: &Life) -> i64 {
+/// The earliest time that `--time` accepts for a timeline: when its first file was written.
+pub(super) fn start_time(life: &Life) -> i64 {
     life.full
         .iter()
         .map(|full| full.at)
