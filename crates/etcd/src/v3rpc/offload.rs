@@ -219,7 +219,10 @@ impl Offload {
 impl Services {
     /// Takes the next read of a class, if a worker is free for it.
     fn next_job(&mut self, class: Class, clients: &mut Clients) -> Option<Job> {
-        let is_busy = self.offload.running[class as usize] >= class.workers();
+        let running = self.offload.running[class as usize];
+        // Responses count as unread only once they are complete. Those in progress probably resemble the last one.
+        let is_busy = running >= class.workers()
+            || (class == Class::Bulk && running > 0 && !self.unread.has_space_for(running * self.list_bytes));
         let is_full = self.unread.is_full();
         if is_busy || (class == Class::Bulk && !is_full && self.offload.is_ahead(self.unread.bytes())) {
             return None;
@@ -329,6 +332,8 @@ impl Thread {
                 services.finish_job(to, output, clients);
             }
             self.flush_turn();
+            // The JSON gateway must take over its responses before the next read starts, or they would not count.
+            tokio::task::yield_now().await;
         }
     }
 }

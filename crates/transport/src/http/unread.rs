@@ -39,7 +39,12 @@ impl Account {
     }
 
     pub fn is_full(&self) -> bool {
-        self.bytes() > self.limit()
+        !self.has_space_for(0)
+    }
+
+    /// Whether the account would not be full with so many bytes more.
+    pub fn has_space_for(&self, bytes: usize) -> bool {
+        self.bytes().saturating_add(bytes) <= self.limit()
     }
 
     fn limit(&self) -> usize {
