@@ -29,6 +29,10 @@ const STORIES: &[(u64, &str)] = &[
     (143, "after a failed sync the page cache holds what the disk does not: the machine has to go, too"),
     (212, "the same with a segment in between: the chain of checksums broke"),
     (
+        145,
+        "the checker for flapping counted a request to take over whose sender was removed, which is dropped unread",
+    ),
+    (
         3,
         "with a full log, and with the power going before a bare commit index was synced, the database was ahead of the \
          commit index in the log: the snapshot record written after the next start did not count, and those that did \
@@ -56,7 +60,8 @@ const STORIES: &[(u64, &str)] = &[
     (
         10990,
         "a transaction deleted, created and deleted a key, and was compacted at: one deletion is left, which the \
-         watchers' checker took for the first of the two, and missed the other",
+         watchers' checker took for the first of the two, and missed the other; and a learner did not notice a transfer \
+         of leadership, so it failed a write that the former leader was still passing on",
     ),
     (9038, "a leader elected again with its own removal still uncommitted went on proposing behind it"),
     (

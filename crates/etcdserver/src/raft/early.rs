@@ -108,6 +108,15 @@ impl Node {
         self.early.lost.is_some_and(|lost| lost.leader == self.raft.raft.leader_id)
     }
 
+    /// Whether this follower has heard from its leader too recently for an election to have replaced it.
+    pub(super) fn leader_seems_alive(&self) -> bool {
+        let raft = &self.raft.raft;
+        raft.state == StateRole::Follower
+            && raft.leader_id != 0
+            && self.early.lost.is_none()
+            && self.now.mono_ns < self.early.heard_ns + self.election_ns
+    }
+
     /// Notes what a message says about the leader, before raft is given the message.
     pub(super) fn hear(&mut self, message: &Message) {
         let now_ns = self.now.mono_ns;

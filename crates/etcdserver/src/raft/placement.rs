@@ -41,7 +41,11 @@ impl Node {
     pub(super) fn notice_transfer(&mut self, message: &Message) {
         let is_campaign =
             message.msg_type == MessageType::MsgRequestVote && message.context == CAMPAIGN_TRANSFER;
-        if is_campaign || message.msg_type == MessageType::MsgTimeoutNow {
+        // Learners get no vote requests. They see only that a leader which was alive has a successor.
+        let is_successor = matches!(message.msg_type, MessageType::MsgAppend | MessageType::MsgHeartbeat)
+            && message.term > self.raft.raft.term
+            && self.leader_seems_alive();
+        if is_campaign || is_successor || message.msg_type == MessageType::MsgTimeoutNow {
             self.placement.transferred_ns = Some(self.now.mono_ns);
         }
     }

@@ -107,9 +107,6 @@ impl World {
             if from != NOBODY && self.is_cut(from, member) {
                 return;
             }
-            if message.r#type() == MessageType::MsgTimeoutNow {
-                self.told_to_lead.entry((member, self.members[member].boot)).or_insert(self.now);
-            }
             let kind = message.r#type() as u64;
             self.trace.note(
                 self.now,
@@ -133,7 +130,11 @@ impl World {
             }
             return;
         }
+        let is_told_to_lead = matches!(&input, Input::Raft(RaftInput::Message(message)) if message.r#type() == MessageType::MsgTimeoutNow);
         run.inbox.push_back(input);
+        if is_told_to_lead {
+            self.told_to_lead.entry((member, self.members[member].boot)).or_insert(self.now);
+        }
         let delay = self.timing.between(1_000, 40_000);
         self.wake(member, self.now + delay);
     }
