@@ -77,7 +77,7 @@ kinds! {
     Lag = "lag", "A member is far behind the others";
     Quota = "quota", "A database is close to its quota";
     History = "history", "Old revisions are not being compacted";
-    Limit = "limit", "A limit is nearly reached or rejects requests";
+    Limit = "limit", "A limit is nearly reached or rejects requests, or the limits file is invalid";
     WatcherLag = "watcher-lag", "A watcher is far behind and not catching up";
     AuditDropped = "audit-dropped", "The audit log has dropped records";
     Downgrade = "downgrade", "A downgrade was enabled and not finished";

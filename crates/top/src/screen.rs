@@ -225,10 +225,12 @@ impl Snapshot {
             }
         }
         for limit in self.limits.iter().filter(|limit| limit.row.exceeded > 0) {
-            let note = format!(
-                "requests have exceeded the limit {}",
-                escaped(&limit.row.name).replace("\\\"", "\"")
-            );
+            let name = escaped(&limit.row.name).replace("\\\"", "\"");
+            let note = if limit.row.warn_only {
+                format!("requests have exceeded the warn-only limit {name}")
+            } else {
+                format!("the limit {name} has rejected requests")
+            };
             notes.entry(note).or_default().push(escaped(&limit.member));
         }
         let line = |(note, mut names): (String, Vec<String>)| {

@@ -58,7 +58,7 @@ pub(crate) struct MemberRow {
     pub(crate) role: Option<&'static str>,
     pub(crate) version: Option<String>,
     pub(crate) db_bytes: Option<u64>,
-    /// Alarms, and the lack of a leader.
+    /// Alarms, the lack of a leader, and an invalid limits file.
     pub(crate) errors: Vec<String>,
     pub(crate) connections: Option<u64>,
     pub(crate) watchers: Option<u64>,
@@ -195,6 +195,10 @@ fn member_row(data: &MemberData<'_>) -> MemberRow {
         _ if status.is_learner => "learner",
         _ => "follower",
     };
+    let mut errors = data.status.map(|status| status.errors.clone()).unwrap_or_default();
+    if report.is_some_and(|report| report.limits_file_invalid) {
+        errors.push("--limits-file cannot be used, so the previous limits stay in force".to_owned());
+    }
     MemberRow {
         name: data.name.clone(),
         id: data.id.map(|id| format!("{id:x}")),
@@ -204,7 +208,7 @@ fn member_row(data: &MemberData<'_>) -> MemberRow {
         role: data.status.map(role),
         version: data.status.map(|status| status.version.clone()),
         db_bytes: data.status.map(|status| status.db_size.unsigned_abs()),
-        errors: data.status.map(|status| status.errors.clone()).unwrap_or_default(),
+        errors,
         connections: report
             .map(|report| report.clients.iter().map(|row| row.connections).fold(0, u64::saturating_add)),
         watchers: report.map(|report| report.watcher_count),

@@ -1,7 +1,7 @@
 //! The views and their columns.
 
 use usage::Key;
-use usage::report::{SlowRequest, Stage, Watcher};
+use usage::report::{SlowRequest, Watcher};
 
 use crate::Error;
 use crate::snapshot::{ClientRow, MemberRow, OnMember, PrefixRow, Snapshot};
@@ -218,16 +218,9 @@ fn watcher(OnMember { member, row, .. }: &OnMember<Watcher>) -> Vec<Cell> {
 }
 
 fn slow_request(OnMember { member, row, reported_unix_ms }: &OnMember<SlowRequest>) -> Vec<Cell> {
-    let stage = match row.stage {
-        Stage::Wait => "wait",
-        Stage::Read => "read",
-        Stage::Consensus => "consensus",
-        Stage::Apply => "apply",
-        Stage::Other => "other",
-    };
     vec![
         Cell::seconds(row.duration_us as f64 / 1e6),
-        Cell::text(stage),
+        Cell::text(row.stage.name()),
         Cell::seconds(row.stage_us as f64 / 1e6),
         Cell::seconds(reported_unix_ms.saturating_sub(row.unix_ms).div_ceil(1000) as f64),
         Cell::text(member),

@@ -37,6 +37,8 @@ pub struct Report {
     pub slow_requests: Vec<SlowRequest>,
     /// The entries of `--limits-file`.
     pub limits: Vec<Limit>,
+    /// Whether that file cannot be used, so that `limits` are those of an earlier version.
+    pub limits_file_invalid: bool,
     /// The certificates that the member presents or trusts.
     pub certificates: Vec<Certificate>,
     /// Records that the audit log has dropped; `None` without an audit log.
@@ -179,6 +181,19 @@ pub enum Stage {
     #[default]
     #[serde(other)]
     Other,
+}
+
+impl Stage {
+    /// Its name in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Stage::Wait => "wait",
+            Stage::Read => "read",
+            Stage::Consensus => "consensus",
+            Stage::Apply => "apply",
+            Stage::Other => "other",
+        }
+    }
 }
 
 /// One limit of `--limits-file`.

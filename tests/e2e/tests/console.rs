@@ -6,3 +6,4 @@ mod fixture;
 mod guards;
 mod keys;
 mod load;
+mod secured;

@@ -250,11 +250,16 @@ fn the_file_is_reloaded_however_it_is_replaced_and_only_if_it_is_valid() {
         until(message, || member.log().matches(message).count() > before);
         assert_rejected(write("a2"), name);
         assert_eq!(metric(&member, "mainstay_limits_file_valid"), u64::from(message == RELOADED));
+        assert_eq!(report(&member).limits_file_invalid, message == KEPT);
     };
     write("a1").unwrap();
     after(RELOADED, &|| fs::write(&file, limits("first")), "first");
     after(KEPT, &|| fs::write(&file, limits("second").replace("keys: 1\r\n", "ke")), "first");
     assert!(member.log().contains("line 4: "), "{}", member.log());
+    for command in [&["doctor"][..], &["top", "--interval=100ms"]] {
+        let output = run(&ours().etcdctl, &[&["--endpoints", &member.client_url()], command].concat());
+        assert!(output.stdout.contains("--limits-file cannot be used"), "{output:?}");
+    }
     after(KEPT, &|| fs::remove_file(&file), "first");
     // This is how the kubelet updates a mounted ConfigMap.
     let publish = |name: &str| {

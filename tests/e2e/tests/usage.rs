@@ -191,6 +191,7 @@ fn the_report_names_writers_lagging_watchers_and_slow_requests() {
     assert!(metrics.contains(
         r#"mainstay_client_lease_grants_total{address="127.0.0.1",certificate="",user="writer"} 1"#
     ));
+    assert!(metrics.contains(r#"mainstay_slowest_request_seconds{method="/etcdserverpb.KV/Range",stage=""#));
 }
 
 #[test]

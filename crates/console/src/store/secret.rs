@@ -25,9 +25,19 @@ fn kind(value: &[u8]) -> Option<String> {
         return name.split(' ').nth(1).map(str::to_owned);
     }
     if !contains(value, "\"apiVersion\"") {
-        return None;
+        return has_yaml_secret(value).then(|| "Secret".to_owned());
     }
     Some(serde_json::from_slice::<serde_json::Value>(value).ok()?.get("kind")?.as_str()?.to_owned())
+}
+
+/// Any document of a manifest counts, and so does any item of a list.
+fn has_yaml_secret(value: &[u8]) -> bool {
+    let is_secret_kind = |line: &str| {
+        let kind = line.trim_start_matches(['\u{feff}', ' ', '-']).strip_prefix("kind:");
+        kind.and_then(|kind| kind.split_whitespace().next()).map(|kind| kind.trim_matches(['"', '\'']))
+            == Some("Secret")
+    };
+    value.utf8_chunks().any(|chunk| chunk.valid().lines().any(is_secret_kind))
 }
 
 fn is_secret_name(part: &[u8]) -> bool {
@@ -47,6 +57,8 @@ mod tests {
             ("/kubernetes.io/secrets/default/a", &b"k8s:enc:aescbc:v1:"[..], true),
             ("/copy", protobuf, true),
             ("/copy", br#"{"apiVersion": "v1", "kind": "Secret"}"#, true),
+            ("/copy", b"kind: Service\r\n---\r\nkind: 'Secret' # db\r\n", true),
+            ("/copy", b"apiVersion: v1\nkind: SecretStore\n", false),
             ("/app/DB_PASSWORD", b"x", true),
             ("/app/tls", b"-----BEGIN EC PRIVATE KEY-----", true),
             ("/registry/deployments/external-secrets/web", deployment, false),

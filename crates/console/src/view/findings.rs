@@ -50,6 +50,7 @@ fn finding(finding: &Finding) -> Markup {
                 }
                 code.muted { (finding.kind.id()) }
             }
+            @for detail in &finding.details { div.remedy { (text::inline(detail.as_bytes())) } }
             @if finding.remedies.is_empty() { div.remedy { "No action is required." } }
             @for remedy in &finding.remedies {
                 div.remedy {

@@ -19,7 +19,7 @@ use crate::ui::table::Column::{Number, Text};
 use crate::ui::table::{self, Cell};
 use crate::ui::treemap::{self, Tile};
 use crate::ui::units::{self, share};
-use crate::ui::{Choice, Tone, badge, card, choices, empty, heatmap, loading, meter, notice};
+use crate::ui::{Choice, Tone, badge, card, choices, empty, heatmap, loading, meter, notice, text};
 
 /// What the area of a tile stands for.
 #[derive(Clone, Copy)]
@@ -138,10 +138,18 @@ fn limits(cluster: &Cluster) -> Markup {
     let all = accounting::reports(cluster)
         .flat_map(|one| one.latest.limits.iter().map(move |limit| (one.member, limit)));
     let all: Vec<_> = all.take(crate::store::PAGE).collect();
-    if all.is_empty() {
+    let invalid: Vec<_> = accounting::reports(cluster).filter(|one| one.latest.limits_file_invalid).collect();
+    if all.is_empty() && invalid.is_empty() {
         return html! {};
     }
-    let body = html! { div.scroll { table {
+    let body = html! {
+        @for one in invalid {
+            p.line {
+                (badge(Tone::Warning, "Invalid file"))
+                (text::inline(one.member.name.as_bytes())) " keeps its previous limits. Its log has the reason."
+            }
+        }
+        div.scroll { table #limits {
         thead { tr { th { "Limit" } th.medium { "Member" } th.medium { "Mode" } th { "Used" } th.number { "Exceeded" } } }
         tbody { @for (member, limit) in all {
             @let format: fn(u64) -> String = if limit.unit == "bytes" { units::bytes } else { units::count };
@@ -155,7 +163,8 @@ fn limits(cluster: &Cluster) -> Markup {
                 td.number { (units::count(limit.exceeded)) }
             }
         } }
-    } } };
+    } }
+    };
     card("Limits", "", body)
 }
 

@@ -18,7 +18,8 @@ const RELOADED: &str =
     "in the file that --limits-file names, on every member. It is reloaded without a restart.";
 
 pub(super) fn check_member(responder: Responder<'_>) -> Vec<Finding> {
-    let findings = [watchers(&responder.seen.activity), audit(responder)];
+    let findings =
+        [watchers(&responder.seen.activity), audit(responder), limits_file(&responder.seen.activity)];
     findings.into_iter().flatten().map(|finding| finding.about(responder.member)).collect()
 }
 
@@ -59,6 +60,14 @@ fn audit(Responder { member, seen }: Responder<'_>) -> Option<Finding> {
     let text = format!("To reset the count, restart {}, and wait until it is healthy.", member.name);
     let steps = [Step::manual(repair), Step { text, ..Step::restart(member, Vec::new()) }];
     Some(Finding::new(Severity::Warning, Kind::AuditDropped, what).remedy(steps))
+}
+
+fn limits_file(activity: &Activity) -> Option<Finding> {
+    activity.usage.as_ref().filter(|usage| usage.limits_file_invalid)?;
+    let what = "its --limits-file cannot be used; the previous limits stay in force, but the member would not start again";
+    let advice =
+        "Correct the file. The member's log has the reason and the line number. No restart is needed.";
+    Some(Finding::new(Severity::Warning, Kind::Limit, what).advice(advice))
 }
 
 /// One finding for each limit, because all members normally have the same file.

@@ -7,11 +7,11 @@ use etcdserver::member::Standing;
 use etcdserver::now::MILLISECOND;
 use etcdserver::scrub::FileKind;
 use recorder::{ActiveAlarm, Observation, Peer, Timed};
-use telemetry::metrics::{Histogram, Page};
+use telemetry::metrics::Histogram;
 use usage::history::{PrefixWrites, Sample};
 
 use crate::member::handle::Shared;
-use crate::member::repair::finding;
+use crate::member::repair::{Step, finding};
 
 fn timed(histogram: &Histogram) -> Timed {
     let snapshot = histogram.snapshot();
@@ -91,12 +91,9 @@ fn resident_bytes() -> Option<u64> {
 
 /// The repair that this process made before the member started.
 pub(super) fn repair_at_start(shared: &Shared) -> Option<&'static str> {
-    let mut page = Page::default();
-    shared.repairs.put_metrics(&mut page, false);
-    let steps = page.render();
     let repairs = [
-        ("step=\"rebuilt\"", "The database was corrupt or missing, and was rebuilt from the WAL."),
-        ("step=\"installed\"", "The database was corrupt or missing, and was replaced with that of a peer."),
+        (Step::Rebuilt, "The database was corrupt or missing, and was rebuilt from the WAL."),
+        (Step::Installed, "The database was corrupt or missing, and was replaced with that of a peer."),
     ];
-    repairs.into_iter().find(|(step, _)| steps.contains(step)).map(|(_, text)| text)
+    repairs.into_iter().find(|(step, _)| shared.repairs.has_taken(*step)).map(|(_, text)| text)
 }

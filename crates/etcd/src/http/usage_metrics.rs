@@ -1,6 +1,7 @@
 //! The metrics of `--usage-metrics`, which are labelled with prefixes and clients.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use telemetry::metrics::Page;
 use usage::Key;
@@ -9,7 +10,7 @@ use usage::report::Report;
 /// How many prefixes, and how many clients, have series.
 const ROWS_MAX: usize = 200;
 
-/// Adds the largest prefixes and the busiest clients.
+/// Adds the largest prefixes, the busiest clients and the slowest requests.
 pub(super) fn put(page: &mut Page, mut report: Report) {
     report.prefixes.sort_by_key(|row| Reverse(row.history_bytes));
     for row in report.prefixes.iter().take(ROWS_MAX) {
@@ -38,8 +39,17 @@ pub(super) fn put(page: &mut Page, mut report: Report) {
             ("mainstay_client_watcher_lag_revisions", row.watcher_lag),
             ("mainstay_client_watchers", row.watchers),
             ("mainstay_client_work_total", row.work),
+            ("mainstay_client_writes_total", row.writes),
         ] {
             page.labelled(name, &labels, value as f64);
+        }
+    }
+    // The requests are sorted, so the first of each method and stage is the slowest.
+    let mut seen = BTreeSet::new();
+    for request in &report.slow_requests {
+        let labels = [("method", request.method.as_str()), ("stage", request.stage.name())];
+        if seen.insert(labels) {
+            page.labelled("mainstay_slowest_request_seconds", &labels, request.duration_us as f64 / 1e6);
         }
     }
 }

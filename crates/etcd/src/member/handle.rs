@@ -176,7 +176,7 @@ impl Shared {
             removed: Notify::new(),
             is_removed: AtomicBool::new(false),
             repairs: parts.repairs,
-            usage: Usage::new(),
+            usage: Usage::new(unix_ms),
             limits: parts.limits,
             audit: parts.audit,
             recorder: Recorder::default(),

@@ -110,6 +110,11 @@ impl Repairs {
         self.steps[step as usize].add(1);
     }
 
+    /// Whether a step has been counted.
+    pub(crate) fn has_taken(&self, step: Step) -> bool {
+        self.steps[step as usize].get() > 0
+    }
+
     #[track_caller]
     pub(crate) fn record(&self, step: Step, fields: &[Field<'_>]) {
         self.count(step);

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use accounting::{SLOW_MIN, SlowLog, Source, Summary};
 use arc_swap::ArcSwap;
+use etcdserver::now::MILLISECOND;
 use mvcc::accounting::TrackedPrefix;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -36,14 +37,10 @@ impl Usage {
         Some(limits::Size { keys: size.keys.cast_signed(), bytes: size.bytes.cast_signed() })
     }
 
-    pub(crate) fn new() -> Usage {
+    pub(crate) fn new(started_unix_ms: u64) -> Usage {
         let (slow, threshold_us, threshold_until_ms, tracked) = Default::default();
-        Usage { started_unix_ms: unix_ms(), slow, threshold_us, threshold_until_ms, tracked }
+        Usage { started_unix_ms, slow, threshold_us, threshold_until_ms, tracked }
     }
-}
-
-fn unix_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
 impl Shared {
@@ -60,7 +57,7 @@ impl Shared {
         let (stage, stage_took) =
             call.stages.into_iter().max_by_key(|(_, took)| *took).expect("there are two");
         let request = SlowRequest {
-            unix_ms: unix_ms(),
+            unix_ms: self.now().wall_ns / MILLISECOND,
             client: source.id.clone(),
             method: call.method.to_owned(),
             key: call.key,
@@ -87,7 +84,7 @@ impl Shared {
         Some(Report {
             member_id: api::ids::hex(self.member_id).to_string(),
             name: self.config.name.clone(),
-            unix_ms: unix_ms(),
+            unix_ms: self.now().wall_ns / MILLISECOND,
             started_unix_ms: self.usage.started_unix_ms,
             revision: self.published.load().store.view.revision(),
             slow_requests: self.usage.slow.lock().report(self.now_ms()),
@@ -96,6 +93,7 @@ impl Shared {
                 .iter()
                 .flat_map(|all| all.report(&|prefix| self.usage.size_of(prefix)))
                 .collect(),
+            limits_file_invalid: self.limits.as_ref().is_some_and(|limiter| !limiter.is_file_valid()),
             audit_dropped: self.audit.as_ref().map(|log| log.dropped()),
             ..summary.finish()
         })

@@ -124,7 +124,7 @@ fn skeleton(help: &str) -> Vec<String> {
 #[test]
 fn help_has_the_shape_of_gos() {
     let mut root = skeleton(&command_help(&TOOL, &[&ROOT]));
-    // Go's etcdctl 3.7 has none of these.
+    // Upstream etcdctl 3.7 has none of these.
     root.retain(|line| !["backup", "console", "doctor", "top"].contains(&line.as_str()));
     assert_eq!(root, skeleton(GO_ROOT));
     let mut seen = 0;

@@ -23,6 +23,17 @@ pub(super) struct Console {
     _process: Process,
 }
 
+impl Console {
+    /// Its log goes into `dir`.
+    pub(super) fn start(dir: &Path, flags: &[&str]) -> Console {
+        let arguments: Vec<String> = ["console"].iter().chain(flags).map(|word| (*word).to_owned()).collect();
+        let log = dir.join(format!("console-{}.log", free_port()));
+        let mut process = Process::start(&ours().etcdctl, &arguments, &log);
+        process.wait_for("?token=", PATIENCE);
+        Console { url: process.log().lines().last().unwrap().to_owned(), _process: process }
+    }
+}
+
 impl Fixture {
     pub(super) fn start(releases: &[&Binaries]) -> Fixture {
         let dir = tempfile::tempdir().unwrap();
@@ -35,12 +46,8 @@ impl Fixture {
     }
 
     pub(super) fn console(&self, flags: &[&str]) -> Console {
-        let mut arguments = vec!["console".to_owned(), format!("--endpoints={}", self.endpoints)];
-        arguments.extend(flags.iter().map(|flag| (*flag).to_owned()));
-        let log = self.dir.path().join(format!("console-{}.log", free_port()));
-        let mut process = Process::start(&ours().etcdctl, &arguments, &log);
-        process.wait_for("?token=", PATIENCE);
-        Console { url: process.log().lines().last().unwrap().to_owned(), _process: process }
+        let endpoints = format!("--endpoints={}", self.endpoints);
+        Console::start(self.dir.path(), &[&[endpoints.as_str()], flags].concat())
     }
 
     /// Runs etcdctl with arguments that contain no spaces.

@@ -1,0 +1,54 @@
+//! A member with TLS, client certificates and limits.
+
+use std::fs;
+
+use harness::{Authority, LOOPBACK, Member, Options, ours, run};
+
+use super::browser::Browser;
+use super::fixture::Console;
+
+#[test]
+fn the_console_uses_a_client_certificate_and_shows_limits() {
+    let Some(browser) = Browser::start() else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::new(dir.path(), "ca");
+    let (server, client) = (authority.sign("server", LOOPBACK), authority.sign("client", LOOPBACK));
+    let limits = dir.path().join("limits.yaml");
+    fs::write(&limits, "prefixes: [{name: reports, prefix: /reports/, max-keys: 1}]").unwrap();
+    let mut member = Member::place(&ours(), &dir.path().join("data"), Options::default());
+    let url = member.client_url().replace("http:", "https:");
+    let flags = vec![
+        format!("--listen-client-urls={url}"),
+        format!("--advertise-client-urls={url}"),
+        format!("--cert-file={}", server.cert),
+        format!("--key-file={}", server.key),
+        format!("--trusted-ca-file={}", authority.cert()),
+        "--client-cert-auth".to_owned(),
+        format!("--limits-file={}", limits.display()),
+    ];
+    member.swap(&ours(), Options { flags, ..Options::default() });
+    member.launch();
+    let connection = [
+        format!("--endpoints={url}"),
+        format!("--cacert={}", authority.cert()),
+        format!("--cert={}", client.cert),
+        format!("--key={}", client.key),
+    ];
+    let connection = connection.each_ref().map(String::as_str);
+    let put = |key| run(&ours().etcdctl, &[&connection[..], &["put", key, "v"]].concat());
+    e2e::secured::until("the member serves", || put("/reports/a").code == 0);
+    assert!(put("/reports/b").stderr.contains("limit \"reports\" exceeded"));
+
+    let console = Console::start(dir.path(), &connection);
+    browser.enter(&console.url);
+    browser.sees("#members", &url);
+    browser.open("key?key=/reports/a");
+    browser.sees("#value", "v");
+    browser.click("Clients");
+    browser.sees("tbody", "node@127.0.0.1");
+    browser.click("Usage");
+    assert!(browser.sees("#limits tbody tr", "1 of 1 keys").contains("Rejects"));
+    fs::write(&limits, "prefixes: [").unwrap();
+    browser.sees("main", "keeps its previous limits");
+    browser.assert_no_errors();
+}
