@@ -21,6 +21,8 @@ pub(crate) enum Error {
     /// The member is not in the cluster, or does not respond.
     MemberUnavailable,
     TooManyStreams,
+    /// A guarded write is larger than the cluster or the client accepts.
+    TooLarge(client::Error),
     Login(client::Error),
     Cluster(client::Error),
 }
@@ -46,6 +48,7 @@ impl Error {
             Error::Parameter(_) | Error::Form(_) => StatusCode::BAD_REQUEST,
             Error::ReadOnly | Error::Masked => StatusCode::FORBIDDEN,
             Error::Conflict => StatusCode::CONFLICT,
+            Error::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
             Error::TooManyStreams => StatusCode::TOO_MANY_REQUESTS,
             _ if self.is(ErrorCode::PermissionDenied) || self.lacks_credentials() => StatusCode::FORBIDDEN,
             Error::MemberUnavailable | Error::Login(_) | Error::Cluster(_) => StatusCode::BAD_GATEWAY,
@@ -62,6 +65,7 @@ impl Error {
             Error::Masked => "The value is masked",
             Error::MemberUnavailable => "The member is not available",
             Error::TooManyStreams => "Too many live views",
+            Error::TooLarge(_) => "The request is too large",
             Error::Login(_) => "Not logged in",
             _ if self.is(ErrorCode::PermissionDenied) => "Permission denied",
             _ if self.lacks_credentials() => "Authentication is required",
@@ -76,6 +80,10 @@ impl Error {
             Error::ReadOnly => Some("Restart etcdctl console with --allow-writes."),
             Error::Conflict => Some("Review the current value, then try again."),
             Error::TooManyStreams => Some("Close another tab that shows changes."),
+            Error::TooLarge(_) => Some(
+                "A request with a revision guard contains the key twice. Raise --max-request-bytes on the members and \
+                 for etcdctl console, or change the key with another client.",
+            ),
             Error::Login(error) if is_unreachable(error) => {
                 Some("Logging in needs quorum. The console keeps trying, and the overview works without it.")
             }
@@ -87,7 +95,7 @@ impl Error {
                 Some("Restart etcdctl console with --user, or with a valid token.")
             }
             Error::Cluster(error) if is_unreachable(error) => Some(
-                "The overview shows the state of each member. A write that timed out may still take effect.",
+                "The overview shows the state of each member. If this was an action, it may still take effect.",
             ),
             _ => None,
         }
@@ -114,7 +122,7 @@ impl fmt::Display for Error {
             Error::MemberUnavailable => f.write_str("It is not in the cluster, or does not respond."),
             Error::TooManyStreams => f.write_str("The limit of concurrent change streams has been reached."),
             Error::Login(error) => write!(f, "Logging in failed: {error}."),
-            Error::Cluster(error) => write!(f, "{error}."),
+            Error::TooLarge(error) | Error::Cluster(error) => write!(f, "{error}."),
         }
     }
 }

@@ -40,4 +40,6 @@ pub struct Options {
     pub command_timeout: Duration,
     /// Whether actions can be run.
     pub allow_writes: bool,
+    /// Is told if the first attempt to reach the cluster or to log in fails.
+    pub warn: fn(&str),
 }

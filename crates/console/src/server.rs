@@ -93,7 +93,7 @@ impl Server {
         let tasks = LocalSet::new();
         let app = self.app.clone();
         tasks.spawn_local(async move {
-            tokio::join!(app.connection.log_in(), monitor::run(&app), checkup::run(&app));
+            tokio::join!(app.connection.log_in(app.options.warn), monitor::run(&app), checkup::run(&app));
         });
         tasks.run_until(self.accept()).await
     }

@@ -10,6 +10,8 @@ use crate::app::App;
 const REPEATED: [&str; 5] = ["cacert", "cert", "key", "insecure-skip-tls-verify", "insecure-transport"];
 /// Longer keys and values are replaced by a placeholder.
 const INLINE_MAX: usize = 4096;
+/// Not a valid comparison, so `etcdctl txn` rejects the command instead of writing a placeholder.
+const INCOMPLETE: &str = "Replace KEY or VALUE below, and remove this line.\n";
 
 pub(crate) struct Command {
     pub(crate) text: String,
@@ -56,8 +58,10 @@ fn txn_input(write: &Write, is_masked: bool) -> Command {
         }
         None => format!("del -- {key}"),
     };
-    let text = format!("mod({key}) = \"{}\"\n\n{request}\n\n\n", write.guard());
-    Command { text, has_placeholder: omits_key || omits_value }
+    let has_placeholder = omits_key || omits_value;
+    let blocker = if has_placeholder { INCOMPLETE } else { "" };
+    let text = format!("{blocker}mod({key}) = \"{}\"\n\n{request}\n\n\n", write.guard());
+    Command { text, has_placeholder }
 }
 
 fn etcdctl(app: &App, endpoints: &str) -> String {

@@ -3,6 +3,7 @@
 pub(crate) mod command;
 mod run;
 
+use api::ErrorCode;
 use api::etcdserverpb::AlarmType;
 use api::mvccpb::KeyValue;
 use usage::Key;
@@ -48,7 +49,7 @@ impl Action {
         let member = || responding(Some(MemberId(params.hex("member")?)));
         Ok(match params.text("action") {
             "put" | "restore" | "delete" => Action::Write(Write::read(visit).await?),
-            "compact" => Action::Compact { revision: positive(visit, "revision")? },
+            "compact" => Action::Compact { revision: existing_revision(visit).await? },
             "defragment" => Action::Defragment(member()?),
             "move-leader" => Action::MoveLeader { leader: responding(cluster.leader())?, to: member()? },
             "snapshot" => Action::Snapshot(member()?),
@@ -104,6 +105,15 @@ impl Write {
 
 fn positive(visit: &Visit<'_>, name: &'static str) -> Result<i64, Error> {
     Some(visit.params.required(name)?).filter(|revision| *revision > 0).ok_or(Error::Parameter(name))
+}
+
+async fn existing_revision(visit: &Visit<'_>) -> Result<i64, Error> {
+    let (monitor, revision) = (&visit.app.monitor, positive(visit, "revision")?);
+    let is_future = || monitor.cluster().most_current().is_some_and(|(_, status)| status.revision < revision);
+    if is_future() {
+        monitor.refresh().await;
+    }
+    if is_future() { Err(Error::Cluster(ErrorCode::FutureRev.into())) } else { Ok(revision) }
 }
 
 /// Browsers send each line break of a text area as CR LF.

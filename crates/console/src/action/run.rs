@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api::ErrorCode;
 use api::etcdserverpb as pb;
 use api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::etcdserverpb::request_op::Request;
@@ -74,8 +75,15 @@ async fn apply(app: &App, write: &Write) -> Result<Link, Error> {
         None => Request::RequestDeleteRange(pb::DeleteRangeRequest { key: key(), ..Default::default() }),
     };
     let success = vec![pb::RequestOp { request: Some(request) }];
-    let response =
-        app.store()?.call(pb::TxnRequest { compare: vec![guard], success, failure: Vec::new() }).await?;
+    let request = pb::TxnRequest { compare: vec![guard], success, failure: Vec::new() };
+    let exceeds_send_limit =
+        2 * write.key.len() + write.value().map_or(0, <[u8]>::len) > app.options.config.max_request_bytes;
+    let response = app.store()?.call(request).await.map_err(|error| match error {
+        Error::Cluster(error) if exceeds_send_limit || error.is(ErrorCode::RequestTooLarge) => {
+            Error::TooLarge(error)
+        }
+        error => error,
+    })?;
     if !response.succeeded {
         return Err(Error::Conflict);
     }

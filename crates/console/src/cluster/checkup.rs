@@ -13,6 +13,7 @@ use doctor::Finding;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::accounting::reports;
 use super::probe::Alarm;
 use super::{Cluster, MemberId, unix_ms};
 use crate::app::App;
@@ -26,12 +27,18 @@ struct Fingerprint {
     leader: Option<MemberId>,
     responding: BTreeSet<MemberId>,
     alarms: BTreeSet<Alarm>,
+    /// The members whose limits file is invalid, or whose audit log has dropped records.
+    impaired: BTreeSet<MemberId>,
 }
 
 impl Fingerprint {
     fn of(cluster: &Cluster) -> Fingerprint {
         let responding = cluster.responding().map(|(member, _)| member.id).collect();
-        Fingerprint { leader: cluster.leader(), responding, alarms: cluster.alarms() }
+        let impaired = reports(cluster)
+            .filter(|one| one.latest.limits_file_invalid || one.latest.audit_dropped.unwrap_or(0) > 0)
+            .map(|one| one.member.id)
+            .collect();
+        Fingerprint { leader: cluster.leader(), responding, alarms: cluster.alarms(), impaired }
     }
 }
 

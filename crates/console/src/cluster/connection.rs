@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use client::{Client, Config, Credentials};
+use tokio::time::Instant;
 
+use super::probe::Unavailable;
 use crate::error::{Error, is_unreachable};
 
 /// Larger responses fail, which bounds the memory of a view.
@@ -15,12 +17,25 @@ const CLIENTS_MAX: usize = 256;
 const LOGIN_RETRY: Duration = Duration::from_secs(1);
 /// A rejected password is rarely fixed on the server, and each attempt costs the server a password hash.
 const REJECTED_LOGIN_RETRY: Duration = Duration::from_secs(60);
+/// Members record every denied request in their audit logs, so a denied poll is not repeated for this long.
+const DENIED_RETRY: Duration = Duration::from_secs(60);
+
+/// A request that is repeated in every round of polling.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Poll {
+    MemberList,
+    /// Each with its endpoint.
+    Status(String),
+    Usage(String),
+}
 
 pub(crate) struct Connection {
     config: Config,
     any: RefCell<Client>,
     by_endpoint: RefCell<BTreeMap<String, Client>>,
     login_error: RefCell<Option<client::Error>>,
+    /// Why each poll was denied, and when it may be sent again.
+    denials: RefCell<BTreeMap<Poll, (Unavailable, Instant)>>,
 }
 
 impl Connection {
@@ -30,7 +45,13 @@ impl Connection {
             Config { log: None, max_answer_bytes: given.max_answer_bytes.min(RESPONSE_MAX), ..given.clone() };
         let token = config.credentials.clone().filter(|given| matches!(given, Credentials::Token(_)));
         let any = Client::connect(Config { credentials: token, ..config.clone() }).await?;
-        Ok(Connection { config, any: any.into(), by_endpoint: RefCell::default(), login_error: None.into() })
+        Ok(Connection {
+            config,
+            any: any.into(),
+            by_endpoint: RefCell::default(),
+            login_error: None.into(),
+            denials: RefCell::default(),
+        })
     }
 
     pub(crate) fn user(&self) -> Option<&str> {
@@ -41,18 +62,22 @@ impl Connection {
     }
 
     /// Tries until it has logged in. From then on, the clients renew their tokens themselves.
-    pub(crate) async fn log_in(&self) {
+    pub(crate) async fn log_in(&self, warn: fn(&str)) {
         while self.user().is_some() {
             match Client::connect(self.config.clone()).await {
                 Ok(client) => {
                     self.any.replace(client);
                     self.by_endpoint.take();
                     self.login_error.take();
+                    self.denials.take();
                     return;
                 }
                 Err(error) => {
                     let pause = if is_unreachable(&error) { LOGIN_RETRY } else { REJECTED_LOGIN_RETRY };
-                    self.login_error.replace(Some(error));
+                    let failure = Error::Login(error.clone());
+                    if self.login_error.replace(Some(error)).is_none() {
+                        warn(&format!("{failure} {}", failure.advice().unwrap_or_default()));
+                    }
                     tokio::time::sleep(pause).await;
                 }
             }
@@ -61,9 +86,31 @@ impl Connection {
 
     /// Whether the first attempt to log in is still running.
     pub(crate) fn is_logging_in(&self) -> bool {
-        self.user().is_some()
-            && self.any.borrow().config().credentials.is_none()
-            && self.check_login().is_ok()
+        self.user().is_some() && !self.has_credentials() && self.check_login().is_ok()
+    }
+
+    fn has_credentials(&self) -> bool {
+        self.any.borrow().config().credentials.is_some()
+    }
+
+    /// Sends a poll, unless it was denied recently.
+    pub(super) async fn unless_denied<T>(
+        &self,
+        poll: Poll,
+        request: impl Future<Output = Result<T, Unavailable>>,
+    ) -> Result<T, Unavailable> {
+        self.denials.borrow_mut().retain(|_, (_, retry_at)| *retry_at > Instant::now());
+        if let Some((reason, _)) = self.denials.borrow().get(&poll) {
+            return Err(reason.clone());
+        }
+        request.await.inspect_err(|reason| {
+            // With credentials, a missing login is temporary.
+            if *reason == Unavailable::Forbidden
+                || (*reason == Unavailable::Unauthenticated && !self.has_credentials())
+            {
+                self.denials.borrow_mut().insert(poll, (reason.clone(), Instant::now() + DENIED_RETRY));
+            }
+        })
     }
 
     pub(crate) fn check_login(&self) -> Result<(), Error> {

@@ -38,7 +38,7 @@ pub(crate) fn assess(cluster: &Cluster, diagnosis: Option<&Diagnosis>) -> Health
     }
     let led = cluster
         .leader()
-        .map_or("it has a leader".to_owned(), |id| format!("{} is the leader", cluster.name_of(id)));
+        .map_or("a leader is elected".to_owned(), |id| format!("{} is the leader", cluster.name_of(id)));
     let is_down = |member: &&super::Member| match &member.status {
         Ok(status) => !status.has_leader,
         // Without the member list, an unknown address says nothing about the member.

@@ -69,6 +69,12 @@ impl Cluster {
         self.member(id).map_or_else(|| id.to_string(), |member| member.name.clone())
     }
 
+    /// Whether the given endpoints that do not respond can account for all members whose address is not known.
+    pub(crate) fn strays_cover_unknown_members(&self) -> bool {
+        let is_unknown = |member: &&Member| matches!(member.status, Err(Unavailable::AddressUnknown));
+        (1..=self.strays.len()).contains(&self.members.iter().filter(is_unknown).count())
+    }
+
     pub(crate) fn has_leader(&self) -> bool {
         self.responding().any(|(_, status)| status.has_leader)
     }

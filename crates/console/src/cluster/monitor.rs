@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::connection::Poll;
 use super::journal::Journal;
 use super::probe::{Probe, Unavailable, probe};
 use super::{Cluster, Member, MemberId, unix_ms};
@@ -66,6 +67,9 @@ pub(crate) async fn run(app: &App) {
         let next = Instant::now() + INTERVAL;
         let previous = app.monitor.cluster();
         let cluster = poll(app, &mut member_list, &previous).await;
+        if !previous.is_polled && cluster.responding().next().is_none() {
+            (app.options.warn)("No member responds at the given endpoints. The console keeps trying.");
+        }
         app.monitor.journal.borrow_mut().record(&previous, &cluster, unix_ms());
         app.monitor.cluster.replace(Rc::new(cluster));
         app.monitor.published.notify_waiters();
@@ -77,10 +81,12 @@ pub(crate) async fn run(app: &App) {
 async fn poll(app: &App, member_list: &mut Vec<pb::Member>, previous: &Cluster) -> Cluster {
     let (connection, any) = (&app.connection, app.connection.any());
     let given = app.options.config.endpoints.iter().take(MEMBERS_MAX);
-    let (mut probes, listed) = tokio::join!(
-        join_all(given.map(|endpoint| probe(connection, endpoint))),
-        any.call(pb::MemberListRequest { linearizable: false }, Context::timeout(connection.poll_timeout()))
-    );
+    let list = connection.unless_denied(Poll::MemberList, async {
+        let request = pb::MemberListRequest { linearizable: false };
+        Ok(any.call(request, Context::timeout(connection.poll_timeout())).await?)
+    });
+    let (mut probes, listed) =
+        tokio::join!(join_all(given.map(|endpoint| probe(connection, endpoint))), list);
     let given = probes.len();
     if let Ok(listed) = listed {
         *member_list = listed.members.into_iter().take(MEMBERS_MAX).collect();

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::rc::Rc;
 
+use api::ErrorCode;
 use api::etcdserverpb as pb;
 use axum::http::StatusCode;
 use client::{Client, Context, page};
@@ -11,7 +12,7 @@ use tokio::time::Instant;
 use usage::report::Report;
 
 use super::MemberId;
-use super::connection::Connection;
+use super::connection::{Connection, Poll};
 
 /// Why a member did not provide something.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +24,16 @@ pub(crate) enum Unavailable {
     AddressUnknown,
     OtherMember,
     Failed(String),
+}
+
+impl From<client::Error> for Unavailable {
+    fn from(error: client::Error) -> Unavailable {
+        match error {
+            _ if error.is(ErrorCode::PermissionDenied) => Unavailable::Forbidden,
+            _ if error.is(ErrorCode::UserEmpty) => Unavailable::Unauthenticated,
+            _ => Unavailable::Failed(error.to_string()),
+        }
+    }
 }
 
 impl fmt::Display for Unavailable {
@@ -104,18 +115,21 @@ impl Probe {
 pub(super) async fn probe(connection: &Connection, endpoint: &str) -> Probe {
     let timeout = connection.poll_timeout();
     let (until, any) = (Instant::now() + timeout, connection.any());
-    let call = async { connection.to(endpoint)?.call(pb::StatusRequest {}, Context::timeout(timeout)).await };
+    let call = connection.unless_denied(Poll::Status(endpoint.to_owned()), async {
+        Ok(connection.to(endpoint)?.call(pb::StatusRequest {}, Context::timeout(timeout)).await?)
+    });
     let metrics = async {
         let response = page::ask(endpoint, any.config().tls.as_ref(), until).await?.response;
         page::text(response, until).await
     };
-    let (call, metrics, usage) =
-        tokio::join!(call, metrics, fetch(&any, endpoint, usage::report::PATH, until));
+    let usage = fetch(&any, endpoint, usage::report::PATH, until);
+    let usage = connection.unless_denied(Poll::Usage(endpoint.to_owned()), usage);
+    let (call, metrics, usage) = tokio::join!(call, metrics, usage);
     let measured = metrics.as_deref().ok().and_then(from_metrics);
     let status = match call {
         Ok(response) => Ok(from_response(response, measured)),
         // The error of the HTTP request names the cause, where that of the call is only a timeout.
-        Err(error) => measured.ok_or_else(|| Unavailable::Failed(metrics.err().unwrap_or(error.to_string()))),
+        Err(error) => measured.ok_or_else(|| metrics.err().map_or(error, Unavailable::Failed)),
     };
     Probe { endpoint: endpoint.to_owned(), status, usage: usage.map(Rc::new) }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use maud::{Markup, html};
 use similar::{Algorithm, ChangeTag, capture_diff_slices_deadline, group_diff_ops};
 
-use super::{empty, text};
+use super::{empty, text, units};
 use crate::store::format::comparable;
 
 /// After this time the result is still correct, but no longer minimal.
@@ -40,11 +40,15 @@ pub(crate) fn render(old: &[u8], new: &[u8]) -> Markup {
     let operations =
         capture_diff_slices_deadline(Algorithm::Myers, &old, &new, Some(Instant::now() + TIMEOUT));
     let gap = |text: &str| html! { div.gap { (text) } };
-    let mut rows = Vec::new();
+    let unchanged = |skipped: &[&[u8]]| {
+        let bytes: usize = skipped.iter().map(|piece| piece.len()).sum();
+        (bytes > 0).then(|| gap(&format!("{} unchanged", units::bytes(bytes as u64))))
+    };
+    let (mut rows, mut shown_until) = (Vec::new(), 0);
     for hunk in group_diff_ops(operations, CONTEXT) {
-        if !rows.is_empty() {
-            rows.push(gap("⋯"));
-        }
+        let (Some(first), Some(last)) = (hunk.first(), hunk.last()) else { continue };
+        rows.extend(old.get(shown_until..first.old_range().start).and_then(unchanged));
+        shown_until = last.old_range().end;
         for (tag, lines) in hunk.iter().flat_map(|operation| operation.iter_slices(&old[..], &new[..])) {
             rows.extend(lines.iter().take(RUN_MAX).map(|line| row(tag, line, shows_breaks)));
             if lines.len() > RUN_MAX {
@@ -58,6 +62,7 @@ pub(crate) fn render(old: &[u8], new: &[u8]) -> Markup {
             }
         }
     }
+    rows.extend(old.get(shown_until..).and_then(unchanged));
     html! { div.code.diff { @for row in rows { (row) } } }
 }
 
@@ -83,5 +88,6 @@ mod tests {
         let old = vec![b'a'; 1 << 20];
         let shown = render(&old, &[&old[..], b"<end>"].concat()).into_string();
         assert!(shown.contains("<ins>&lt;end&gt;</ins>") && shown.len() < 4096, "{shown}");
+        assert!(shown.contains(">1.0 MB unchanged<"), "{shown}");
     }
 }

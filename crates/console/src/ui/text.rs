@@ -8,6 +8,8 @@ use super::units;
 
 /// Longer keys are cut in tables and titles.
 const NAME_MAX: usize = 240;
+/// Characters that Go counts as printable, although they show nothing.
+const BLANKS: [char; 6] = ['\u{34f}', '\u{115f}', '\u{1160}', '\u{2800}', '\u{3164}', '\u{ffa0}'];
 
 /// Text that is shown as it is, or escape sequences.
 struct Run {
@@ -29,7 +31,9 @@ fn runs(bytes: &[u8], kept: &[char]) -> Markup {
         for c in chunk.valid().chars() {
             let mut buffer = [0; 4];
             let text = c.encode_utf8(&mut buffer);
-            if is_visible(c) || kept.contains(&c) {
+            if BLANKS.contains(&c) {
+                push(&format!("\\u{:04x}", u32::from(c)), true);
+            } else if is_visible(c) || kept.contains(&c) {
                 push(text, false);
             } else {
                 push(&Key::from(text.as_bytes()).to_string(), true);
@@ -47,10 +51,17 @@ pub(crate) fn inline(bytes: &[u8]) -> Markup {
     runs(bytes, &['\n', '\t'])
 }
 
-/// A key or a preview, on one line. A long one is cut, and followed by its size.
+/// A key or a preview, on one line. A long one is cut. Its size comes first, where a narrow column still shows it.
 pub(crate) fn name(bytes: &[u8]) -> Markup {
     let shown = &bytes[..boundary(bytes, NAME_MAX)];
-    html! { bdi.name { (runs(shown, &[])) @if shown.len() < bytes.len() { span.muted { "… (" (units::bytes(bytes.len() as u64)) ")" } } } }
+    let is_cut = shown.len() < bytes.len();
+    let trimmed = shown.strip_suffix(b" ").filter(|_| !is_cut);
+    html! { bdi.name {
+        @if is_cut { span.muted { "(" (units::bytes(bytes.len() as u64)) ") " } }
+        (runs(trimmed.unwrap_or(shown), &[]))
+        @if trimmed.is_some() { span.escape { "\\x20" } }
+        @if is_cut { span.muted { "…" } }
+    } }
 }
 
 /// The escaped form in at most `width` characters, for places that take no markup. The end is kept, from a slash on if possible.
@@ -99,6 +110,12 @@ mod tests {
     fn markup_is_text_and_invisible_characters_are_marked() {
         let shown = inline(&[b"<b>\\n\x1b\xff", "\u{202e}é\n".as_bytes()].concat()).into_string();
         assert_eq!(shown, "&lt;b&gt;\\n<span class=\"escape\">\\x1b\\xff\\u202e</span>é\n");
+    }
+
+    #[test]
+    fn blanks_in_a_name_are_marked() {
+        let shown = name("a\u{3164}b ".as_bytes()).into_string();
+        assert!(shown.contains(">\\u3164</span>b<span class=\"escape\">\\x20<"), "{shown}");
     }
 
     #[test]

@@ -146,7 +146,7 @@ pub(crate) fn slow_requests(visit: &Visit<'_>) -> Page {
     let columns = [
         Word("Method"),
         Text("Key"),
-        Text("Client"),
+        Word("Client"),
         Word("Member"),
         Word("Slowest stage"),
         Number("Duration"),
@@ -171,11 +171,11 @@ pub(crate) fn slow_requests(visit: &Visit<'_>) -> Page {
             }));
         }
         let body = if rows.is_empty() {
-            empty("No slow requests", "No request of the last minutes took long.")
+            empty("No slow requests", "No request of the last ten minutes took long.")
         } else {
             table::sortable(visit, columns, "Duration", rows)
         };
-        card("The slowest requests of the last minutes", "Times are in UTC", body)
+        card("The slowest requests of the last ten minutes", "Times are in UTC", body)
     })
 }
 

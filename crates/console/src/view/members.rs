@@ -9,6 +9,8 @@ use crate::ui::{Tone, badge, card, meter, text};
 
 pub(super) fn render(cluster: &Cluster) -> Markup {
     let committed = cluster.responding().map(|(_, status)| status.committed).max().unwrap_or_default();
+    let is_listed =
+        |member: &&Member| !(member.endpoint.is_empty() && cluster.strays_cover_unknown_members());
     let body = html! {
         div.scroll { table #members {
             thead { tr {
@@ -18,7 +20,7 @@ pub(super) fn render(cluster: &Cluster) -> Markup {
                 th.wide { "Database and quota" }
             } }
             tbody {
-                @for member in &cluster.members {
+                @for member in cluster.members.iter().filter(is_listed) {
                     tr {
                         td title={ "ID " (member.id.to_string()) } { strong { (text::inline(member.name.as_bytes())) } }
                         td { (role(cluster, member)) }

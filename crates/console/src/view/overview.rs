@@ -67,7 +67,10 @@ fn missing(app: &App, cluster: &Cluster) -> Markup {
                 .to_owned(),
         );
     }
-    if !cluster.has_member_list && cluster.responding().next().is_some() {
+    if !cluster.has_member_list
+        && cluster.responding().next().is_some()
+        && !cluster.strays_cover_unknown_members()
+    {
         lines.push(
             "The member list cannot be read. Name all members in --endpoints to see each of them.".to_owned(),
         );
@@ -105,10 +108,15 @@ fn measures() -> [Measure; 6] {
     let measure = |title, value, combine, format| Measure { title, value, combine, format };
     [
         measure("Writes per second", |one| ratio(one.writes, one.seconds), f64::max, units::rate),
-        measure("Reads per second", |one| ratio(one.reads, one.seconds), sum, units::rate),
+        measure("Reads per second, all members", |one| ratio(one.reads, one.seconds), sum, units::rate),
         measure("Mean WAL sync", |one| ratio(one.wal_sync_us, one.wal_syncs), f64::max, units::microseconds),
         measure("Database size", |one| Some(one.db_bytes as f64), f64::max, bytes),
-        measure("Watchers", |one| Some(one.watchers as f64), sum, |value| units::count(value as u64)),
+        measure(
+            "Watchers, all members",
+            |one| Some(one.watchers as f64),
+            sum,
+            |value| units::count(value as u64),
+        ),
         measure("Memory", |one| Some(one.memory_bytes as f64), f64::max, bytes),
     ]
 }

@@ -40,6 +40,7 @@ fn run(invocation: &Invocation) -> Outcome {
         flags: global_flags(invocation),
         listen,
         allow_writes,
+        warn: |text| cli::err(&format!("Warning: {text}\n")),
     };
     block_on(async {
         let server = Server::bind(options).await.map_err(|error| match error {

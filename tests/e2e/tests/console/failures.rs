@@ -40,6 +40,9 @@ fn an_election_and_lost_quorum_are_explained() {
     browser.sees("#missing", "Logging in needs quorum");
     browser.sees("#members tr:has(.warning)", &format!("m{}", others[1]));
     browser.sees("#findings", "no-quorum");
+    assert!(late.process.log().contains("Warning: Logging in failed"), "{}", late.process.log());
+    // The members that are down were listed twice: by id and by endpoint.
+    assert!(!browser.sees("#members", "Given endpoint").contains("Unknown"));
     browser.click("Error");
     browser.sees("#findings .remedy", "tart");
     browser.click("Keys");

@@ -20,7 +20,7 @@ pub(super) struct Fixture {
 
 pub(super) struct Console {
     pub(super) url: String,
-    _process: Process,
+    pub(super) process: Process,
 }
 
 impl Console {
@@ -30,7 +30,8 @@ impl Console {
         let log = dir.join(format!("console-{}.log", free_port()));
         let mut process = Process::start(&ours().etcdctl, &arguments, &log);
         process.wait_for("?token=", PATIENCE);
-        Console { url: process.log().lines().last().unwrap().to_owned(), _process: process }
+        let url = process.log().lines().find(|line| line.contains("?token=")).unwrap().to_owned();
+        Console { url, process }
     }
 }
 

@@ -71,6 +71,12 @@ fn restore_a_previous_value(browser: &Browser, fixture: &Fixture) {
     assert_eq!(fixture.ctl("get --print-value-only /app/config"), "{\"pool\":10}\n");
 }
 
+/// Runs a command that the console shows.
+fn execute(command: &str) -> harness::Output {
+    let script = command.replacen("etcdctl", &ours().etcdctl.display().to_string(), 1);
+    harness::run("sh".as_ref(), &["-c", &script])
+}
+
 fn edit_and_delete(browser: &Browser, fixture: &Fixture) {
     let value = || fixture.ctl("get --print-value-only /app/note");
     let edit = |text| {
@@ -89,8 +95,7 @@ fn edit_and_delete(browser: &Browser, fixture: &Fixture) {
     // The command has the same effect as the button.
     let command = edit("it's $HOME\n\"x\"");
     let expected = ["-it's $HOME\n\"x\"\n", "it's $HOME\n\"x\"-\n"];
-    let script = command.replacen("etcdctl", &ours().etcdctl.display().to_string(), 1);
-    assert!(harness::run("sh".as_ref(), &["-c", &script]).ok().starts_with("SUCCESS"));
+    assert!(execute(&command).ok().starts_with("SUCCESS"));
     let by_command = value();
     assert!(expected.contains(&by_command.as_str()), "{by_command:?}");
     fixture.ctl("put /app/note -");
@@ -127,6 +132,10 @@ fn secrets_are_masked(browser: &Browser, fixture: &Fixture, client: &Client) {
         browser.sees(".page", if view.starts_with("changes") { "Masked" } else { "masked" });
         assert!(!browser.source().contains("stringDataValue"), "{view}");
     }
+    // The command used to overwrite the value with its placeholder.
+    browser.open(&format!("review?action=restore&key={KEY}&guard={revision}&rev={}", revision - 1));
+    assert_ne!(execute(&browser.sees(".command pre", "VALUE")).code, 0);
+    assert_eq!(fixture.ctl(&format!("get {KEY} -w fields")), fields);
     browser.open("keys?values=1&q=stringDataValue");
     browser.sees("main", "No matches");
     browser.open("keys?values=1&q=pool");
@@ -165,7 +174,11 @@ fn large_keys_and_values_are_shown_in_parts(browser: &Browser, fixture: &Fixture
     browser.open("key?key=/large/value&offset=1048000");
     browser.sees("#value", "vvv<end>");
     browser.press("u");
-    browser.sees("#keys", "kkk… (1.0 MB)");
-    browser.click("kkk");
+    browser.click("(1.0 MB) kkk");
     browser.sees("#value", "of the long key");
+    browser.click("Delete…");
+    browser.click("Delete key");
+    browser.sees("main", "contains the key twice");
+    browser.open("review?action=compact&revision=9999");
+    browser.sees("main", "future revision");
 }

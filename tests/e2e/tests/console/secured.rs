@@ -50,5 +50,7 @@ fn the_console_uses_a_client_certificate_and_shows_limits() {
     assert!(browser.sees("#limits tbody tr", "1 of 1 keys").contains("Rejects"));
     fs::write(&limits, "prefixes: [").unwrap();
     browser.sees("main", "keeps its previous limits");
+    browser.click("Overview");
+    browser.sees("#findings", "--limits-file cannot be used");
     browser.assert_no_errors();
 }
