@@ -19,11 +19,14 @@ pub use slow::{SLOW_MIN, SlowLog, Threshold};
 pub use summary::{Summary, prefixes};
 
 /// The most bytes of a key that a report has.
-const KEY_LEN_MAX: usize = 256;
+const KEY_LEN_MAX: usize = 200;
 
-/// The beginning of a key, for a report.
+/// A key for a report. A long one is cut, and followed by its size.
 pub fn abbreviate(key: &[u8]) -> usage::Key {
-    key[..key.len().min(KEY_LEN_MAX)].into()
+    if key.len() <= KEY_LEN_MAX {
+        return key.into();
+    }
+    usage::Key([&key[..KEY_LEN_MAX], format!("... ({} bytes)", key.len()).as_bytes()].concat())
 }
 
 /// The key of a transaction's first write, or else of its first range.
@@ -38,4 +41,15 @@ pub fn first_key<'a>(txn: &Txn<'a>) -> &'a [u8] {
         })
     }
     find(txn, true).or_else(|| find(txn, false)).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cut_key_states_its_size() {
+        assert_eq!(abbreviate(&[b'k'; KEY_LEN_MAX]).0, [b'k'; KEY_LEN_MAX]);
+        assert!(abbreviate(&vec![b'k'; 1 << 20]).to_string().ends_with("kkk... (1048576 bytes)"));
+    }
 }

@@ -5,6 +5,7 @@
 //! - Every accepted record is written or counted as dropped. A line in the log reports the drops once it is writable.
 //! - A failed write leaves no part of a line in a regular file.
 
+use std::os::unix::fs::FileTypeExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -85,6 +86,10 @@ impl AuditLog {
     pub fn open(settings: &Settings, logger: &Logger) -> Result<Arc<AuditLog>, OpenError> {
         let failed = |cause| OpenError { path: settings.path.clone(), cause };
         let rotation = Rotation::by_size(settings.max_mebibytes, settings.max_backups);
+        if settings.path.metadata().is_ok_and(|metadata| metadata.file_type().is_fifo()) {
+            let path = settings.path.display().to_string();
+            logger.info("waiting until the audit log's pipe has a reader", &[("path", path.into())]);
+        }
         let file = Rotated::open_private(&settings.path, rotation).map_err(failed)?;
         let log = Arc::new(AuditLog {
             logs_reads: settings.reads,

@@ -100,6 +100,15 @@ impl Session {
 
     /// Connects a client with settings that differ from those of the flags.
     pub(crate) async fn connect(&self, config: Config) -> Result<Client, Exit> {
+        self.connect_explaining(config, Error::to_string).await
+    }
+
+    /// Like [`Session::connect`], with another message if the cluster cannot be reached or the login fails.
+    pub(crate) async fn connect_explaining(
+        &self,
+        config: Config,
+        explain: fn(&Error) -> String,
+    ) -> Result<Client, Exit> {
         if config.endpoints.is_empty() {
             return Err(Exit::new(BAD_CONNECTION, "etcdclient: no available endpoints"));
         }
@@ -114,7 +123,7 @@ impl Session {
         }
         Client::connect(config).await.map_err(|error| match error {
             Error::Config(_) => Exit::arguments(error),
-            error => Exit::new(BAD_CONNECTION, error),
+            error => Exit::new(BAD_CONNECTION, explain(&error)),
         })
     }
 

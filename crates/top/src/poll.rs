@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use api::etcdserverpb as pb;
-use client::probe::probe;
+use client::probe::{Failure, probe};
 use client::{Client, Context, Endpoint, page};
 use tokio::time::Instant;
 use usage::report::{PATH, Report};
@@ -109,6 +109,15 @@ pub(crate) async fn poll(client: &Client, endpoint: &str, timeout: Duration) -> 
         client.call(pb::StatusRequest {}, Context::timeout(timeout)),
         client.call(pb::MemberListRequest { linearizable: false }, Context::timeout(timeout))
     );
+    if matches!(usage, Err(Problem::Unsupported)) && status.is_err() {
+        let probed =
+            probe(&Endpoint::parse(endpoint), client.config().tls.as_ref(), Instant::now() + timeout).await;
+        if matches!(probed, Err(Failure::NotGrpc)) {
+            return Polled::failed(Problem::Unreachable(
+                "it is not a client port; it may be a peer port".to_owned(),
+            ));
+        }
+    }
     // A gRPC proxy lists itself, without an id, instead of the members.
     let members = list.ok().map(|list| list.members).filter(|all| all.iter().all(|member| member.id != 0));
     Polled { usage, status: status.ok(), members }

@@ -226,11 +226,8 @@ impl Snapshot {
         }
         for limit in self.limits.iter().filter(|limit| limit.row.exceeded > 0) {
             let name = escaped(&limit.row.name).replace("\\\"", "\"");
-            let note = if limit.row.warn_only {
-                format!("requests have exceeded the warn-only limit {name}")
-            } else {
-                format!("the limit {name} has rejected requests")
-            };
+            let verb = if limit.row.warn_only { "over the warn-only" } else { "rejected by the" };
+            let note = format!("requests {verb} limit {name} so far: {}", limit.row.exceeded);
             notes.entry(note).or_default().push(escaped(&limit.member));
         }
         let line = |(note, mut names): (String, Vec<String>)| {

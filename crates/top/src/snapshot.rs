@@ -58,7 +58,7 @@ pub(crate) struct MemberRow {
     pub(crate) role: Option<&'static str>,
     pub(crate) version: Option<String>,
     pub(crate) db_bytes: Option<u64>,
-    /// Alarms, the lack of a leader, and an invalid limits file.
+    /// Alarms, the lack of a leader, an invalid limits file, and dropped audit records.
     pub(crate) errors: Vec<String>,
     pub(crate) connections: Option<u64>,
     pub(crate) watchers: Option<u64>,
@@ -198,6 +198,9 @@ fn member_row(data: &MemberData<'_>) -> MemberRow {
     let mut errors = data.status.map(|status| status.errors.clone()).unwrap_or_default();
     if report.is_some_and(|report| report.limits_file_invalid) {
         errors.push("--limits-file cannot be used, so the previous limits stay in force".to_owned());
+    }
+    if let Some(dropped) = report.and_then(|report| report.audit_dropped).filter(|dropped| *dropped > 0) {
+        errors.push(format!("records dropped by the audit log so far: {dropped}"));
     }
     MemberRow {
         name: data.name.clone(),

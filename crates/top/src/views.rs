@@ -204,13 +204,11 @@ fn client(row: &ClientRow) -> Vec<Cell> {
 
 fn watcher(OnMember { member, row, .. }: &OnMember<Watcher>) -> Vec<Cell> {
     let (key, end) = (&row.key.0[..], &row.range_end.0[..]);
-    let range: &[&[u8]] = match (key.split_last(), end.split_last()) {
-        (_, None) => &[key],
-        (None | Some((0, [])), Some((0, []))) => &[b"(all keys)"],
-        (_, Some((0, []))) => &[key, b" and after"],
-        (Some((last, head)), Some((next, same))) if head == same && last.checked_add(1) == Some(*next) => {
-            &[key, b" (prefix)"]
-        }
+    let range: &[&[u8]] = match (key, end) {
+        (_, []) => &[key],
+        ([] | [0], [0]) => &[b"(all keys)"],
+        (_, [0]) => &[key, b" and after"],
+        _ if end == ::client::prefix_end(key) => &[key, b" (prefix)"],
         _ => &[key, b" to ", end],
     };
     let range = Cell::key(&Key(range.concat()));

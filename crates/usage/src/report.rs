@@ -137,9 +137,9 @@ pub struct Watcher {
     pub client: ClientId,
     /// The address of its connection, with the port.
     pub remote: String,
-    /// The start of its range, cut to 256 bytes.
+    /// The start of its range, shortened like [`SlowRequest::key`].
     pub key: Key,
-    /// As in a watch request, cut to 256 bytes.
+    /// As in a watch request, shortened in the same way.
     pub range_end: Key,
     /// By how many revisions it is behind the store.
     pub lag: u64,
@@ -155,7 +155,7 @@ pub struct SlowRequest {
     pub client: ClientId,
     /// Like `/etcdserverpb.KV/Range`.
     pub method: String,
-    /// Its first key, cut to 256 bytes; empty if it has none.
+    /// Its first key; empty if it has none. Beyond 200 bytes it is cut, and `... (SIZE bytes)` is appended.
     pub key: Key,
     /// How long it took.
     pub duration_us: u64,

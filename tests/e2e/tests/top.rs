@@ -120,3 +120,14 @@ fn an_upstream_member_shows_its_status_only() {
     assert!(shown.code == 1 && shown.stdout.contains("do not report usage"), "{shown:?}");
     assert!(shown.stdout.contains("unsupported  leader"), "{shown:?}");
 }
+
+#[test]
+fn a_peer_port_and_a_login_without_a_member_are_explained() {
+    let (_dir, mut member) = single_member(&[]);
+    let peer =
+        harness::run(&ours().etcdctl, &["top", "--endpoints", &member.peer_url(), "--command-timeout=2s"]);
+    assert!(peer.code == 2 && peer.stdout.contains("peer port"), "{peer:?}");
+    member.kill();
+    let login = top(&member, &["--user=root:pw", "--dial-timeout=200ms"]);
+    assert!(login.code == 2 && login.stderr.contains("no quorum to log in"), "{login:?}");
+}

@@ -55,8 +55,8 @@ fn audit(Responder { member, seen }: Responder<'_>) -> Option<Finding> {
     let dropped = seen.activity.usage.as_ref()?.audit_dropped.filter(|dropped| *dropped > 0)?;
     let what =
         format!("its audit log has dropped {} since the member started", count(dropped as usize, "record"));
-    let repair = "Free space on the disk that --audit-log-path is on, or use a faster one. The member's log message \
-                  \"audit log dropped records\" has the reason.";
+    let repair = "Find the reason in the member's log message \"audit log dropped records\", and fix it. Usually the disk \
+                  of --audit-log-path is full or too slow.";
     let text = format!("To reset the count, restart {}, and wait until it is healthy.", member.name);
     let steps = [Step::manual(repair), Step { text, ..Step::restart(member, Vec::new()) }];
     Some(Finding::new(Severity::Warning, Kind::AuditDropped, what).remedy(steps))

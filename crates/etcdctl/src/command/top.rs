@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api::error::Code;
 use cli::{BAD_CONNECTION, Command, Exit, Flag, Invocation, Kind, Outcome, out};
 use client::Config;
 use top::{Coverage, Quit, Selection, Timing};
@@ -23,7 +24,7 @@ until you press q. The keys 1 to 5 select a view, and < and > select the column 
 While authentication is enabled, this needs the root role. Upstream etcd members report only their status.
 
 With --once, with -w json, or without a terminal, top measures for one interval, prints the result and exits.
-The exit code is then 1 if no member has reported its usage, and 2 if none is reachable.",
+The exit code is then 1 if no member has reported its usage, and 2 if none is reachable or the login fails.",
     group: super::MAINTENANCE,
     flags: &[
         Flag::new(Kind::Duration, "interval", "1s", "time between refreshes, over which rates are measured"),
@@ -36,6 +37,15 @@ The exit code is then 1 if no member has reported its usage, and 2 if none is re
     run: Some(run),
     ..Command::EMPTY
 };
+
+fn explain(error: &client::Error) -> String {
+    match error.code() {
+        Code::Unavailable | Code::DeadlineExceeded => {
+            format!("{error}: no member responds, or there is no quorum to log in; run etcdctl doctor")
+        }
+        _ => error.to_string(),
+    }
+}
 
 fn run(invocation: &Invocation) -> Outcome {
     if !invocation.arguments.is_empty() {
@@ -56,7 +66,8 @@ fn run(invocation: &Invocation) -> Outcome {
         Timing { interval, timeout: session.invocation.duration("command-timeout").min(*INTERVALS.end()) };
     block_on(async {
         // Failed calls are part of the view, and log messages would be written across it.
-        let client = session.connect(Config { log: None, ..session.config.clone() }).await?;
+        let client =
+            session.connect_explaining(Config { log: None, ..session.config.clone() }, explain).await?;
         if !is_json && !invocation.switch("once") && top::is_interactive() {
             signals::leave();
             return match top::live(client, timing, selection).await.map_err(Exit::error)? {

@@ -145,7 +145,7 @@ impl Rotated {
             now += time::Duration::MILLISECOND;
         }
         let (path, backup) = (self.old.path.clone(), self.old.name_at(now)?);
-        DirBuilder::new().recursive(true).mode(0o755).create(folder_of(&path))?;
+        create_parent(&path)?;
         let metadata = self.file.metadata()?;
         let is_renamed = match fs::rename(&path, &backup) {
             // Somebody has moved or deleted it.
@@ -292,8 +292,16 @@ fn open_like(options: &mut OpenOptions, path: &Path, other: &Metadata) -> io::Re
     Ok(file)
 }
 
+fn create_parent(path: &Path) -> io::Result<()> {
+    match DirBuilder::new().recursive(true).mode(0o755).create(folder_of(path)) {
+        // "File exists" would seem to be about the log file.
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Err(ErrorKind::NotADirectory.into()),
+        result => result,
+    }
+}
+
 fn open_for_append(path: &Path) -> io::Result<File> {
-    DirBuilder::new().recursive(true).mode(0o755).create(folder_of(path))?;
+    create_parent(path)?;
     OpenOptions::new().append(true).create(true).mode(0o600).open(path)
 }
 
