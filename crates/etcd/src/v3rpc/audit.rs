@@ -95,6 +95,14 @@ impl Handler<'_> {
     /// Begins the record of a call. A stream has an empty message.
     #[inline]
     pub(super) fn audit_call(&mut self, replies: &mut Replies, call: u32, method: Method, message: &[u8]) {
+        if self.services.audit.is_some() {
+            self.begin_record(replies, call, method, message);
+        }
+    }
+
+    /// Kept out of line, so that a member without an audit log pays for one comparison.
+    #[inline(never)]
+    fn begin_record(&mut self, replies: &mut Replies, call: u32, method: Method, message: &[u8]) {
         let Some(audit) = &mut self.services.audit else { return };
         if self.connection != Door::Services.connection() {
             replies.tally().keep_calls();

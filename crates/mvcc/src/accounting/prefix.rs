@@ -27,7 +27,7 @@ impl Prefix {
     /// Whether this is the prefix of `key`. It is faster than [`Prefix::of`].
     #[inline]
     pub fn is_of(&self, key: &[u8]) -> bool {
-        key.starts_with(&self.bytes) && (self.is_complete || next_directory(key, self.bytes.len()).is_none())
+        key.starts_with(&self.bytes) && (self.is_complete || !has_slash(rest_of(key, self.bytes.len())))
     }
 }
 
@@ -51,13 +51,29 @@ pub(super) fn split(key: &[u8]) -> Split {
     Split { top_len, len: third.unwrap_or(second), is_complete: third.is_some() }
 }
 
-/// The end of the directory that starts at `from`. A leading slash ends none.
+/// The part of a key in which a directory that starts at `from` can end. A leading slash ends none.
 #[inline]
+fn rest_of(key: &[u8], from: usize) -> &[u8] {
+    key.get(from.max(1)..key.len().min(LEN_MAX)).unwrap_or_default()
+}
+
+/// The end of the directory that starts at `from`.
 fn next_directory(key: &[u8], from: usize) -> Option<usize> {
-    let from = from.max(1);
-    let rest = key.get(from..key.len().min(LEN_MAX))?;
-    // Most calls find nothing, and `contains` compares a word at a time.
-    rest.contains(&b'/').then(|| from + 1 + rest.iter().take_while(|byte| **byte != b'/').count())
+    Some(from.max(1) + 1 + rest_of(key, from).iter().position(|byte| *byte == b'/')?)
+}
+
+/// Every request may call this. On names of a few words, `contains` needs three times the instructions.
+#[inline]
+fn has_slash(bytes: &[u8]) -> bool {
+    let word_has_slash = |word: &[u8; 8]| {
+        // The test for a zero byte, from Hacker's Delight, section 6-1.
+        let word = u64::from_le_bytes(*word) ^ u64::from_le_bytes([b'/'; 8]);
+        word.wrapping_sub(u64::from_le_bytes([1; 8])) & !word & u64::from_le_bytes([0x80; 8]) != 0
+    };
+    match bytes.last_chunk() {
+        Some(last) => word_has_slash(last) || bytes.as_chunks().0.iter().any(word_has_slash),
+        None => bytes.contains(&b'/'),
+    }
 }
 
 #[cfg(test)]
@@ -85,6 +101,15 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_slash_is_found_at_any_position(mut bytes: Vec<u8>, at: usize) {
+            prop_assert_eq!(has_slash(&bytes), bytes.contains(&b'/'));
+            bytes.retain(|byte| *byte != b'/');
+            prop_assert!(!has_slash(&bytes));
+            bytes.insert(at % (bytes.len() + 1), b'/');
+            prop_assert!(has_slash(&bytes));
+        }
+
         #[test]
         fn is_of_agrees_with_of(one in "[a./]{0,7}", other in "[a./]{0,7}") {
             let prefix = Prefix::of(one.as_bytes());

@@ -151,7 +151,9 @@ impl Lane {
             if let Some(stats) = meter.take_call(id) {
                 outgoing.slow.push((to, stats));
             }
-            outgoing.slowest.extend(meter.take_slowest(id).map(|call| (to, call)));
+            if let Some(call) = meter.take_slowest(id) {
+                outgoing.slowest.push((to, call));
+            }
             outgoing.replies.push((to, result));
         }
         meter.end(waiting);
