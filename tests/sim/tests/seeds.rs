@@ -43,6 +43,7 @@ const STORIES: &[(u64, &str)] = &[
         "a lone voter with a learner led a term that was not durable, and sent entries of it; after a power cut it led \
          the same term once more, with other entries, which the learner took for those that it had",
     ),
+    (1035, "the checker for leases did not expect a transfer by priority, which starts their time again"),
     (
         1715,
         "a member whose log waited for room had taken a snapshot and was sent several more; the purge removed the database \

@@ -259,8 +259,13 @@ impl World {
         let election = self.settings.election_ticks * self.tick_ns();
         let longest = self.model.leases_at(self.model.last()).into_values().max();
         let longest = longest.unwrap_or(0).unsigned_abs() * 1_000_000_000;
-        let end = self.now + longest + election + 3_000_000_000 + self.tick_ns() * 20;
-        self.run_until(end);
+        let time = longest + election + 3_000_000_000 + self.tick_ns() * 20;
+        let elections = self.counts.elections;
+        self.run_until(self.now + time);
+        if self.counts.elections > elections && self.move_asked_at.is_some_and(|at| at + time >= self.now) {
+            // The leader has handed over by itself, and its successor gives each lease its full time.
+            self.run_until(self.now + time);
+        }
         let left = self.model.leases_at(self.model.last());
         ensure!(
             left.is_empty(),
