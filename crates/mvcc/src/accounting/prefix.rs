@@ -62,18 +62,15 @@ fn next_directory(key: &[u8], from: usize) -> Option<usize> {
     Some(from.max(1) + 1 + rest_of(key, from).iter().position(|byte| *byte == b'/')?)
 }
 
-/// Every request may call this. On names of a few words, `contains` needs three times the instructions.
+/// Every request may call this. On names of a few words, `contains` needs several times the instructions.
 #[inline]
 fn has_slash(bytes: &[u8]) -> bool {
-    let word_has_slash = |word: &[u8; 8]| {
-        // The test for a zero byte, from Hacker's Delight, section 6-1.
-        let word = u64::from_le_bytes(*word) ^ u64::from_le_bytes([b'/'; 8]);
-        word.wrapping_sub(u64::from_le_bytes([1; 8])) & !word & u64::from_le_bytes([0x80; 8]) != 0
-    };
-    match bytes.last_chunk() {
-        Some(last) => word_has_slash(last) || bytes.as_chunks().0.iter().any(word_has_slash),
-        None => bytes.contains(&b'/'),
+    /// Without a short circuit, each chunk becomes one vector comparison. `None` if there is less than one.
+    fn in_chunks<const N: usize>(bytes: &[u8]) -> Option<bool> {
+        let has_slash = |chunk: &[u8; N]| chunk.iter().fold(false, |found, byte| found | (*byte == b'/'));
+        Some(has_slash(bytes.last_chunk()?) || bytes.as_chunks().0.iter().any(has_slash))
     }
+    in_chunks::<16>(bytes).or_else(|| in_chunks::<8>(bytes)).unwrap_or_else(|| bytes.contains(&b'/'))
 }
 
 #[cfg(test)]

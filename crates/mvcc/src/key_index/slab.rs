@@ -47,8 +47,16 @@ impl<T: Default, const BITS: u32> Chunks<T, BITS> {
         &cells[(index & ((1 << BITS) - 1)) as usize]
     }
 
-    /// Makes sure that element `index` exists.
+    /// Makes sure that element `index` exists. Indexes must be reserved in order, from 1.
+    #[inline]
     fn reserve(&self, index: u32) {
+        if index == 1 || index.is_multiple_of(1 << BITS) {
+            self.add_chunk(index);
+        }
+    }
+
+    #[cold]
+    fn add_chunk(&self, index: u32) {
         let chunk = index >> BITS;
         let table = self.tables[(chunk >> TABLE_BITS) as usize]
             .get_or_init(|| (0..1 << TABLE_BITS).map(|_| OnceLock::new()).collect());
