@@ -36,9 +36,11 @@ const WORKER_IDLE_MAX: Duration = Duration::from_secs(5);
 const CROWDED_READ_WORK: u64 = 256;
 /// A read within that budget that takes longer has probably waited for the disk.
 const CACHED_READ_MAX: Duration = Duration::from_micros(60);
-/// How many reads check the page cache after a slow one, and after one that has missed it.
+/// How many small reads check the page cache after a slow one, and after one that has missed it.
 const CHECKS_AFTER_SLOW: u32 = 32;
 const CHECKS_AFTER_MISS: u32 = 1 << 16;
+/// A larger read checks each of its records, so it counts as one more for every so much work.
+const WORK_PER_CHECK: u64 = 32;
 /// While clients are busy reading more than this, further bulk responses would only wait in memory.
 const BULK_AHEAD_BYTES: usize = 64 << 20;
 /// Clients that read less than this in such an interval are not worth waiting for.
@@ -163,9 +165,8 @@ impl Offload {
     }
 
     /// The budget of a read on the network thread.
-    pub(super) fn budget(&mut self, is_crowded: bool) -> Budget {
+    pub(super) fn budget(&self, is_crowded: bool) -> Budget {
         let disk = if self.checks > 0 { DiskAccess::Avoid } else { DiskAccess::Unchecked };
-        self.checks = self.checks.saturating_sub(1);
         Budget::of(if is_crowded { CROWDED_READ_WORK } else { INLINE_READ_WORK }).with_disk(disk)
     }
 
@@ -173,8 +174,11 @@ impl Offload {
     pub(super) fn observe(&mut self, budget: &Budget, took: Duration) {
         if budget.interruption() == Some(Interruption::Uncached) {
             self.checks = CHECKS_AFTER_MISS;
+        } else if self.checks > 0 {
+            // The checks themselves make a read slow, so its duration says nothing about the disk.
+            self.checks = self.checks.saturating_sub((1 + budget.spent() / WORK_PER_CHECK) as u32);
         } else if took > CACHED_READ_MAX * (1 + budget.spent() / CROWDED_READ_WORK) as u32 {
-            self.checks = self.checks.max(CHECKS_AFTER_SLOW);
+            self.checks = CHECKS_AFTER_SLOW;
         }
     }
 
@@ -335,5 +339,22 @@ impl Thread {
             // The JSON gateway must take over its responses before the next read starts, or they would not count.
             tokio::task::yield_now().await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Pages of a long range were slow because of the checks, which therefore never ended.
+    #[test]
+    fn checks_of_the_page_cache_end_unless_they_find_a_miss() {
+        let (mut offload, slow) = (Offload::new(), Duration::from_secs(1));
+        offload.observe(&Budget::of(1), slow);
+        for _ in 0..CHECKS_AFTER_SLOW {
+            assert!(offload.checks > 0);
+            offload.observe(&Budget::of(1), slow);
+        }
+        assert_eq!(offload.checks, 0);
     }
 }
