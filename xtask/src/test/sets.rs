@@ -14,7 +14,6 @@ pub(super) const QUICK: &[&str] = &[
     "e2e/faults",
     "e2e/leader_ends",
     "e2e/start_stop",
-    "e2e/tls",
 ];
 
 /// These run only with `--all` and `--rest`.
@@ -31,10 +30,6 @@ pub(super) const NOT_QUICK: &[&str] = &[
     // Need namespaces.
     "e2e/start_stop::process_1",
     "e2e/start_stop::a_file_system_of_its_own",
-    // Need curl.
-    "e2e/tls::http_and_metrics_have_listeners",
-    "e2e/tls::revoked_certificates",
-    "e2e/tls::a_socket_file",
 ];
 
 /// The suites that start `etcd`, `etcdctl` or `etcdutl` through `harness::ours`, except for [`IN_PROCESS`].
@@ -82,6 +77,7 @@ pub(super) const SECONDS: &[(&str, u32)] = &[
     ("e2e/console", 60),
     ("parity/proxy", 60),
     ("etcdctl/side_by_side", 55),
+    ("bolt/unit", 55),
     ("e2e/backup", 50),
     ("parity/auth", 50),
     ("e2e/calls", 45),
@@ -91,9 +87,9 @@ pub(super) const SECONDS: &[(&str, u32)] = &[
     ("e2e/corruption_loop", 40),
     ("e2e/docs", 40),
     ("e2e/tls", 40),
-    ("bolt/unit", 30),
     ("sim/seeds", 30),
     ("e2e/cluster_guards", 25),
+    ("etcdserver/unit", 25),
 ];
 /// The assumed run time of every other suite.
 pub(super) const DEFAULT_SECONDS: u32 = 20;
