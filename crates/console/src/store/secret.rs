@@ -24,8 +24,12 @@ fn kind(value: &[u8]) -> Option<String> {
     if let Some(name) = etcdutl::object_name(value) {
         return name.split(' ').nth(1).map(str::to_owned);
     }
+    json_kind(value).or_else(|| has_yaml_secret(value).then(|| "Secret".to_owned()))
+}
+
+fn json_kind(value: &[u8]) -> Option<String> {
     if !contains(value, "\"apiVersion\"") {
-        return has_yaml_secret(value).then(|| "Secret".to_owned());
+        return None;
     }
     Some(serde_json::from_slice::<serde_json::Value>(value).ok()?.get("kind")?.as_str()?.to_owned())
 }
@@ -59,6 +63,7 @@ mod tests {
             ("/copy", br#"{"apiVersion": "v1", "kind": "Secret"}"#, true),
             ("/copy", b"kind: Service\r\n---\r\nkind: 'Secret' # db\r\n", true),
             ("/copy", b"apiVersion: v1\nkind: SecretStore\n", false),
+            ("/copy", b"kind: Secret\nlast-applied: '{\"apiVersion\": \"v1\"}'\n", true),
             ("/app/DB_PASSWORD", b"x", true),
             ("/app/tls", b"-----BEGIN EC PRIVATE KEY-----", true),
             ("/registry/deployments/external-secrets/web", deployment, false),
