@@ -1,7 +1,7 @@
 //! Decides when to defragment.
 //!
 //! A run that releases at least half of the free space cannot repeat for long. Any other run, and any failure, is
-//! followed by a delay that doubles each time.
+//! followed by a delay that doubles each time. It starts over when new free space is all that keeps an alarm active.
 
 use std::fmt;
 
@@ -106,17 +106,13 @@ pub(crate) struct Defrag {
 impl Defrag {
     /// Whether a run should begin now.
     pub(crate) fn is_due(&mut self, now_ns: u64, conditions: Conditions) -> bool {
-        let (usage, is_urgent) = (conditions.usage, conditions.is_urgent());
+        let is_urgent = conditions.is_urgent();
         if self.running.is_some() || !(is_urgent || conditions.is_worthwhile()) {
             self.wanted_since = None;
             return false;
         }
         let has_settled = now_ns >= *self.wanted_since.get_or_insert(now_ns) + SETTLE_NS;
-        let has_more = |stuck: u64| usage.free() >= stuck.saturating_add(usage.percent(URGENT_FREE_PERCENT));
-        let may_try_harder = self.needs_unlimited_run(conditions) && !self.is_unlimited;
-        if self.backoff.is_some_and(|wait| now_ns < wait.until_ns && !wait.stuck_bytes.is_some_and(has_more))
-            && !may_try_harder
-        {
+        if self.backoff.is_some_and(|wait| now_ns < wait.until_ns) && !self.has_better_chance(conditions) {
             return false;
         }
         if is_urgent {
@@ -125,6 +121,14 @@ impl Defrag {
         has_settled
             && !conditions.is_compacting
             && self.last_run_ns.is_none_or(|last| now_ns >= last + INTERVAL_NS)
+    }
+
+    /// Whether a run could do better than the last, futile one: more space is free, or the size limit no longer applies.
+    fn has_better_chance(&self, conditions: Conditions) -> bool {
+        let usage = conditions.usage;
+        let has_more = |stuck: u64| usage.free() >= stuck.saturating_add(usage.percent(URGENT_FREE_PERCENT));
+        self.backoff.is_some_and(|wait| wait.stuck_bytes.is_some_and(has_more))
+            || (self.needs_unlimited_run(conditions) && !self.is_unlimited)
     }
 
     /// The gaps between large values can only be closed by moving data to the end of the file first. That would normally
@@ -140,7 +144,12 @@ impl Defrag {
         if free < needed {
             return Err(DefragError::DiskSpace { free, needed });
         }
-        self.is_unlimited = self.needs_unlimited_run(conditions);
+        let is_unlimited = self.needs_unlimited_run(conditions);
+        // The delay has grown while nothing could be released. Writes must not wait that long for a second run.
+        if is_unlimited && self.has_better_chance(conditions) {
+            self.backoff = None;
+        }
+        self.is_unlimited = is_unlimited;
         self.running = Some(usage);
         Ok(if self.is_unlimited { u64::MAX } else { usage.percent(CRITICAL) })
     }

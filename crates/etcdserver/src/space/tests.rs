@@ -84,6 +84,26 @@ fn during_an_alarm_a_futile_run_is_followed_at_once_by_one_without_a_size_limit(
 }
 
 #[test]
+fn earlier_futile_runs_do_not_delay_the_end_of_an_alarm() {
+    let alarmed = |usage| Conditions { has_alarm: true, ..quiet(usage) };
+    // The earlier runs have a size limit in the first case, and none in the second.
+    for stuck in [usage(1_500, 950), usage(1_500, 800)] {
+        let mut defrag = Defrag::default();
+        for _ in 0..10 {
+            defrag.begin(alarmed(stuck), u64::MAX).unwrap();
+            defrag.finished(0, stuck);
+        }
+        assert_eq!(due_at(&mut defrag, 0, 500, alarmed(stuck)), None);
+
+        let (compacted, partly_released) = (usage(1_500, 500), usage(1_200, 500));
+        assert!(defrag.is_due(0, alarmed(compacted)));
+        defrag.begin(alarmed(compacted), u64::MAX).unwrap();
+        defrag.finished(0, partly_released);
+        assert_eq!(due_at(&mut defrag, 0, 3_600, alarmed(partly_released)), Some(2));
+    }
+}
+
+#[test]
 fn without_disk_space_for_a_copy_nothing_begins_and_attempts_back_off() {
     let (mut defrag, full) = (Defrag::default(), usage(950, 500));
     let refused = defrag.begin(quiet(full), 500 * MIB);
