@@ -241,6 +241,11 @@ impl Member {
 
     /// Something found no space.
     pub(super) fn no_space(&mut self, now: Now, what: String) -> Result<(), Error> {
+        self.record_lack(now, what, None)
+    }
+
+    /// `copy_bytes` is the size of the leader's database, if that is what did not fit.
+    fn record_lack(&mut self, now: Now, what: String, copy_bytes: Option<u64>) -> Result<(), Error> {
         let is_new = self.room.lack.is_none();
         let lack = self.room.lack.get_or_insert_with(|| Lack {
             last: 0,
@@ -252,6 +257,7 @@ impl Member {
         });
         lack.last = now.mono_ns;
         lack.what = what;
+        lack.copy = copy_bytes.map(|bytes| (now.mono_ns, bytes)).or(lack.copy);
         self.is_dirty |= is_new;
         // A batch that waits for a WAL without space would wait for an operator.
         if self.file.deferred.is_some() && self.node.wal_is_behind() && self.file.wanted.take().is_some() {
@@ -267,14 +273,10 @@ impl Member {
     /// The member is so far behind that it needs the leader's database, but that does not fit beside its own.
     /// It cannot catch up, so it is treated as full.
     pub(super) fn no_room_for_copy(&mut self, now: Now, bytes: u64) -> Result<(), Error> {
-        self.no_space(
-            now,
-            format!("not enough disk space to store the leader's database of {bytes} bytes next to the current one"),
-        )?;
-        if let Some(lack) = &mut self.room.lack {
-            lack.copy = Some((now.mono_ns, bytes));
-        }
-        Ok(())
+        let what = format!(
+            "not enough disk space to store the leader's database of {bytes} bytes next to the current one"
+        );
+        self.record_lack(now, what, Some(bytes))
     }
 
     /// During a shortage, checks at intervals whether it is over, and asks the other members about their
@@ -344,8 +346,12 @@ impl Member {
     ///
     /// Nobody needs a learner to write, so its disk must not stop the others. It takes the log, which tells when it has
     /// become a voter.
+    ///
+    /// A member without space for the leader's database does not raise it either. It acknowledges no entries, so a quorum that
+    /// could commit its alarm does not need it. It may also count the wrong voters, because its membership is out of date.
     fn raise_alarm(&mut self, now: Now) -> Result<(), Error> {
-        if self.applier.cluster().local().is_some_and(|member| member.is_learner) {
+        let needs_copy = self.room.lack.as_ref().is_some_and(|lack| lack.copy.is_some());
+        if needs_copy || self.applier.cluster().local().is_some_and(|member| member.is_learner) {
             return Ok(());
         }
         if self.has_no_space_alarm() {

@@ -374,6 +374,15 @@ fn a_learner_without_room_raises_no_alarm() {
     assert_eq!(learner.member.standing(), Standing::Aside);
 }
 
+#[test]
+fn a_member_without_space_for_the_leaders_database_raises_no_alarm() {
+    let mut follower = Follower::start();
+    follower.say(Input::NoRoomForCopy(1 << 30));
+    follower.fill_disk();
+    follower.say(Input::Room(BTreeMap::new()));
+    assert_eq!((follower.member.standing(), follower.proposed.len()), (Standing::Full, 0));
+}
+
 /// One answer that was lost made a member that stood aside take itself for needed, and its alarm stopped the writes of
 /// all until the next answers came.
 #[test]
