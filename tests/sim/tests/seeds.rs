@@ -50,6 +50,15 @@ const STORIES: &[(u64, &str)] = &[
          of the one it had taken",
     ),
     (
+        2682,
+        "a member without space for the leader's database counted outdated voters, and raised NOSPACE for all",
+    ),
+    (5872, "the checker for space counted the time until a client compacted"),
+    (
+        8573,
+        "a removal left no quorum without initial members that had never run, and the operator did not start them",
+    ),
+    (
         10018,
         "with the disks of a minority full, writes went on as fast as clients asked, which was less than was wanted of them",
     ),

@@ -15,6 +15,9 @@ const LOOK_TICKS: u64 = 20;
 /// So many times it is checked whether nothing is wrong any more.
 const CALM_LOOKS: u32 = 5;
 
+/// How many times the usual bound a condition may take that depends on the random choices of clients.
+const CLIENT_PATIENCE: u64 = 10;
+
 /// Leases that last longer than this, in seconds, are revoked at the end.
 const LONG_TTL: i64 = 60;
 
@@ -123,11 +126,18 @@ impl World {
         self.exhaust_quota(leader);
         self.run_until(self.now + LOOK_TICKS * self.tick_ns());
         let goal = self.model.keys.revision + 20;
-        self.wait("the quota was exhausted", |world| {
+        let resumed = |world: &World| {
             let revision = world.model.keys.revision;
             writable(world)
                 .or_else(|| (revision < goal).then(|| format!("revision {revision}, {goal} is wanted")))
-        });
+        };
+        // Unless members compact, there is no space until a client happens to choose a recent revision.
+        if !self.settings.space.compacts {
+            self.wait_up_to(CLIENT_PATIENCE * self.bound(), "the quota was exhausted", |world| {
+                resumed(world).filter(|_| world.history_fills_quota())
+            });
+        }
+        self.wait("the quota was exhausted", resumed);
     }
 
     fn voters(&self) -> Vec<usize> {
@@ -171,11 +181,14 @@ impl World {
     }
 
     fn wait(&mut self, what: &str, is_there: impl Fn(&World) -> Option<String>) {
-        let started = self.now;
-        let bound = self.bound() * self.tick_ns();
+        self.wait_up_to(self.bound(), what, is_there);
+    }
+
+    fn wait_up_to(&mut self, ticks: u64, what: &str, is_there: impl Fn(&World) -> Option<String>) {
+        let deadline = self.now + ticks * self.tick_ns();
         while let Some(why) = is_there(self) {
-            if self.now > started + bound {
-                fail(Checker::Liveness, format!("{} ticks after {what}: {why}", self.bound()));
+            if self.now > deadline {
+                fail(Checker::Liveness, format!("{ticks} ticks after {what}: {why}"));
             }
             self.run_until(self.now + LOOK_TICKS * self.tick_ns());
         }

@@ -150,6 +150,12 @@ impl World {
         );
     }
 
+    /// Whether records that a compaction could remove take more than half of the quota.
+    pub(super) fn history_fills_quota(&self) -> bool {
+        self.freed_bytes(self.model.compact, self.model.keys.revision)
+            > self.settings.quota_bytes.cast_unsigned() / 2
+    }
+
     /// The bytes of the records that a compaction at `to` removes after one at `from`.
     fn freed_bytes(&self, from: i64, to: i64) -> u64 {
         let (keys, from) = (&self.model.keys, from.max(1));

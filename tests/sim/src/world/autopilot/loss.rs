@@ -154,7 +154,23 @@ impl World {
             }
         } else if self.autopilot.lost.get(&member).is_some_and(|lost| self.is_needed(lost)) {
             self.bring_back(member);
+        } else if self.is_needed_unstarted(member) {
+            self.trace.note(self.now, member, "started without autopilot", 0, 0);
+            self.start_as(member, self.members[member].id, None);
         }
+    }
+
+    /// Whether the cluster has no quorum without this initial member, which has never run. Autopilot cannot tell that
+    /// from a lost directory, so only the operator may start it.
+    fn is_needed_unstarted(&self, member: usize) -> bool {
+        let has_run = self.model.last() > self.settings.members as u64;
+        if !(self.is_healed && has_run && self.autopilot.lost.is_empty()) {
+            return false;
+        }
+        let voters = self.model.cluster.conf_state().voters;
+        let machines = voters.iter().filter_map(|id| self.by_id.get(id).copied());
+        let unstarted: Vec<usize> = machines.filter(|at| self.autopilot.waiting.contains_key(at)).collect();
+        unstarted.contains(&member) && voters.len() - unstarted.len() <= voters.len() / 2
     }
 
     /// Starts a removed member on an empty directory, with which it joins again.

@@ -174,7 +174,7 @@ impl World {
     }
 
     /// The checker for autopilot: a member never takes part under an id that has forgotten something.
-    fn start_as(&mut self, member: usize, id: u64, joining: Option<Founding>) {
+    pub(super) fn start_as(&mut self, member: usize, id: u64, joining: Option<Founding>) {
         let process = self.autopilot.waiting.remove(&member).expect("only waiting processes take steps");
         ensure!(
             !self.autopilot.forgotten.contains(&id),
