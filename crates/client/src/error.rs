@@ -35,6 +35,12 @@ impl Error {
         }
     }
 
+    /// Whether the same request may succeed once the cluster has recovered.
+    #[must_use]
+    pub fn is_unreachable(&self) -> bool {
+        matches!(self.code(), Code::Unavailable | Code::DeadlineExceeded)
+    }
+
     /// Whether this is the given error. Compares texts, because codes differ between releases.
     #[must_use]
     pub fn is(&self, error: ErrorCode) -> bool {

@@ -3,7 +3,6 @@
 use std::fmt;
 
 use api::ErrorCode;
-use api::error::Code;
 use axum::http::StatusCode;
 
 #[derive(Debug)]
@@ -70,7 +69,7 @@ impl Error {
             _ if self.is(ErrorCode::PermissionDenied) => "Permission denied",
             _ if self.lacks_credentials() => "Authentication is required",
             _ if self.is(ErrorCode::Compacted) => "The revision has been compacted",
-            Error::Cluster(error) if is_unreachable(error) => "The cluster does not respond",
+            Error::Cluster(error) if error.is_unreachable() => "The cluster does not respond",
             Error::Cluster(_) => "The request was rejected",
         }
     }
@@ -84,7 +83,7 @@ impl Error {
                 "A request with a revision guard contains the key twice. Raise --max-request-bytes on the members and \
                  for etcdctl console, or change the key with another client.",
             ),
-            Error::Login(error) if is_unreachable(error) => {
+            Error::Login(error) if error.is_unreachable() => {
                 Some("Logging in needs quorum. The console keeps trying, and the overview works without it.")
             }
             Error::Login(_) => Some("Restart etcdctl console with a valid user name and password."),
@@ -94,17 +93,12 @@ impl Error {
             _ if self.lacks_credentials() => {
                 Some("Restart etcdctl console with --user, or with a valid token.")
             }
-            Error::Cluster(error) if is_unreachable(error) => Some(
+            Error::Cluster(error) if error.is_unreachable() => Some(
                 "The overview shows the state of each member. If this was an action, it may still take effect.",
             ),
             _ => None,
         }
     }
-}
-
-/// Whether the same request may succeed once the cluster has recovered.
-pub(crate) fn is_unreachable(error: &client::Error) -> bool {
-    matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded)
 }
 
 impl fmt::Display for Error {

@@ -8,7 +8,7 @@ use client::{Client, Config, Credentials};
 use tokio::time::Instant;
 
 use super::probe::Unavailable;
-use crate::error::{Error, is_unreachable};
+use crate::error::Error;
 
 /// Larger responses fail, which bounds the memory of a view.
 const RESPONSE_MAX: usize = 32 << 20;
@@ -73,7 +73,7 @@ impl Connection {
                     return;
                 }
                 Err(error) => {
-                    let pause = if is_unreachable(&error) { LOGIN_RETRY } else { REJECTED_LOGIN_RETRY };
+                    let pause = if error.is_unreachable() { LOGIN_RETRY } else { REJECTED_LOGIN_RETRY };
                     let failure = Error::Login(error.clone());
                     if self.login_error.replace(Some(error)).is_none() {
                         warn(&format!("{failure} {}", failure.advice().unwrap_or_default()));

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use api::error::Code;
 use cli::{BAD_CONNECTION, Command, Exit, Flag, Invocation, Kind, Outcome, out};
 use client::Config;
 use top::{Coverage, Quit, Selection, Timing};
@@ -39,11 +38,10 @@ The exit code is then 1 if no member has reported its usage, and 2 if none is re
 };
 
 fn explain(error: &client::Error) -> String {
-    match error.code() {
-        Code::Unavailable | Code::DeadlineExceeded => {
-            format!("{error}: no member responds, or there is no quorum to log in; run etcdctl doctor")
-        }
-        _ => error.to_string(),
+    if error.is_unreachable() {
+        format!("{error}: no member responds, or there is no quorum to log in; run etcdctl doctor")
+    } else {
+        error.to_string()
     }
 }
 
