@@ -9,7 +9,6 @@
 use std::time::Duration;
 
 use api::ErrorCode;
-use api::error::Code;
 use api::etcdserverpb::MemberListRequest;
 use tokio::task::JoinSet;
 
@@ -33,18 +32,14 @@ impl Client {
                 let client = self.clone();
                 probes.spawn(async move {
                     let request = MemberListRequest { linearizable: true };
-                    let probe = match client
-                        .call_on(&connection, &request, Context::timeout(PROBE_TIMEOUT))
-                        .await
-                    {
-                        // A learner is neither at fault nor an alternative to a member that hangs.
-                        Err(error) if error.is(ErrorCode::NotSupportedForLearner) => return,
-                        Err(error) if matches!(error.code(), Code::DeadlineExceeded | Code::Unavailable) => {
-                            Probe::Missed
-                        }
-                        // Any other error is a response too, for example because the probe has no token.
-                        Ok(_) | Err(_) => Probe::Answered,
-                    };
+                    let probe =
+                        match client.call_on(&connection, &request, Context::timeout(PROBE_TIMEOUT)).await {
+                            // A learner is neither at fault nor an alternative to a member that hangs.
+                            Err(error) if error.is(ErrorCode::NotSupportedForLearner) => return,
+                            Err(error) if error.is_unreachable() => Probe::Missed,
+                            // Any other error is a response too, for example because the probe has no token.
+                            Ok(_) | Err(_) => Probe::Answered,
+                        };
                     client.pool().record(&endpoint, probe);
                 });
             }

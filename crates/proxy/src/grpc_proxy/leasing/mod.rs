@@ -20,7 +20,6 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use api::ErrorCode;
-use api::error::Code;
 use api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::response_op::Response;
@@ -353,7 +352,7 @@ impl Leasing {
             let txn = together(deletes.collect());
             match kv::commit(proxy, client, txn, Context::timeout(CALL_TIMEOUT)).await {
                 Ok(_) => self.keys.borrow_mut().given_back(&keys),
-                Err(error) if passes(&error) => sleep(RETRY_WAIT).await,
+                Err(error) if error.is_unreachable() => sleep(RETRY_WAIT).await,
                 Err(error) => return Err(error),
             }
         }
@@ -372,7 +371,7 @@ impl Leasing {
                     self.keys.borrow_mut().extend(asked + ttl);
                     ttl / 3
                 }
-                Ok(Err(error)) if !passes(&error) => return error,
+                Ok(Err(error)) if !error.is_unreachable() => return error,
                 _ if self.keys.borrow().until().is_none_or(|until| until <= Instant::now()) => {
                     return ErrorCode::LeaseNotFound.into();
                 }
@@ -393,7 +392,7 @@ impl Leasing {
                     Ok(Ok(Some(answer))) if answer.canceled => return Error::of_canceled(&answer),
                     Ok(Ok(Some(answer))) => next = next.max(self.take(proxy, answer, lease) + 1),
                     Ok(Ok(None)) => break,
-                    Ok(Err(error)) if passes(&error) => break,
+                    Ok(Err(error)) if error.is_unreachable() => break,
                     Ok(Err(error)) | Err(error) => return error,
                 }
                 if let Err(error) = self.give_back(proxy, client).await {
@@ -459,7 +458,7 @@ async fn revoke(caller: &Caller, others: Vec<KeyValue>, revision: i64) -> Result
                 return Err(Error::of_canceled(&answer));
             }
             Ok(Some(answer)) if !answer.canceled => answer,
-            Err(error) if !passes(&error) => return Err(error),
+            Err(error) if !error.is_unreachable() => return Err(error),
             // The change is tried again, and finds the keys that are left.
             _ => {
                 sleep(RETRY_WAIT).await;
@@ -473,11 +472,6 @@ async fn revoke(caller: &Caller, others: Vec<KeyValue>, revision: i64) -> Result
         }
     }
     Ok(())
-}
-
-/// Whether an error may be temporary.
-fn passes(error: &Error) -> bool {
-    matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded)
 }
 
 /// Watches keys that are given without the prefix of the namespace.
