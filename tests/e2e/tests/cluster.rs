@@ -1,13 +1,17 @@
 //! Clusters of our own members: any member serves, leaders die, members come and go.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-use harness::{Binaries, Cluster, Killed, Member, Options, free_port, ours};
+use api::error::ErrorCode;
+use api::etcdserverpb as pb;
+use e2e::rpc::Link;
+use harness::{Binaries, Cluster, Killed, Member, Options, PATIENCE, Process, free_port, ours};
 
 /// All of these tests run with the checks of data, and with the default timing.
 const FLAGS: &[&str] = &["--feature-gates=InitialCorruptCheck=true,CompactHashCheck=true"];
 
-fn three(dir: &std::path::Path, flags: &[&str]) -> Cluster {
+fn three(dir: &Path, flags: &[&str]) -> Cluster {
     let ours = ours();
     let releases: [&Binaries; 3] = [&ours, &ours, &ours];
     Cluster::start(&releases, dir, &[FLAGS, flags].concat())
@@ -207,6 +211,51 @@ fn members_come_and_go() {
     cluster.leader();
     cluster.retry(&["put", "/after", "the leader"]);
     cluster.agree();
+}
+
+/// Delays every sync of a member's WAL by 200 ms, until the returned process is dropped.
+fn delay_wal_syncs(member: &Member, log: &Path) -> Option<Process> {
+    let threads = std::fs::read_dir(format!("/proc/{}/task", member.pid())).unwrap();
+    let thread = threads
+        .map(Result::unwrap)
+        .find(|thread| std::fs::read_to_string(thread.path().join("comm")).is_ok_and(|name| name == "log\n"))
+        .expect("the log thread runs");
+    let calls = "fsync,fdatasync";
+    let attach = format!("exec strace -p {} -e trace={calls}", thread.file_name().display());
+    let script = format!("{attach} -e inject={calls}:delay_exit=200000");
+    let strace = Process::start(Path::new("sh"), &["-c".to_owned(), script], log);
+    let start = Instant::now();
+    while !strace.log().contains('\n') {
+        assert!(start.elapsed() < PATIENCE, "strace prints nothing");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    if !strace.log().contains(" attached") {
+        harness::skip(&format!("attaching to a member requires strace and root: {}", strace.log()));
+        return None;
+    }
+    Some(strace)
+}
+
+/// Two followers commit a membership change, but the leader applies it only after its own sync.
+#[test]
+fn the_leader_knows_a_learner_as_soon_as_a_follower_has_acknowledged_it() {
+    let scratch = tempfile::tempdir().expect("scratch is writable");
+    let cluster = three(scratch.path(), &["--strict-reconfig-check=false"]);
+    let leader = cluster.leader();
+    let Some(_strace) = delay_wal_syncs(cluster.member(leader), &scratch.path().join("strace")) else {
+        return;
+    };
+    e2e::rpc::runtime().block_on(async {
+        for follower in [(leader + 1) % 3, (leader + 2) % 3] {
+            let link = Link::new(&cluster.member(follower).client_url());
+            let peer_ur_ls = vec![format!("http://127.0.0.1:{}", free_port())];
+            let added = link.call(pb::MemberAddRequest { peer_ur_ls, is_learner: true }).await.unwrap();
+            let id = added.member.unwrap().id;
+            let promoted = link.call(pb::MemberPromoteRequest { id }).await;
+            assert_eq!(promoted.unwrap_err().message(), ErrorCode::LearnerNotReady.message());
+            link.call(pb::MemberRemoveRequest { id }).await.unwrap();
+        }
+    });
 }
 
 /// A new member connected to the others only once its log named them. Where they could not reach it, as behind a router,

@@ -185,16 +185,17 @@ async fn has_room(dialer: &Dialer, learner: &Member) -> bool {
         || room::ask(dialer, &learner.peer_urls).await.is_none_or(|standing| standing == Standing::Room)
 }
 
-/// Waits until everything committed so far is applied.
+/// Waits until everything committed so far is applied. The commit index comes from raft, because the published one
+/// can lag: while the leader's WAL sync is in progress, a follower may already have acknowledged the new learner.
 async fn wait_applied(shared: &Shared) -> Result<(), Status> {
-    let (start, committed) = (Instant::now(), shared.published.load().committed);
-    while shared.published.load().store.applied < committed {
-        if start.elapsed() >= APPLY_WAIT {
-            return Err(ErrorCode::TimeoutWaitAppliedIndex.into());
+    let applied = async {
+        let committed = shared.raft_status().await.map_err(|_| ErrorCode::Stopped)?.committed;
+        while shared.published.load().store.applied < committed {
+            tokio::time::sleep(APPLY_POLL).await;
         }
-        tokio::time::sleep(APPLY_POLL).await;
-    }
-    Ok(())
+        Ok(())
+    };
+    tokio::time::timeout(APPLY_WAIT, applied).await.map_err(|_| ErrorCode::TimeoutWaitAppliedIndex)?
 }
 
 async fn change(
