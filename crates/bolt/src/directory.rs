@@ -1,11 +1,11 @@
 //! The leaf directory of one bucket. It maps the beginning of each leaf's first key to the leaf's page, in
-//! memory, so that a get reads one leaf and no branch. It takes 16 bytes per leaf.
+//! memory, so that a get reads one leaf and no branch. It takes 32 bytes per leaf.
 //!
 //! A directory is immutable and shared by the views of its transaction; a commit makes the next one, which shares
 //! all chunks that did not change.
 //!
 //! Invariants:
-//! 1. One entry per leaf of the tree, in key order. Its head is the first eight bytes of the key that the leaf's
+//! 1. One entry per leaf of the tree, in key order. Its head is the first 24 bytes of the key that the leaf's
 //!    parent has for it, zeros where the key is shorter; so heads never descend.
 //! 2. Equal heads are told apart by the first keys of the leaves themselves, which lie between the parent's key and
 //!    the next one.
@@ -22,10 +22,23 @@ const CHUNK_MAX: usize = 512;
 /// A chunk below this is joined to its left neighbour when there is room.
 const CHUNK_MIN: usize = 128;
 
+/// The first 24 bytes of a key, as big-endian numbers. That covers every key of etcd's `key` bucket, where all changes
+/// of one transaction share the first eight. Each comparison of equal heads reads a leaf, which may not be cached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Head(u64, u64, u64);
+
+impl Head {
+    /// The distance to a head that is not below this one, as far as the first eight bytes show it.
+    #[inline]
+    fn distance_to(self, other: Head) -> u64 {
+        other.0 - self.0
+    }
+}
+
 /// A leaf: the head of its key, and its page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
-    pub(crate) head: u64,
+    pub(crate) head: Head,
     pub(crate) page: u64,
 }
 
@@ -66,13 +79,14 @@ fn share(from: u64, width: u64, count: usize) -> usize {
 /// Number of places whose head is not above `head`. There must be at least one. Heads are mostly spread
 /// evenly over the leaves, so the search begins where the head should be and widens from there.
 #[inline]
-fn rank_by_head(places: &[Place], head: u64) -> usize {
+fn rank_by_head(places: &[Place], head: Head) -> usize {
     let (first, last) = (places[0].head, places[places.len() - 1].head);
     if last <= head {
         return places.len();
     }
     // Invariant: the head at `low` is not above `head`, the one at `high` is.
-    let guess = share(head - first, last - first, places.len() - 1).min(places.len() - 2);
+    let guess =
+        share(first.distance_to(head), first.distance_to(last), places.len() - 1).min(places.len() - 2);
     let (mut low, mut high, mut step) = (0, places.len() - 1, 1);
     if places[guess].head <= head {
         low = guess;
@@ -96,19 +110,18 @@ fn rank_by_head(places: &[Place], head: u64) -> usize {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Directory {
     /// Head of each chunk's first entry.
-    heads: Vec<u64>,
+    heads: Vec<Head>,
     chunks: Vec<Arc<[Place]>>,
 }
 
-/// First eight bytes of a key, so that a smaller key never has a larger head.
+/// The head of a key. A smaller key never has a larger head.
 #[inline]
-pub(crate) fn head(key: &[u8]) -> u64 {
-    if let Some(bytes) = key.first_chunk::<8>() {
-        return u64::from_be_bytes(*bytes);
-    }
-    let mut bytes = [0; 8];
-    bytes[..key.len()].copy_from_slice(key);
-    u64::from_be_bytes(bytes)
+pub(crate) fn head(key: &[u8]) -> Head {
+    let mut words = [[0; 8]; 3];
+    let len = key.len().min(size_of::<Head>());
+    words.as_flattened_mut()[..len].copy_from_slice(&key[..len]);
+    let [first, second, third] = words.map(u64::from_be_bytes);
+    Head(first, second, third)
 }
 
 fn first_key<'a>(page: &Page<'a>) -> Result<&'a [u8]> {
@@ -174,14 +187,15 @@ impl Directory {
         let place = places[index];
         let next = places.get(index + 1).map(|next| next.head).or_else(|| self.heads.get(chunk + 1).copied());
         // How far into the leaf the key is, if keys are spread evenly.
-        let (from, width) = (head - place.head, next.map_or(0, |next| next - place.head));
-        Some(Target { page: place.page, is_tie: from == 0, from, width })
+        let (from, width) =
+            (place.head.distance_to(head), next.map_or(0, |next| place.head.distance_to(next)));
+        Some(Target { page: place.page, is_tie: place.head == head, from, width })
     }
 
     /// The covering leaf when heads equal to the key's exist: the last of them whose first key is not above `key`,
     /// else the leaf before them.
     #[cold]
-    fn find_equal(&self, key: &[u8], head: u64, pages: &Pages) -> Result<Target> {
+    fn find_equal(&self, key: &[u8], head: Head, pages: &Pages) -> Result<Target> {
         let low = self.rank(|place| place.head < head);
         let high = self.rank(|place| place.head <= head);
         let (mut from, mut to) = (low, high);
@@ -268,7 +282,7 @@ impl Directory {
     }
 
     /// The chunks in which a place with this head lies or would lie.
-    fn chunks_of(&self, head: u64) -> std::ops::Range<usize> {
+    fn chunks_of(&self, head: Head) -> std::ops::Range<usize> {
         if self.chunks.is_empty() {
             return 0..0;
         }
@@ -323,12 +337,16 @@ mod tests {
     use super::*;
     use crate::tests::support::{open, rng, small};
 
+    fn place(first: u64, page: u64) -> Place {
+        Place { head: Head(first, 0, 0), page }
+    }
+
     /// Heads keep the order of keys of any length, which is all that the directory asks of them.
     #[test]
     fn heads_never_descend() {
         let mut rng = rng(1);
         let mut keys: Vec<Vec<u8>> = (0..2000)
-            .map(|_| (0..rng.random_range(0..12)).map(|_| rng.random_range(0..3)).collect())
+            .map(|_| (0..rng.random_range(0..30)).map(|_| u8::from(rng.random_ratio(1, 10))).collect())
             .collect();
         keys.sort();
         assert!(keys.is_sorted_by_key(|key| head(key)));
@@ -351,11 +369,11 @@ mod tests {
                 })
                 .collect();
             heads.sort_unstable();
-            let places: Vec<Place> = heads.iter().map(|head| Place { head: *head, page: 0 }).collect();
+            let places: Vec<Place> = heads.iter().map(|head| place(*head, 0)).collect();
             let near = heads.iter().flat_map(|head| [head.saturating_sub(1), *head, head.saturating_add(1)]);
             for head in near.chain([rng.random()]).filter(|head| *head >= heads[0]) {
                 let plain = heads.partition_point(|other| *other <= head);
-                assert_eq!(rank_by_head(&places, head), plain, "{head} in {heads:?}");
+                assert_eq!(rank_by_head(&places, Head(head, 0, 0)), plain, "{head} in {heads:?}");
             }
         }
     }
@@ -375,7 +393,7 @@ mod tests {
     /// The place in the leaf is within it, and exact where keys are consecutive.
     #[test]
     fn positions_are_within_the_leaf() {
-        let places: Vec<Place> = (0..1000).map(|i| Place { head: 100 + i * 16, page: 2 + i }).collect();
+        let places: Vec<Place> = (0..1000).map(|i| place(100 + i * 16, 2 + i)).collect();
         let directory = Directory::new(&places);
         for n in 100..100 + 1000 * 16 - 16 {
             let target = directory.guess(&u64::to_be_bytes(n)).unwrap();
@@ -385,8 +403,19 @@ mod tests {
         assert!(last.page == 1001 && last.position(16) < 16);
         let below = directory.guess(b"").unwrap();
         assert!(below.page == 2 && below.position(0) == 0);
-        let far = Directory::new(&[Place { head: 0, page: 2 }, Place { head: u64::MAX, page: 3 }]);
+        let far = Directory::new(&[place(0, 2), place(u64::MAX, 3)]);
         assert!(far.guess(&[0xff; 7]).unwrap().position(65_000) < 65_000);
+    }
+
+    /// A wrong guess costs several reads from the disk, and hides them from `View::is_cached`.
+    #[test]
+    fn the_leaves_of_one_transaction_are_told_apart_without_reading_them() {
+        let key = |n: u64| [&(n / 3_000).to_be_bytes()[..], b"_", &(n % 3_000).to_be_bytes()].concat();
+        let places: Vec<Place> = (0..2_000).map(|i| Place { head: head(&key(i * 7)), page: 2 + i }).collect();
+        let directory = Directory::new(&places);
+        for n in 0..2_000 * 7 {
+            assert_eq!(directory.guess(&key(n)).unwrap().page, 2 + n / 7, "{n}");
+        }
     }
 
     /// A compaction that deletes one old record rewrites its leaf, often as two, because most free pages are single
@@ -395,7 +424,7 @@ mod tests {
     fn leaves_that_split_one_by_one_leave_few_chunks() {
         let db = open(&MemDisk::new(), &small()).unwrap();
         let leaves = 4 * CHUNK_MAX as u64;
-        let places: Vec<Place> = (0..leaves).map(|i| Place { head: i * 16, page: 10 + i }).collect();
+        let places: Vec<Place> = (0..leaves).map(|i| place(i * 16, 10 + i)).collect();
         let mut directory = Directory::new(&places);
         for n in 0..300 {
             let old = CHUNK_MAX as u64 + n;

@@ -114,6 +114,14 @@ fn equals_a_map_with_any_page_size() {
     }
 }
 
+#[test]
+fn equals_a_map_when_leaves_have_equal_heads() {
+    for seed in 150..154 {
+        let options = Options { leaf_pages: 1, ..checked() };
+        run(seed, 80, &options, |changes| changes.has_equal_heads = true);
+    }
+}
+
 /// Long keys in small pages make trees of four and more levels, where branches split, empty and join.
 #[test]
 fn equals_a_map_in_deep_trees() {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::directory::Head;
 use crate::{Batch, Db, Op, Options, View};
 use bytes::Bytes;
 use disk::Disk;
@@ -82,11 +83,20 @@ pub(crate) struct Changes {
     pub(crate) value_max: usize,
     /// Length of random keys in the small buckets, to make branch pages fill soon.
     pub(crate) key_pad: usize,
+    /// Whether the keys of one revision have equal heads in the leaf directory.
+    pub(crate) has_equal_heads: bool,
 }
 
 impl Changes {
     pub(crate) fn new(seed: u64) -> Changes {
-        Changes { rng: rng(seed), model: Model::new(), revision: 0, value_max: 1200, key_pad: 0 }
+        Changes {
+            rng: rng(seed),
+            model: Model::new(),
+            revision: 0,
+            value_max: 1200,
+            key_pad: 0,
+            has_equal_heads: false,
+        }
     }
 
     /// Continues from the content that another program has left.
@@ -117,7 +127,13 @@ impl Changes {
             self.revision += u64::from(!same);
             let sub = if same { self.rng.random_range(0..10_000) } else { 0 };
             let value = self.value();
-            edits.insert(revision_key(self.revision, sub), Some(value));
+            let mut key = revision_key(self.revision, sub);
+            if self.has_equal_heads {
+                key.splice(8..8, [b'_'; size_of::<Head>()]);
+                // Long enough runs of one revision to fill several leaves.
+                key[7] &= !0x1f;
+            }
+            edits.insert(key, Some(value));
         }
         if self.chance(3) {
             let keys: Vec<Vec<u8>> = self
