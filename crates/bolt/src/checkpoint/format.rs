@@ -156,6 +156,11 @@ impl Reader {
         }
     }
 
+    /// Whether [`Reader::find`] has passed the last valid block.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.next.is_none()
+    }
+
     fn read_block(&mut self) -> Option<()> {
         let offset = self.next.take()?;
         let mut frame = [0; FRAME];

@@ -222,8 +222,8 @@ impl Pass {
         settings: &Settings,
     ) -> Result<(), Error> {
         let checksum_of = |page| table.recorded(page);
-        // Leaves that have changed since the last pass are usually still cached. In a first pass, none may be.
-        if self.previous.is_none() {
+        // All leaves beyond the previous checkpoint are read, and in a store larger than memory they may not be cached.
+        if self.previous.as_ref().is_none_or(Reader::is_exhausted) {
             pages.read_ahead_at(leaves.iter().map(|(_, page)| *page).collect(), LEAF_SPAN);
         }
         let mut bytes = 0;
