@@ -29,13 +29,14 @@ pub struct Event {
     pub created: bool,
     /// The lease the put attached the key to; 0 for none, and for a deletion.
     pub lease: i64,
-    /// The key.
-    pub key: Bytes,
-    /// Encoded `mvccpb.KeyValue`; of a deletion only key and mod revision.
-    pub kv: Bytes,
     /// Encoded `mvccpb.Event` without previous value: fields 1 and 2. Field 3 may be appended.
     pub encoded: Bytes,
+    /// Where the record begins in `encoded`.
+    record_at: u8,
 }
+
+// Deleting a range makes one event per key, and most of its time goes into the page faults for them.
+const _: () = assert!(size_of::<Event>() <= 48);
 
 /// All changes of one revision, in the order they were made.
 #[derive(Clone, Debug)]
@@ -54,7 +55,18 @@ impl EventBatch {
 }
 
 impl Event {
-    /// A put; its record is [`Event::kv`].
+    /// The key.
+    pub fn key(&self) -> &[u8] {
+        let record = &self.encoded[usize::from(self.record_at)..];
+        KeyValue::key_of(record).expect("an event is made from a valid record")
+    }
+
+    /// The encoded `mvccpb.KeyValue`. That of a deletion has only the key and the mod revision.
+    pub fn record(&self) -> Bytes {
+        self.encoded.slice(usize::from(self.record_at)..)
+    }
+
+    /// A put.
     pub(crate) fn put(arena: &mut Arena, kv: &KeyValue<'_>) -> Event {
         let len = kv.encoded_len();
         let encoded = arena.alloc(1 + varint_len(len as u64) + len, |out| {
@@ -77,13 +89,11 @@ impl Event {
     }
 
     fn of_put(encoded: Bytes, record_len: usize, kv: &KeyValue<'_>) -> Event {
-        let record = encoded.slice(encoded.len() - record_len..);
         Event {
             kind: EventKind::Put,
             created: kv.create_revision == kv.mod_revision,
             lease: kv.lease,
-            key: key_slice(&record, kv.key),
-            kv: record,
+            record_at: header_len(&encoded, record_len),
             encoded,
         }
     }
@@ -97,28 +107,16 @@ impl Event {
             put_varint(out, len as u64);
             kv.encode(out);
         });
-        let kv_bytes = encoded.slice(encoded.len() - len..);
-        let tombstone = kv_bytes.slice(..KeyValue { key, ..KeyValue::default() }.encoded_len());
-        let event = Event {
-            kind: EventKind::Delete,
-            created: false,
-            lease: 0,
-            key: key_slice(&kv_bytes, key),
-            kv: kv_bytes,
-            encoded,
-        };
-        (event, tombstone)
+        let record_at = header_len(&encoded, len);
+        let start = usize::from(record_at);
+        let tombstone = encoded.slice(start..start + KeyValue { key, ..KeyValue::default() }.encoded_len());
+        (Event { kind: EventKind::Delete, created: false, lease: 0, encoded, record_at }, tombstone)
     }
 }
 
-/// The key as a part of its record. In whatever etcd or this file has written, it is the first field. If
-/// other software used another order, the key is copied.
-fn key_slice(record: &Bytes, key: &[u8]) -> Bytes {
-    let at = 1 + varint_len(key.len() as u64);
-    match record.get(at..at + key.len()) {
-        Some(found) if found == key && !key.is_empty() => record.slice(at..at + key.len()),
-        _ => Bytes::copy_from_slice(key),
-    }
+/// The number of bytes before the record with which an encoded event ends.
+fn header_len(encoded: &[u8], record_len: usize) -> u8 {
+    u8::try_from(encoded.len() - record_len).expect("a header is the event's type, a tag and a length")
 }
 
 /// Hands out small immutable byte strings cut from shared chunks, so that a put does not allocate.
@@ -177,11 +175,14 @@ mod tests {
         let decoded = mvccpb::Event::decode(event.encoded.clone()).unwrap();
         assert_eq!(decoded.r#type, mvccpb::event::EventType::Put as i32);
         assert_eq!(decoded.encode_to_vec(), event.encoded);
-        assert_eq!(decoded.kv.unwrap().encode_to_vec(), event.kv);
-        assert_eq!((&event.key[..], event.lease, event.created), (&b"foo"[..], 7, false));
-        assert_eq!(KeyValue::decode(&event.kv), Ok(kv));
-        let again = Event::stored_put(&mut Arena::default(), &event.kv, &kv);
-        assert_eq!((again.encoded, again.kv, again.key), (event.encoded, event.kv, event.key));
+        assert_eq!(decoded.kv.unwrap().encode_to_vec(), event.record());
+        assert_eq!((event.key(), event.lease, event.created), (&b"foo"[..], 7, false));
+        assert_eq!(KeyValue::decode(&event.record()), Ok(kv));
+        let again = Event::stored_put(&mut Arena::default(), &event.record(), &kv);
+        assert_eq!(
+            (&again.encoded, again.record(), again.key()),
+            (&event.encoded, event.record(), event.key())
+        );
     }
 
     #[test]
@@ -193,17 +194,17 @@ mod tests {
         assert_eq!(decoded.r#type, mvccpb::event::EventType::Delete as i32);
         let kv = decoded.kv.unwrap();
         assert_eq!((&kv.key[..], kv.mod_revision), (&b"b"[..], 300));
-        assert_eq!(kv.encode_to_vec(), event.kv);
-        assert_eq!(event.key, b"b"[..]);
+        assert_eq!(kv.encode_to_vec(), event.record());
+        assert_eq!(event.key(), b"b");
     }
 
     #[test]
     fn an_empty_key_and_a_strange_field_order_are_understood() {
         let event = Event::stored_put(&mut Arena::default(), b"", &KeyValue::default());
-        assert_eq!((&event.encoded[..], &event.key[..]), (&b"\x12\x00"[..], &b""[..]));
+        assert_eq!((&event.encoded[..], event.key()), (&b"\x12\x00"[..], &b""[..]));
         let strange = b"\x18\x07\x0a\x01k";
         let event = Event::stored_put(&mut Arena::default(), strange, &KeyValue::decode(strange).unwrap());
-        assert_eq!(event.key, b"k"[..]);
+        assert_eq!(event.key(), b"k");
     }
 
     #[test]

@@ -170,7 +170,7 @@ impl<'a> WriteTxn<'a> {
             lease,
         };
         let event = Event::put(&mut store.arena, &kv);
-        store.active.append(revision, false, event.kv.clone());
+        store.active.append(revision, false, event.record());
         self.events.push(event);
         Ok(Put { revision, previous, created: info.previous.is_none() })
     }

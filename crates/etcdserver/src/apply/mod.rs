@@ -456,7 +456,7 @@ impl Applier {
             if nth % PULSE_KEYS == PULSE_KEYS - 1 {
                 (out.pulse)();
             }
-            lessor.attach(&event.key, event.lease);
+            lessor.attach(event.key(), event.lease);
         }
         out.events.push(batch);
     }

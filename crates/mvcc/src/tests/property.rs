@@ -211,9 +211,10 @@ fn check_history(view: &View, model: &Model, from: i64, to: i64, budget: usize) 
         for batch in &piece.batches {
             assert!((next..piece.next).contains(&batch.revision));
             seen.extend(batch.events.iter().map(|event| {
-                let value = KeyValue::decode(&event.kv).unwrap();
-                assert_eq!((value.key, value.mod_revision), (&event.key[..], batch.revision));
-                (batch.revision, event.kind, event.key.to_vec(), value.value.to_vec())
+                let record = event.record();
+                let value = KeyValue::decode(&record).unwrap();
+                assert_eq!((value.key, value.mod_revision), (event.key(), batch.revision));
+                (batch.revision, event.kind, event.key().to_vec(), value.value.to_vec())
             }));
         }
         next = piece.next;
@@ -291,7 +292,7 @@ impl Run {
             None => assert!(expected.is_empty()),
             Some(batch) => {
                 assert_eq!(batch.revision, model.revision);
-                let events: Vec<_> = batch.events.iter().map(|e| (e.kind, e.key.to_vec())).collect();
+                let events: Vec<_> = batch.events.iter().map(|e| (e.kind, e.key().to_vec())).collect();
                 assert_eq!(events, expected);
             }
         }

@@ -216,17 +216,21 @@ fn a_transaction_sees_itself_and_others_see_it_at_once() {
     });
     let batch = batch.unwrap();
     assert_eq!(batch.revision, 2);
-    let kinds: Vec<_> = batch.events.iter().map(|event| (event.kind, &event.key[..], event.lease)).collect();
+    let kinds: Vec<_> = batch.events.iter().map(|event| (event.kind, event.key(), event.lease)).collect();
     let expected = [(EventKind::Put, &b"a"[..], 9), (EventKind::Put, b"b", 0), (EventKind::Delete, b"a", 0)];
     assert_eq!(kinds, expected);
-    let deletion = KeyValue::decode(&batch.events[2].kv).unwrap();
+    let record = batch.events[2].record();
+    let deletion = KeyValue::decode(&record).unwrap();
     assert_eq!((deletion.mod_revision, deletion.version), (2, 0));
     assert_eq!((before.revision(), before.live_keys()), (1, 0));
     assert_eq!(range(&before, &query(b"\0", b"\0")).unwrap().1.count, 0);
     let read_back = member.store.view().batch_of(2).unwrap().unwrap();
     for (live, stored) in batch.events.iter().zip(&read_back.events) {
         assert_eq!((live.kind, live.created, live.lease), (stored.kind, stored.created, stored.lease));
-        assert_eq!((&live.key, &live.kv, &live.encoded), (&stored.key, &stored.kv, &stored.encoded));
+        assert_eq!(
+            (live.key(), live.record(), &live.encoded),
+            (stored.key(), stored.record(), &stored.encoded)
+        );
     }
 }
 

@@ -46,7 +46,7 @@ impl<'a> EventList<'a> {
         let (revision, event) = self.events[index as usize];
         let previous = match event.kind {
             EventKind::Put if event.created => None,
-            _ => match view.key_at(&event.key, revision - 1) {
+            _ => match view.key_at(event.key(), revision - 1) {
                 Err(Error::Compacted) => None,
                 previous => previous?,
             },

@@ -108,7 +108,7 @@ impl<T: Default> Matcher<T> {
     pub(super) fn hits(&self, events: &EventList<'_>) -> Vec<(u32, u32)> {
         let mut hits = Vec::new();
         for (index, event) in events.iter() {
-            self.matching(&event.key, &mut |number| hits.push((number, index)));
+            self.matching(event.key(), &mut |number| hits.push((number, index)));
         }
         hits.sort_unstable();
         hits

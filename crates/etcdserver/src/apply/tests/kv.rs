@@ -368,7 +368,7 @@ fn transactions_are_executed_in_order_with_nested_ones_inside() {
     assert_eq!(keys(&lane.range(&list("\0", "\0")).unwrap()), ["q"], "091");
     lane.txn(then(vec![p("r", "1"), d("q", "\0")])).unwrap();
     assert_eq!(lane.get("r"), None, "092");
-    let events: Vec<_> = lane.last.events[0].events.iter().map(|e| (e.kind, &e.key[..])).collect();
+    let events: Vec<_> = lane.last.events[0].events.iter().map(|e| (e.kind, e.key())).collect();
     let (put, delete) = (mvcc::EventKind::Put, mvcc::EventKind::Delete);
     assert_eq!(events, [(put, &b"r"[..]), (delete, b"q"), (delete, b"r")], "093");
     lane.p("n", "0");
@@ -503,7 +503,7 @@ fn events_counts_and_revisions_are_right_and_survive_a_restart() {
     let mut lane = ab();
     lane.txn(then(vec![d("a", "c"), p("n", "1")])).unwrap();
     let events = &lane.last.events[0].events;
-    assert_eq!(events.iter().map(|e| &e.key[..]).collect::<Vec<_>>(), [b"a", b"b", b"n"], "136");
+    assert_eq!(events.iter().map(|e| e.key()).collect::<Vec<_>>(), [b"a", b"b", b"n"], "136");
     for key in ["r0", "r1", "r2", "r3", "r4"] {
         lane.p(key, "v");
     }

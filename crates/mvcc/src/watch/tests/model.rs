@@ -120,14 +120,15 @@ impl Run {
         self.bench.apply(&changes);
         for batch in &self.bench.queued[queued..] {
             for event in &batch.events {
+                let key = Bytes::copy_from_slice(event.key());
                 let previous = match event.kind {
-                    EventKind::Put => self.records.insert(event.key.clone(), event.kv.clone()),
-                    EventKind::Delete => self.records.remove(&event.key),
+                    EventKind::Put => self.records.insert(key.clone(), event.record()),
+                    EventKind::Delete => self.records.remove(&key),
                 };
                 self.known.push(Known {
                     revision: batch.revision,
                     kind: event.kind,
-                    key: event.key.clone(),
+                    key,
                     plain: event.encoded.clone(),
                     previous,
                 });
