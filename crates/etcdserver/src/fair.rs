@@ -24,18 +24,35 @@ pub struct FairQueue<K, T> {
     round: VecDeque<K>,
     quantum: i64,
     len: usize,
+    cost: u64,
 }
 
 impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
     /// An empty queue in which each flow may spend `quantum` per round.
     pub fn new(quantum: u32) -> Self {
         assert!(quantum > 0, "a flow without credit would never be served");
-        FairQueue { flows: HashMap::default(), round: VecDeque::new(), quantum: quantum.into(), len: 0 }
+        FairQueue {
+            flows: HashMap::default(),
+            round: VecDeque::new(),
+            quantum: quantum.into(),
+            len: 0,
+            cost: 0,
+        }
     }
 
     /// Number of items.
     pub fn len(&self) -> usize {
         self.len
+    }
+
+    /// The total cost of the items.
+    pub fn cost(&self) -> u64 {
+        self.cost
+    }
+
+    /// Number of flows that have items.
+    pub fn flows(&self) -> usize {
+        self.round.len()
     }
 
     /// Whether there is no item.
@@ -56,6 +73,7 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
         });
         flow.items.push_back((cost, item));
         self.len += 1;
+        self.cost += u64::from(cost);
     }
 
     /// Removes the next item of the flow whose turn it is.
@@ -75,6 +93,7 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
                 self.round.pop_front();
             }
             self.len -= 1;
+            self.cost -= u64::from(cost);
             return Some(item);
         }
     }
@@ -101,12 +120,25 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
         });
         self.round.retain(|key| self.flows.contains_key(key));
         self.len = self.flows.values().map(|flow| flow.items.len()).sum();
+        self.cost = self.flows.values().flat_map(|flow| &flow.items).map(|(cost, _)| u64::from(*cost)).sum();
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn cost_and_flows_follow_the_items() {
+        let mut queue = FairQueue::new(10);
+        [('a', 1), ('a', 2), ('b', 4), ('c', 8)]
+            .into_iter()
+            .for_each(|(flow, cost)| queue.push(flow, cost, cost));
+        assert_eq!((queue.cost(), queue.flows()), (15, 3));
+        assert_eq!((queue.pop(), queue.cost(), queue.flows()), (Some(1), 14, 3));
+        queue.retain(|item| *item != 4);
+        assert_eq!((queue.cost(), queue.flows()), (10, 2));
+    }
 
     fn drained(mut queue: FairQueue<char, char>) -> String {
         std::iter::from_fn(|| queue.pop()).collect()

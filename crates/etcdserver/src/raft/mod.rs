@@ -5,7 +5,7 @@
 //! apply), `ready.rs` (what raft wants written, sent and applied, and in which order), `propose.rs` (requests on
 //! their way into the log), `leases.rs` and `announce.rs` (what the member proposes itself), `early.rs` (an
 //! election as soon as the leader's process has ended); `log.rs`, `convert.rs`, `timeouts.rs` (the boundary to
-//! the raft crate); `reads.rs`, `waiting.rs`, `lease_clock.rs` (small state machines of their own); `lines.rs`
+//! the raft crate); `reads.rs`, `waiting.rs`, `window.rs`, `lease_clock.rs` (small state machines of their own); `lines.rs`
 //! (the crate's log lines in etcd's words); `alarms.rs` (requests that a leader drops); `handover.rs` (what apply gets,
 //! and when); `peers.rs` and `placement.rs` (the health of other members, and who should lead); `stranded.rs` (requests
 //! of a former leader).
@@ -31,6 +31,7 @@ mod start;
 mod stranded;
 mod timeouts;
 mod waiting;
+mod window;
 
 pub use convert::{Dropped, encode_conf_change};
 pub use leases::LentLeases;

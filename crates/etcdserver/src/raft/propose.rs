@@ -30,11 +30,11 @@ use super::announce::v2_put;
 use super::convert;
 use super::node::Node;
 use super::waiting::{Waiting, cost};
+use super::window::{Backlog, Window};
 use crate::effect::{Asker, Identity, Proposal, RaftEffect, ReplyTo};
 use crate::fair::FairQueue;
 use crate::limits::{
-    APPLY_GAP_MAX, CONF_QUEUE_MAX, FAR_RTT_NS, PROPOSAL_QUANTUM_BYTES, PROPOSAL_WINDOW_BYTES,
-    RAFT_MESSAGE_BYTES_MAX, WAITING_MAX,
+    APPLY_GAP_MAX, CONF_QUEUE_MAX, PROPOSAL_QUANTUM_BYTES, RAFT_MESSAGE_BYTES_MAX, WAITING_MAX,
 };
 use planted::Fault;
 
@@ -86,8 +86,7 @@ pub(crate) struct Proposals {
     pub(super) is_held_back: bool,
     /// Requests of clients that are not admitted yet.
     held: FairQueue<Flow, Parked>,
-    /// The cost of requests in flight beyond which no further one is admitted.
-    window: u64,
+    window: Window,
     /// Only for [`Fault::ProposedAgain`]: the last request that raft got.
     last_sent: Option<eraftpb::Entry>,
     /// Who has gone while requests were parked or held.
@@ -129,7 +128,7 @@ impl Proposals {
             parked: VecDeque::new(),
             is_held_back: false,
             held: FairQueue::new(PROPOSAL_QUANTUM_BYTES),
-            window: PROPOSAL_WINDOW_BYTES,
+            window: Window::new(),
             last_sent: None,
             gone: BTreeSet::new(),
             own_parked: OwnParked::default(),
@@ -174,7 +173,16 @@ impl Proposals {
     }
 
     fn may_admit(&self) -> bool {
-        !self.is_held_back && self.waiting.in_flight() < self.window
+        !self.is_held_back && self.window.admits(self.waiting.in_flight())
+    }
+
+    /// A small request of a connection without a backlog need not wait for the window of those that have one.
+    fn may_pass(&mut self, flow: Flow) -> bool {
+        let backlog = Backlog { cost: self.held.cost(), flows: self.held.flows() };
+        !self.is_held_back
+            && !flow.is_large
+            && !self.held.contains(flow)
+            && self.window.lets_pass(self.waiting.in_flight(), backlog)
     }
 
     fn admit(&mut self, request: Parked) {
@@ -184,12 +192,7 @@ impl Proposals {
 
     /// Takes a client's request.
     fn enqueue(&mut self, flow: Flow, request: Parked) {
-        // A small request of a connection without a backlog need not wait for the window of those that have one.
-        let may_pass = || {
-            let has_space = !self.is_held_back && self.waiting.in_flight() < 2 * self.window;
-            has_space && !flow.is_large && !self.held.contains(flow)
-        };
-        let is_admitted = if self.held.is_empty() { self.may_admit() } else { may_pass() };
+        let is_admitted = if self.held.is_empty() { self.may_admit() } else { self.may_pass(flow) };
         if is_admitted {
             self.admit(request);
         } else {
@@ -283,12 +286,11 @@ impl Node {
         self.park_own(self.parked(id, origin, data));
     }
 
-    /// Widens the admission window with the distance between the members, which requests spend waiting and not working.
-    /// Called with every tick.
+    /// Adjusts the admission window. Called with every tick.
     pub(super) fn resize_window(&mut self) {
         let of_leader = || self.peer_status(self.role.leader)?.quorum_rtt_ns;
         let rtt_ns = if self.role.is_leader { self.quorum_rtt_ns() } else { of_leader() };
-        self.proposals.window = PROPOSAL_WINDOW_BYTES * (rtt_ns.unwrap_or(0) / FAR_RTT_NS).clamp(1, 16);
+        self.proposals.window.tick(rtt_ns);
         self.proposals.waiting.tick();
     }
 

@@ -1,0 +1,79 @@
+//! The admission window: how much of its clients' requests a member lets raft work on at a time.
+//!
+//! A wide window makes large batches, which cost the least CPU time. But a request waits for everything that was
+//! admitted before it, so the window narrows while a client without a backlog writes beside a flood.
+
+use crate::limits::{FAR_RTT_NS, PROPOSAL_QUANTUM_BYTES, PROPOSAL_WINDOW_BYTES};
+
+/// The narrow window is this fraction of the wide one. A smaller one costs the flood over a quarter of its throughput.
+const NARROW_DIVISOR: u64 = 3;
+/// How long the window stays narrow after a request has passed a flood.
+const NARROW_TICKS: u32 = 10;
+/// The least average backlog of the flows in a flood. Many clients with a few requests each are ordinary load.
+const FLOOD_BYTES_PER_FLOW: u64 = 4 * PROPOSAL_QUANTUM_BYTES as u64;
+
+/// The requests that wait for admission.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Backlog {
+    pub(super) cost: u64,
+    pub(super) flows: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct Window {
+    wide: u64,
+    narrow_ticks_left: u32,
+}
+
+impl Window {
+    pub(super) fn new() -> Window {
+        Window { wide: PROPOSAL_WINDOW_BYTES, narrow_ticks_left: 0 }
+    }
+
+    /// Widens the window with the distance between the members, which requests spend waiting and not working.
+    pub(super) fn tick(&mut self, quorum_rtt_ns: Option<u64>) {
+        self.wide = PROPOSAL_WINDOW_BYTES * (quorum_rtt_ns.unwrap_or(0) / FAR_RTT_NS).clamp(1, 16);
+        self.narrow_ticks_left = self.narrow_ticks_left.saturating_sub(1);
+    }
+
+    /// Whether the request whose turn it is may be admitted, given the cost of those in flight.
+    pub(super) fn admits(&self, in_flight: u64) -> bool {
+        in_flight < if self.narrow_ticks_left > 0 { self.wide / NARROW_DIVISOR } else { self.wide }
+    }
+
+    /// Whether a small request of a connection without a backlog may pass the backlog of the others.
+    pub(super) fn lets_pass(&mut self, in_flight: u64, backlog: Backlog) -> bool {
+        if backlog.cost >= self.wide.max(backlog.flows as u64 * FLOOD_BYTES_PER_FLOW) {
+            self.narrow_ticks_left = NARROW_TICKS;
+        }
+        in_flight < 2 * self.wide
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HALF: u64 = PROPOSAL_WINDOW_BYTES / 2;
+
+    #[test]
+    fn it_is_narrow_for_a_while_after_a_request_has_passed_a_flood() {
+        let mut window = Window::new();
+        assert!(window.lets_pass(3 * HALF, Backlog { cost: 8 * HALF, flows: 8 }));
+        assert!(window.lets_pass(3 * HALF, Backlog { cost: 8 * HALF, flows: 8 }), "as before it narrowed");
+        for _ in 0..NARROW_TICKS {
+            assert!(window.admits(0) && !window.admits(HALF));
+            window.tick(None);
+        }
+        assert!(window.admits(HALF) && !window.admits(2 * HALF));
+    }
+
+    #[test]
+    fn a_short_backlog_and_one_of_many_clients_leave_it_wide() {
+        for backlog in [Backlog { cost: HALF, flows: 1 }, Backlog { cost: 32 * HALF, flows: 16_000 }] {
+            let mut window = Window::new();
+            assert!(window.lets_pass(2 * HALF, backlog) && !window.lets_pass(4 * HALF, backlog));
+            assert!(window.admits(HALF), "{backlog:?}");
+        }
+    }
+}
