@@ -116,3 +116,26 @@ fn the_member_with_the_highest_priority_comes_to_lead() {
     cluster.until("the preferred member leads", |cluster| cluster.leader() == preferred);
     assert!(cluster.member(leader).log().contains("the other member has a higher --leader-priority"));
 }
+
+#[test]
+fn a_stopping_leader_hands_over_to_the_member_with_the_higher_priority() {
+    let (scratch, ours) = (tempfile::tempdir().unwrap(), ours());
+    // A slow sync would count for more than the priority.
+    let mut cluster = Cluster::start(&[&ours, &ours, &ours], scratch.path(), &["--unsafe-no-fsync"]);
+    let leader = cluster.leader();
+    let (last_resort, ordinary) = ((leader + 1) % 3, (leader + 2) % 3);
+    let flags = [cluster.flags(last_resort), vec!["--leader-priority=0".into()]].concat();
+    cluster.member_mut(last_resort).set_flags(flags);
+    // In this order, the last resort has been connected longest, which is what etcd goes by.
+    for index in [last_resort, ordinary] {
+        cluster.member_mut(index).stop();
+        cluster.member_mut(index).start_again();
+    }
+    cluster.ctl(&["put", "k", "v"]).ok();
+    cluster.agree();
+    let successor = format!(r#""transferee-member-id":"{:x}""#, cluster.id(ordinary));
+    assert_eq!(cluster.leader(), leader);
+    cluster.member_mut(leader).stop();
+    assert!(cluster.member(leader).log().contains(&successor));
+    assert_eq!(cluster.leader(), ordinary);
+}

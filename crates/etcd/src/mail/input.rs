@@ -43,6 +43,8 @@ pub(crate) enum MemberInput {
     },
     /// Report the state of raft. The published state lacks the entries that are not committed.
     RaftStatus(oneshot::Sender<etcdserver::raft::Status>),
+    /// Report the other voters, with their ranks as the next leader.
+    Successors(oneshot::Sender<Vec<(u64, etcdserver::raft::SuccessorRank)>>),
     /// Let this many ticks pass at once: a starting member that has connected to its peers need not wait for
     /// a whole election timeout.
     FastForward(usize),

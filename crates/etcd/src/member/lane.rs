@@ -179,6 +179,7 @@ impl Lane {
                 let _gone = answer.send(self.member.node().learner_share(id));
             }
             MemberInput::RaftStatus(answer) => drop(answer.send(self.member.node().status())),
+            MemberInput::Successors(answer) => drop(answer.send(self.member.node().successors())),
             MemberInput::FastForward(ticks) => self.member.fast_forward(ticks),
             MemberInput::ConfChange { reply_to, change } => {
                 self.say(Input::Raft(RaftInput::ConfChange { reply_to, change }));

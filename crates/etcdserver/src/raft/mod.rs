@@ -37,6 +37,7 @@ pub use convert::{Dropped, encode_conf_change};
 pub use leases::LentLeases;
 pub use lines::{Line, LineLevel};
 pub use node::Node;
+pub use placement::SuccessorRank;
 pub use start::{Error, Role, Start, Status};
 
 #[cfg(test)]

@@ -30,6 +30,13 @@ pub(crate) struct Placement {
     committed_before: u64,
 }
 
+/// How well a member would lead. A greater rank is better.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SuccessorRank {
+    is_fit: bool,
+    priority: u32,
+}
+
 impl Placement {
     pub(super) fn new(priority: LeaderPriority) -> Placement {
         Placement { priority, ..Placement::default() }
@@ -80,11 +87,20 @@ impl Node {
             && self.peer_status(id).is_none_or(|status| !status.is_unfit)
     }
 
+    fn successor_rank(&self, id: u64) -> SuccessorRank {
+        SuccessorRank { is_fit: self.is_fit(id), priority: self.priority_of(id) }
+    }
+
+    /// The other voters, each with its rank as the next leader.
+    pub fn successors(&self) -> Vec<(u64, SuccessorRank)> {
+        self.other_voters().into_iter().map(|id| (id, self.successor_rank(id))).collect()
+    }
+
     /// The best of the other voters that were heard from recently: by health, then priority, then length of the log.
     pub(super) fn best_successor_among(&self, may_lead: impl Fn(u64) -> bool) -> Option<u64> {
         let rank = |id: u64| {
             let progress = self.raft.raft.prs().get(id).filter(|progress| progress.recent_active)?;
-            Some((self.is_fit(id), self.priority_of(id), progress.matched, Reverse(id)))
+            Some((self.successor_rank(id), progress.matched, Reverse(id)))
         };
         let best = self.other_voters().into_iter().filter(|id| may_lead(*id)).filter_map(rank).max();
         best.map(|(.., Reverse(id))| id)
