@@ -190,10 +190,16 @@ impl Proposals {
         self.parked.push_back(request);
     }
 
+    fn admit_in_turn(&mut self, request: Parked) {
+        self.admit(request);
+        self.window.admitted(self.waiting.in_flight());
+    }
+
     /// Takes a client's request.
     fn enqueue(&mut self, flow: Flow, request: Parked) {
-        let is_admitted = if self.held.is_empty() { self.may_admit() } else { self.may_pass(flow) };
-        if is_admitted {
+        if self.held.is_empty() && self.may_admit() {
+            self.admit_in_turn(request);
+        } else if !self.held.is_empty() && self.may_pass(flow) {
             self.admit(request);
         } else {
             self.held.push(flow, cost(request.entry.data.len()), request);
@@ -205,7 +211,7 @@ impl Proposals {
             && self.may_admit()
             && let Some(request) = self.held.pop()
         {
-            self.admit(request);
+            self.admit_in_turn(request);
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use crate::limits::{FAR_RTT_NS, PROPOSAL_QUANTUM_BYTES, PROPOSAL_WINDOW_BYTES};
 
-/// The narrow window is this fraction of the wide one. A smaller one costs the flood over a quarter of its throughput.
+/// The narrow window is this fraction of the wide one. A smaller one would cost the flood too much of its throughput.
 const NARROW_DIVISOR: u64 = 3;
 /// How long the window stays narrow after a request has passed a flood.
 const NARROW_TICKS: u32 = 10;
@@ -23,11 +23,13 @@ pub(super) struct Backlog {
 pub(super) struct Window {
     wide: u64,
     narrow_ticks_left: u32,
+    /// The cost in flight after the last admission in turn. A large request takes it far beyond the window's size.
+    filled: u64,
 }
 
 impl Window {
     pub(super) fn new() -> Window {
-        Window { wide: PROPOSAL_WINDOW_BYTES, narrow_ticks_left: 0 }
+        Window { wide: PROPOSAL_WINDOW_BYTES, narrow_ticks_left: 0, filled: 0 }
     }
 
     /// Widens the window with the distance between the members, which requests spend waiting and not working.
@@ -36,9 +38,18 @@ impl Window {
         self.narrow_ticks_left = self.narrow_ticks_left.saturating_sub(1);
     }
 
+    fn size(&self) -> u64 {
+        if self.narrow_ticks_left > 0 { self.wide / NARROW_DIVISOR } else { self.wide }
+    }
+
     /// Whether the request whose turn it is may be admitted, given the cost of those in flight.
     pub(super) fn admits(&self, in_flight: u64) -> bool {
-        in_flight < if self.narrow_ticks_left > 0 { self.wide / NARROW_DIVISOR } else { self.wide }
+        in_flight < self.size()
+    }
+
+    /// Notes the cost in flight after such a request has been admitted.
+    pub(super) fn admitted(&mut self, in_flight: u64) {
+        self.filled = in_flight;
     }
 
     /// Whether a small request of a connection without a backlog may pass the backlog of the others.
@@ -46,7 +57,7 @@ impl Window {
         if backlog.cost >= self.wide.max(backlog.flows as u64 * FLOOD_BYTES_PER_FLOW) {
             self.narrow_ticks_left = NARROW_TICKS;
         }
-        in_flight < 2 * self.wide
+        in_flight < self.filled.max(self.size()) + self.size()
     }
 }
 
@@ -55,12 +66,13 @@ mod tests {
     use super::*;
 
     const HALF: u64 = PROPOSAL_WINDOW_BYTES / 2;
+    const FLOOD: Backlog = Backlog { cost: 8 * HALF, flows: 8 };
 
     #[test]
     fn it_is_narrow_for_a_while_after_a_request_has_passed_a_flood() {
         let mut window = Window::new();
-        assert!(window.lets_pass(3 * HALF, Backlog { cost: 8 * HALF, flows: 8 }));
-        assert!(window.lets_pass(3 * HALF, Backlog { cost: 8 * HALF, flows: 8 }), "as before it narrowed");
+        window.admitted(2 * HALF);
+        assert!(window.lets_pass(2 * HALF, FLOOD));
         for _ in 0..NARROW_TICKS {
             assert!(window.admits(0) && !window.admits(HALF));
             window.tick(None);
@@ -74,6 +86,18 @@ mod tests {
             let mut window = Window::new();
             assert!(window.lets_pass(2 * HALF, backlog) && !window.lets_pass(4 * HALF, backlog));
             assert!(window.admits(HALF), "{backlog:?}");
+        }
+    }
+
+    /// Otherwise a busy connection could pass with all its requests, and keep the window closed for the others.
+    #[test]
+    fn one_window_of_requests_may_pass_however_far_the_last_admission_has_overfilled_it() {
+        let narrow = PROPOSAL_WINDOW_BYTES / NARROW_DIVISOR;
+        for filled in [narrow, narrow + 1_500_000] {
+            let mut window = Window::new();
+            window.admitted(filled);
+            assert!(window.lets_pass(filled + narrow - 1, FLOOD));
+            assert!(!window.lets_pass(filled + narrow, FLOOD));
         }
     }
 }
