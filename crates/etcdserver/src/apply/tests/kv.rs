@@ -503,7 +503,7 @@ fn events_counts_and_revisions_are_right_and_survive_a_restart() {
     let mut lane = ab();
     lane.txn(then(vec![d("a", "c"), p("n", "1")])).unwrap();
     let events = &lane.last.events[0].events;
-    assert_eq!(events.iter().map(|e| e.key()).collect::<Vec<_>>(), [b"a", b"b", b"n"], "136");
+    assert_eq!(events.iter().map(mvcc::Event::key).collect::<Vec<_>>(), [b"a", b"b", b"n"], "136");
     for key in ["r0", "r1", "r2", "r3", "r4"] {
         lane.p(key, "v");
     }

@@ -33,7 +33,7 @@ fn a_revoke_deletes_the_keys_of_the_lease() {
     lane.put(leased("x", 123)).unwrap();
     lane.put(leased("w", 123)).unwrap();
     assert_eq!(lane.revoke(123).unwrap(), Reply::LeaseRevoke { revision: 4 });
-    let keys: Vec<_> = lane.last.events[0].events.iter().map(|event| event.key()).collect();
+    let keys: Vec<_> = lane.last.events[0].events.iter().map(mvcc::Event::key).collect();
     assert_eq!(keys, [b"w", b"x"], "in byte order, under one revision");
     assert_eq!(lane.last.leases, [LeaseChange::Revoked { id: 123 }]);
     assert_eq!((lane.get("x"), lane.get("w")), (None, None));
