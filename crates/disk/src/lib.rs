@@ -203,6 +203,10 @@ pub trait File: Send + Sync + fmt::Debug {
     }
     /// Writes all of `buf`, growing the file if it is too short.
     fn write_all_at(&self, buf: &[u8], offset: u64) -> Result<()>;
+    /// Writes `len` zeros that small writes will replace.
+    fn write_zeros_at(&self, len: usize, offset: u64) -> Result<()> {
+        self.write_all_at(&vec![0; len], offset)
+    }
     /// Makes bytes and length durable (`fdatasync`). Linux reports a failure to write a file back once to every
     /// [`File`] that is open then, so threads that both rely on the report must not share one.
     fn sync_data(&self) -> Result<()>;

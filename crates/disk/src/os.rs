@@ -4,6 +4,7 @@
 
 use std::fs;
 use std::io;
+use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -134,18 +135,13 @@ impl OsFile {
         Ok(())
     }
 
-    /// For file systems without `fallocate`: writes zeros beyond the old end of the file. Holes below the old
-    /// end stay unreserved.
-    fn allocate_by_writing(&self, old: u64, end: u64) -> io::Result<()> {
-        const STEP: u64 = 256 * 1024;
-        let zeros = vec![0; STEP as usize];
-        let mut at = old;
-        while at < end {
-            let step = STEP.min(end - at);
-            self.file.write_all_at(&zeros[..step as usize], at)?;
-            at += step;
-        }
-        Ok(())
+    /// The page cache keeps what one call writes in one folio, and counts all of a folio as written whenever a byte of it
+    /// changes. After larger pieces, each small write would add their size to `write_bytes` in `/proc/PID/io`.
+    fn write_zeros(&self, range: Range<u64>) -> io::Result<()> {
+        static PIECE: [u8; 16 << 10] = [0; 16 << 10];
+        range.clone().step_by(PIECE.len()).try_for_each(|at| {
+            self.file.write_all_at(&PIECE[..(range.end - at).min(PIECE.len() as u64) as usize], at)
+        })
     }
 }
 
@@ -192,6 +188,10 @@ impl File for OsFile {
         self.named("write", self.file.write_all_at(buf, offset))
     }
 
+    fn write_zeros_at(&self, len: usize, offset: u64) -> Result<()> {
+        self.named("write", self.write_zeros(offset..offset + len as u64))
+    }
+
     fn sync_data(&self) -> Result<()> {
         self.written("sync", self.file.sync_data())
     }
@@ -211,7 +211,8 @@ impl File for OsFile {
         let old = self.len()?;
         let end = offset.saturating_add(len);
         let done = match map::fallocate(&self.file, offset, len) {
-            Err(error) if is_unknown_call(&error) => self.allocate_by_writing(old, end),
+            // Holes below the old end stay unreserved.
+            Err(error) if is_unknown_call(&error) => self.write_zeros(old..end),
             // XFS wants free space even for the blocks that the file already has.
             Err(error) if is_no_space(&error) && offset < old => {
                 space::allocate_missing(&self.file, offset..end)

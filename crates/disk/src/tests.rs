@@ -47,6 +47,18 @@ fn open_modes() {
 }
 
 #[test]
+fn zeros_replace_exactly_their_range() {
+    on_both(|disk, root| {
+        let file = disk.open(&root.join("file"), OpenMode::Create, 0o600).unwrap();
+        let mut expected = vec![7; 50_000];
+        file.write_all_at(&expected, 0).unwrap();
+        file.write_zeros_at(40_001, 3).unwrap();
+        expected[3..40_004].fill(0);
+        assert!(contents(&*file) == expected);
+    });
+}
+
+#[test]
 fn reads_and_writes() {
     on_both(|disk, root| {
         let file = disk.open(&root.join("file"), OpenMode::Create, 0o600).unwrap();

@@ -2,8 +2,11 @@
 //!
 //! A sync that only overwrites blocks written before is a flush of the device; one that touches blocks for
 //! the first time is a commit of the file system's journal, which takes twice as long. So zeros are written
-//! ahead of the log: in a window of the current segment, and at the beginning of the next one, whose room is
-//! reserved in full. If no thread runs the job, the log still works, only more slowly.
+//! ahead of the log, in a window that continues into the next segment, whose space is reserved in full. If no thread
+//! runs the job, the log still works, only more slowly.
+//!
+//! The window moves in small steps, because the syncs of the WAL wait for the zeros that are being written. All members
+//! write the same entries, so a burst of zeros would slow down a quorum at once.
 //!
 //! While the log is written in large runs, no zeros are written. They would double what the disk has to write, and the
 //! journal is then a small part of a sync.
@@ -35,9 +38,9 @@ use crate::segment::{self, PREPARED_SUFFIX};
 use crate::{Error, Result};
 
 /// How far ahead of the log zeros are written.
-const WINDOW: u64 = 16 << 20;
-/// A job is started when less than this is left of the window.
-const WINDOW_LOW: u64 = 8 << 20;
+const WINDOW: u64 = 4 << 20;
+/// The window moves by this much at a time. Each move ends with a sync, so smaller ones would cost throughput.
+const STRIDE: u64 = 1 << 20;
 /// After a failure to create the next segment for lack of room, the log must grow by this before another
 /// attempt. Otherwise every append on a full disk would try.
 const RETRY: u64 = 1 << 20;
@@ -190,6 +193,12 @@ impl Ahead {
         self.average_run.load(Ordering::Relaxed) <= LARGE_RUN
     }
 
+    /// Where the window ends in the current segment, and in the next one.
+    fn window_ends(&self, state: &State) -> (u64, u64) {
+        let end = (self.offset.load(Ordering::Acquire) + WINDOW) / STRIDE * STRIDE;
+        (end.min(state.limit), end.saturating_sub(self.segment_bytes).min(self.segment_bytes))
+    }
+
     /// A job, if there is work and no other job exists. The log asks after every run of writes that share a
     /// sync.
     pub(crate) fn job(self: &Arc<Ahead>) -> Option<PrepareJob> {
@@ -203,19 +212,17 @@ impl Ahead {
             return None;
         }
         let state = self.state.lock();
-        let is_low = self.wants_zeros()
-            && self.zeroed_to.load(Ordering::Acquire)
-                < state.limit.min(self.offset.load(Ordering::Acquire) + WINDOW_LOW);
-        let first_window = WINDOW.min(self.segment_bytes);
+        let (end, next_end) = self.window_ends(&state);
+        let is_low = self.wants_zeros() && self.zeroed_to.load(Ordering::Acquire) < end;
         let wants_next = match &state.next {
-            Some(next) => self.wants_zeros() && next.zeroed_to < first_window,
+            Some(next) => self.wants_zeros() && next.zeroed_to < next_end,
             None => self.offset.load(Ordering::Acquire) >= state.retry_at,
         };
         if !is_low && !wants_next {
             return None;
         }
         self.job_is_out.store(true, Ordering::Release);
-        Some(PrepareJob { ahead: Arc::clone(self), zeros: vec![0; STEP as usize], unsynced: Vec::new() })
+        Some(PrepareJob { ahead: Arc::clone(self), unsynced: Vec::new() })
     }
 
     /// Handles a failed write or sync of this file, which the kernel reports only once. Returns the error to
@@ -269,7 +276,6 @@ struct Step {
 #[derive(Debug)]
 pub struct PrepareJob {
     ahead: Arc<Ahead>,
-    zeros: Vec<u8>,
     unsynced: Vec<Arc<dyn File>>,
 }
 
@@ -333,10 +339,10 @@ impl PrepareJob {
         let ahead = &self.ahead;
         let mut state = ahead.state.lock();
         let at = ahead.zeroed_to.load(Ordering::Acquire);
-        let end = state.limit.min(ahead.offset.load(Ordering::Acquire) + WINDOW);
+        let (end, next_end) = ahead.window_ends(&state);
         if at < end && ahead.wants_zeros() {
             let len = STEP.min(end - at);
-            let written = state.tail.write_all_at(&self.zeros[..len as usize], at);
+            let written = state.tail.write_zeros_at(len as usize, at);
             ahead.zeroed_to.store(at + len, Ordering::Release);
             return Ok(Some(Step { file: Arc::clone(&state.tail), offset: at, len, written }));
         }
@@ -351,13 +357,12 @@ impl PrepareJob {
                 Err(error) => return Err(error),
             }
         }
-        let end = WINDOW.min(ahead.segment_bytes);
-        let Some(next) = state.next.as_mut().filter(|next| next.zeroed_to < end && ahead.wants_zeros())
+        let Some(next) = state.next.as_mut().filter(|next| next.zeroed_to < next_end && ahead.wants_zeros())
         else {
             return Ok(None);
         };
-        let (at, len) = (next.zeroed_to, STEP.min(end - next.zeroed_to));
-        let written = next.again.write_all_at(&self.zeros[..len as usize], at);
+        let (at, len) = (next.zeroed_to, STEP.min(next_end - next.zeroed_to));
+        let written = next.again.write_zeros_at(len as usize, at);
         next.zeroed_to += len;
         Ok(Some(Step { file: Arc::clone(&next.again), offset: at, len, written }))
     }

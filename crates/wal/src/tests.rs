@@ -388,13 +388,32 @@ fn no_zeros_are_written_ahead_of_large_runs() {
     wal.prepare_next().unwrap().run().unwrap();
     for index in 1..=12 {
         fill(&mut wal, index, index, 1 << 20);
-        assert!(wal.prepare_next().is_none(), "run {index}");
+        assert_eq!(wal.prepare_next().is_none(), index >= 5, "five runs raise the average: run {index}");
     }
     let has_job = |index| {
         fill(&mut wal, index, index, 100);
         wal.prepare_next().is_some()
     };
     assert!((13..40).any(has_job), "small runs need the zeros again");
+}
+
+/// Regression: zeros were written 8 or 16 MiB at a time, by all members at once, and puts stalled meanwhile.
+#[test]
+fn zeros_are_written_in_small_bursts_also_across_segments() {
+    let disk = MemDisk::new();
+    let options = Options { segment_bytes: 10_000_000, sync: true };
+    let mut wal = Wal::create_with(&handle(&disk), dir(), METADATA, options).unwrap();
+    wal.prepare_next().unwrap().run().unwrap();
+    let mut bursts = Vec::new();
+    for index in 1..=240 {
+        fill(&mut wal, index, index, 100_000);
+        if let Some(mut job) = wal.prepare_next() {
+            bursts.push((0..100).take_while(|_| job.step().unwrap()).count());
+        }
+    }
+    assert_eq!(wal.segments().count(), 3);
+    // A mebibyte takes four writes and a sync, and one more of each where it spans two segments.
+    assert!(bursts.len() >= 20 && bursts.iter().all(|steps| *steps <= 7), "{bursts:?}");
 }
 
 #[test]
@@ -410,7 +429,7 @@ fn the_job_writes_zeros_ahead_of_the_log() {
     assert_eq!(disk.metadata(&dir().join("1.tmp")).unwrap().unwrap().len, 40 << 20);
 
     fill(&mut wal, 1, 9, 1 << 20);
-    let mut job = wal.prepare_next().expect("less than half of the window is left");
+    let mut job = wal.prepare_next().expect("the window has moved");
     assert!(job.step().unwrap());
     // The log overtakes the job, which then continues after the log's end.
     fill(&mut wal, 10, 30, 1 << 20);
