@@ -23,6 +23,9 @@ PATIENCE_S = 1800
 LOAD_S = 5
 CACHED_KEYS = 10_000
 PUTS_PER_TXN = 100
+PAGE_KIB = 4
+# What an uncached get reads.
+LEAF_KIB = 16
 
 
 def free_url() -> str:
@@ -173,10 +176,11 @@ def measure_disk(member: Member) -> None:
         while file.readinto(buffer):
             pass
     member.evict()
-    job = "--name=reads --readonly --rw=randread --bs=4k --direct=1 --ioengine=libaio --iodepth=64"
-    command = ["fio", *job.split(), f"--runtime={LOAD_S}", f"--filename={member.database}", "--output-format=json"]
-    result = json.loads(subprocess.check_output(command))
-    report("random reads by fio, 64 in flight", f"{result['jobs'][0]['read']['iops']:.0f} per second")
+    job = "--name=reads --readonly --rw=randread --direct=1 --ioengine=libaio --iodepth=64 --output-format=json"
+    for kib in (PAGE_KIB, LEAF_KIB):
+        command = ["fio", *job.split(), f"--bs={kib}k", f"--runtime={LOAD_S}", f"--filename={member.database}"]
+        per_second = json.loads(subprocess.check_output(command))["jobs"][0]["read"]["iops"]
+        report(f"random reads of {kib} KiB by fio, 64 in flight", f"{per_second:.0f} per second")
 
 
 def measure_starts_and_requests(member: Member, keys: int, seed: int) -> None:

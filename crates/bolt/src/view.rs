@@ -13,6 +13,9 @@ use crate::meta::{META_PAGE_USED, Meta};
 use crate::page::{HEADER, Header, Pages};
 use crate::read::Bucket;
 
+/// Pages of a usual leaf. Its length is known only from its first page.
+const LEAF_PAGES: usize = 4;
+
 /// Sizes of a database file, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sizes {
@@ -237,11 +240,18 @@ impl View {
         Near(guess)
     }
 
+    /// Tells the kernel to read the leaf that probably holds `key`, and does not wait for the device.
+    pub fn start_loading(&self, key: &[u8]) {
+        let State { pages, directory, .. } = self.state();
+        if let Some(target) = directory.guess(key) {
+            let len = (LEAF_PAGES * pages.page_size) as u64;
+            pages.mapping.advise(pages.offset(target.page), len, disk::Advice::WillNeed);
+        }
+    }
+
     /// Whether the leaf that probably holds `key` can be read without waiting for the device. With `loads`, the kernel is
     /// told to read what is missing in one request, instead of one for each page that a reader touches.
     pub fn is_cached(&self, key: &[u8], loads: bool) -> bool {
-        /// Pages of a usual leaf. Its length is known only from its first page.
-        const LEAF_PAGES: usize = 4;
         let State { pages, directory, .. } = self.state();
         let Some(target) = directory.guess(key) else { return true };
         let offset = pages.offset(target.page);

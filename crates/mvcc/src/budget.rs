@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::Revision;
 use crate::error::{Error, Result};
 
 /// What a read does about records that may not be in the page cache.
@@ -23,8 +24,8 @@ pub enum DiskAccess {
 pub enum Interruption {
     /// It needs more work than the budget allows.
     Exhausted,
-    /// It would have to wait for the disk.
-    Uncached,
+    /// It would have to wait for the disk, to read the record of this revision.
+    Uncached(Revision),
     /// Nobody waits for its result any more.
     Cancelled,
 }

@@ -288,7 +288,7 @@ impl<'a> Source<'a> {
             && !self.records.is_cached(revision, disk == DiskAccess::Wait)
             && disk == DiskAccess::Avoid
         {
-            self.budget.interrupt(Interruption::Uncached);
+            self.budget.interrupt(Interruption::Uncached(revision));
             return Err(Error::Interrupted);
         }
         let record = self.records.must_get_near(revision, near)?;

@@ -98,6 +98,11 @@ impl View {
         source.range(query, visit)
     }
 
+    /// Starts reading the record of `revision` from the disk, so that one thread can wait for several records at once.
+    pub fn start_loading(&self, revision: Revision) {
+        self.file().start_loading(&revision.key());
+    }
+
     /// What the index knows of a key as of transaction `at`, without reading its record.
     pub fn key_state(&self, key: &[u8], at: i64) -> Option<KeyState> {
         self.0.index.get(key, at)

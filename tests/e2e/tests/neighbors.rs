@@ -1,6 +1,8 @@
 //! Expensive requests are served by workers: their results are right, others do not wait for them, and they stop when
 //! their calls end. Also leadership with priorities.
 
+use std::fs::File;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use api::etcdserverpb::request_op::Request;
@@ -53,12 +55,16 @@ fn ranges(response: &pb::TxnResponse) -> Vec<(i64, String)> {
     response.responses.iter().flat_map(of).collect()
 }
 
-/// CPU time of the threads that serve expensive reads, in clock ticks.
-fn worker_ticks(member: &Member) -> u64 {
+/// CPU time of each thread that serves expensive reads, in clock ticks.
+fn workers(member: &Member) -> Vec<u64> {
     let threads = std::fs::read_dir(format!("/proc/{}/task", member.pid())).unwrap();
     let stats = threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("stat")).ok());
     let ticks = |stat: String| stat.split(' ').nth(13).unwrap().parse::<u64>().unwrap();
-    stats.filter(|stat| stat.contains("(reader)")).map(ticks).sum()
+    stats.filter(|stat| stat.contains("(reader)")).map(ticks).collect()
+}
+
+fn worker_ticks(member: &Member) -> u64 {
+    workers(member).iter().sum()
 }
 
 #[test]
@@ -100,6 +106,47 @@ fn expensive_requests_are_right_delay_nobody_and_stop_when_cancelled() {
             assert!(began.elapsed() < Duration::from_secs(10), "a worker goes on after its call has ended");
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
+    });
+}
+
+/// A worker takes several of these gets at once. Each must get its own response, even if its neighbor is cancelled.
+#[test]
+fn concurrent_gets_of_uncached_keys_are_right() {
+    const COUNT: usize = 2_000;
+    // The default directory may be in memory, from which nothing is evicted.
+    let scratch = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let member = Member::start(&ours(), scratch.path(), Options::default());
+    // Some values need a larger leaf than the one that is read ahead.
+    let value = |key: usize| format!("{key:04}").repeat(if key.is_multiple_of(50) { 10_000 } else { 500 });
+    runtime().block_on(async {
+        let link = Link::new(&member.client_url());
+        for first in (0..COUNT).step_by(100) {
+            let write = |key: usize| pb::PutRequest { value: value(key).into(), ..put(&key.to_string()) };
+            let puts = (first..first + 100).map(|key| op(Request::RequestPut(write(key))));
+            link.call(txn(puts.collect())).await.unwrap();
+        }
+        // This commits the database without reading it through the mapping, whose pages could not be evicted.
+        member.ctl(&["snapshot", "save", scratch.path().join("snapshot").to_str().unwrap()]).ok();
+        let database = member.data_dir().join("member/snap/db");
+        File::open(&database).unwrap().sync_all().unwrap();
+        let input = format!("if={}", database.display());
+        let evicted = Command::new("dd").args([&input, "iflag=nocache", "count=0", "status=none"]).status();
+        assert!(evicted.unwrap().success());
+
+        let get = |key: usize| {
+            let (link, get) =
+                (link.clone(), pb::RangeRequest { key: key.to_string().into(), ..Default::default() });
+            (key, tokio::spawn(async move { link.call(get).await }))
+        };
+        let calls: Vec<_> = (0..COUNT).map(|at| get(at * 37 % COUNT)).collect();
+        for (at, (key, call)) in calls.into_iter().enumerate() {
+            if at % 7 == 6 {
+                call.abort();
+            } else {
+                assert!(call.await.unwrap().unwrap().kvs[0].value == value(key), "key {key}");
+            }
+        }
+        assert!(!workers(&member).is_empty(), "the network thread has waited for the disk");
     });
 }
 

@@ -223,7 +223,7 @@ impl Services {
                             since,
                             who: who.clone(),
                         };
-                        self.offload.push(to, Class::of(&parsed, why), Work::Read(read), calls)
+                        self.offload.push(to, Class::of(&parsed, why), Work::Read(read, why), calls)
                     }
                 };
                 self.answered_bytes =

@@ -3,6 +3,9 @@
 //! Every read is first tried on the network thread, with a small budget. If that does not suffice, the read waits here
 //! for a worker. Each [`Class`] has its own workers, and within a class connections take turns. Workers run at a low
 //! priority, and stop when the call ends.
+//!
+//! Switching threads costs more than reading one key from a fast disk. So a worker takes several such gets, starts all
+//! their reads, and then waits for them.
 
 use std::io;
 use std::rc::Rc;
@@ -16,7 +19,7 @@ use etcdserver::apply::deferred::DeferredTxn;
 use etcdserver::effect::ReplyTo;
 use etcdserver::fair::FairQueue;
 use etcdserver::limits::{INLINE_READ_WORK, READS_MAX};
-use mvcc::{Budget, DiskAccess, Interruption};
+use mvcc::{Budget, DiskAccess, Interruption, Revision};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -56,10 +59,12 @@ pub(super) enum Class {
     Bulk,
     /// It reads a few keys that are not in the page cache.
     Disk,
+    /// It reads one key that is not in the page cache.
+    Get,
 }
 
 impl Class {
-    const ALL: [Class; 3] = [Class::Scan, Class::Bulk, Class::Disk];
+    const ALL: [Class; 4] = [Class::Scan, Class::Bulk, Class::Disk, Class::Get];
 
     pub(super) fn of(request: &Request<'_>, why: Interruption) -> Class {
         let any = |wanted| match request {
@@ -68,7 +73,8 @@ impl Class {
         };
         match why {
             _ if any(unread::Size::Bulk) => Class::Bulk,
-            Interruption::Uncached if !any(unread::Size::List) => Class::Disk,
+            Interruption::Uncached(_) if request.is_single_key() => Class::Get,
+            Interruption::Uncached(_) if !any(unread::Size::List) => Class::Disk,
             _ => Class::Scan,
         }
     }
@@ -77,14 +83,20 @@ impl Class {
     fn workers(self) -> usize {
         match self {
             Class::Scan | Class::Bulk => 2,
-            Class::Disk => 32,
+            Class::Disk | Class::Get => 32,
         }
+    }
+
+    /// How many waiting reads a worker takes at once. Their responses are sent together.
+    fn batch_max(self) -> usize {
+        if self == Class::Get { 16 } else { 1 }
     }
 }
 
 /// What a worker does for a call.
 pub(crate) enum Work {
-    Read(Read),
+    /// A read, and why it was interrupted on the network thread.
+    Read(Read, Interruption),
     /// Completes the response to a transaction that has been applied.
     Txn(Box<DeferredTxn>),
 }
@@ -100,7 +112,6 @@ impl Drop for CancelOnDrop {
 
 struct Job {
     to: ReplyTo,
-    class: Class,
     work: Work,
     budget: Budget,
 }
@@ -110,13 +121,32 @@ enum Output {
     Encoded(Vec<u8>),
 }
 
+/// Runs the jobs of one worker.
+fn run_batch(shared: &Shared, jobs: Vec<Job>) -> Vec<(ReplyTo, Result<Output, Status>)> {
+    if jobs.len() > 1 {
+        let state = shared.published.load_full();
+        for revision in jobs.iter().filter_map(|job| job.work.uncached()) {
+            state.store.view.start_loading(revision);
+        }
+    }
+    jobs.into_iter().map(|Job { to, work, budget }| (to, work.run(shared, &budget))).collect()
+}
+
 impl Work {
+    /// The record that was not in the page cache.
+    fn uncached(&self) -> Option<Revision> {
+        match self {
+            Work::Read(_, Interruption::Uncached(revision)) => Some(*revision),
+            _ => None,
+        }
+    }
+
     /// A read uses the newest state, which is at least as new as the one that it has waited for.
     fn run(self, shared: &Shared, budget: &Budget) -> Result<Output, Status> {
         let began = Instant::now();
         let state = shared.published.load().store.clone();
         match self {
-            Work::Read(read) => {
+            Work::Read(read, _) => {
                 let identity = shared.auth.identify(&state.auth, &read.who)?;
                 let caller = auth::caller(identity.as_deref());
                 let response =
@@ -135,8 +165,8 @@ impl Work {
 /// The reads of one network thread that wait for a worker, or have one.
 pub(super) struct Offload {
     /// Both by [`Class`]. The flows are connections.
-    queues: [FairQueue<u32, ReplyTo>; 3],
-    running: [usize; 3],
+    queues: [FairQueue<u32, ReplyTo>; Class::ALL.len()],
+    running: [usize; Class::ALL.len()],
     pub(super) wake: Rc<Notify>,
     /// How many of the next reads check the page cache.
     checks: u32,
@@ -151,7 +181,7 @@ impl Offload {
     pub(super) fn new() -> Offload {
         Offload {
             queues: Class::ALL.map(|_| FairQueue::new(1)),
-            running: [0; 3],
+            running: Default::default(),
             wake: Rc::default(),
             checks: 0,
             drained: 0,
@@ -172,7 +202,7 @@ impl Offload {
 
     /// Learns from a read on the network thread whether the database is in the page cache.
     pub(super) fn observe(&mut self, budget: &Budget, took: Duration) {
-        if budget.interruption() == Some(Interruption::Uncached) {
+        if matches!(budget.interruption(), Some(Interruption::Uncached(_))) {
             self.checks = CHECKS_AFTER_MISS;
         } else if self.checks > 0 {
             // The checks themselves make a read slow, so its duration says nothing about the disk.
@@ -210,7 +240,7 @@ impl Offload {
     ) -> Result<(), Status> {
         let queue = &mut self.queues[class as usize];
         // A transaction has had its effect, so it must not look rejected. Proposals have their own limit.
-        if queue.len() >= READS_MAX && matches!(work, Work::Read(_)) {
+        if queue.len() >= READS_MAX && matches!(work, Work::Read(..)) {
             return Err(ErrorCode::TooManyRequests.into());
         }
         calls.insert(to.stream, Waiting::Queued(work));
@@ -221,8 +251,8 @@ impl Offload {
 }
 
 impl Services {
-    /// Takes the next read of a class, if a worker is free for it.
-    fn next_job(&mut self, class: Class, clients: &mut Clients) -> Option<Job> {
+    /// Takes the next reads of a class, if a worker is free for them.
+    fn next_batch(&mut self, class: Class, clients: &mut Clients) -> Option<Vec<Job>> {
         let running = self.offload.running[class as usize];
         // Responses count as unread only once they are complete. Those in progress probably resemble the last one.
         let is_busy = running >= class.workers()
@@ -231,13 +261,23 @@ impl Services {
         if is_busy || (class == Class::Bulk && !is_full && self.offload.is_ahead(self.unread.bytes())) {
             return None;
         }
+        let jobs: Vec<Job> =
+            std::iter::from_fn(|| self.next_job(class, is_full, clients)).take(class.batch_max()).collect();
+        if jobs.is_empty() {
+            return None;
+        }
+        self.offload.running[class as usize] += 1;
+        Some(jobs)
+    }
+
+    fn next_job(&mut self, class: Class, is_full: bool, clients: &mut Clients) -> Option<Job> {
         loop {
             let to = self.offload.queues[class as usize].pop()?;
             let Some(calls) = clients.get_mut(&to.connection).map(|client| &mut client.calls) else {
                 continue;
             };
             match calls.remove(&to.stream) {
-                Some(Waiting::Queued(Work::Read(read)))
+                Some(Waiting::Queued(Work::Read(read, _)))
                     if is_full && unread::may_be_long(read.method, &read.request) =>
                 {
                     calls.insert(to.stream, Waiting::Read(read));
@@ -246,13 +286,12 @@ impl Services {
                 Some(Waiting::Queued(work)) => {
                     let cancelled = Arc::new(AtomicBool::new(false));
                     calls.insert(to.stream, Waiting::Running(CancelOnDrop(cancelled.clone())));
-                    self.offload.running[class as usize] += 1;
                     let disk = if self.offload.checks > CHECKS_AFTER_SLOW {
                         DiskAccess::Wait
                     } else {
                         DiskAccess::Unchecked
                     };
-                    return Some(Job { to, class, work, budget: Budget::until(cancelled).with_disk(disk) });
+                    return Some(Job { to, work, budget: Budget::until(cancelled).with_disk(disk) });
                 }
                 // The call has ended.
                 other => calls.extend(other.map(|other| (to.stream, other))),
@@ -313,12 +352,10 @@ impl Thread {
             let has_bulk = {
                 let Connections { clients, services, .. } = &mut *self.connections.borrow_mut();
                 for class in Class::ALL {
-                    while let Some(Job { to, class, work, budget }) = services.next_job(class, clients) {
+                    while let Some(jobs) = services.next_batch(class, clients) {
                         let shared = services.shared.clone();
-                        running.spawn_blocking_on(
-                            move || (to, class, work.run(&shared, &budget)),
-                            workers().handle(),
-                        );
+                        running
+                            .spawn_blocking_on(move || (class, run_batch(&shared, jobs)), workers().handle());
                     }
                 }
                 services.offload.has_bulk()
@@ -329,11 +366,13 @@ impl Thread {
                 () = tokio::time::sleep(DRAIN_INTERVAL), if has_bulk => continue,
             };
             for done in std::iter::once(first).chain(std::iter::from_fn(|| running.try_join_next())) {
-                let (to, class, output) =
+                let (class, outputs) =
                     done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
                 let Connections { clients, services, .. } = &mut *self.connections.borrow_mut();
                 services.offload.running[class as usize] -= 1;
-                services.finish_job(to, output, clients);
+                for (to, output) in outputs {
+                    services.finish_job(to, output, clients);
+                }
             }
             self.flush_turn();
             // The JSON gateway must take over its responses before the next read starts, or they would not count.
