@@ -7,10 +7,10 @@
 //! What it must not know: raft, members, users, lease clocks, streams.
 //!
 //! Reading order: `revision.rs` and `kv.rs` (the bytes of a record), `schema.rs` (all that the file holds),
-//! `key_index/` (which revisions each key has), `write_buf.rs` (what is not in the file yet), `records.rs` (file
-//! and buffers as one), `store.rs` and `write_txn.rs` (the writer), `view.rs` and `range.rs` (the readers),
-//! `event.rs` and `history.rs` (what watchers see), `watch/` (the hub), `compaction.rs`, `hash.rs`, `restore.rs`,
-//! `reclaimable.rs` (what a compaction would free), `accounting/` (sizes by prefix).
+//! `key_index/` (which revisions each key has), `write_buf.rs` and `pending_batch.rs` (what is not in the file yet),
+//! `records.rs` (file and buffers as one), `store.rs` and `write_txn.rs` (the writer), `view.rs` and `range.rs` (the
+//! readers), `event.rs` and `history.rs` (what watchers see), `watch/` (the hub), `compaction.rs`, `hash.rs`,
+//! `restore.rs`, `reclaimable.rs` (what a compaction would free), `accounting/` (sizes by prefix).
 
 pub mod accounting;
 mod budget;
@@ -22,6 +22,7 @@ mod hash;
 mod history;
 pub mod key_index;
 pub mod kv;
+mod pending_batch;
 mod range;
 mod reclaimable;
 mod records;
@@ -46,6 +47,7 @@ pub use hash::{CompactionHash, HashKv, hash_file};
 pub use history::History;
 pub use key_index::{KeyState, RangeEnd};
 pub use kv::KeyValue;
+pub use pending_batch::PendingBatch;
 pub use range::{RangeQuery, RangeSummary, SortOrder, SortTarget, Visit};
 pub use reclaimable::{Reclaimable, Survey};
 pub use restore::{KeyReader, Restored};

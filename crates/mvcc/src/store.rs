@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - what has been applied is in the file, in the frozen buffer or in the active one, and in the index
-//! - at most one buffer is frozen, from [`Store::freeze`] until [`Store::committed`], or until
+//! - at most one buffer is frozen, from [`Store::freeze_all`] until [`Store::committed`], or until
 //!   [`Store::take_back`] if there was no room for it. Then the next frozen buffer holds all of it too, so
 //!   that the file always gets a prefix of what was applied
 //! - a batch holds whole transactions, and with them the consistent index, term and conf state that belong to
@@ -14,6 +14,7 @@ use crate::compaction::Compactor;
 use crate::event::Arena;
 use crate::hash::CompactionHash;
 use crate::key_index::KeyIndex;
+use crate::pending_batch::PendingBatch;
 use crate::records::Records;
 use crate::schema::{self, Bucket};
 use crate::side::SideBuckets;
@@ -206,16 +207,19 @@ impl Store {
         self.file.sizes().live + (frozen + self.active.records_bytes()) as u64
     }
 
-    /// Takes what has been applied as a batch for the file. `None` if there are no changes, or if the last
-    /// batch has not been committed yet. Call this between transactions.
-    pub fn freeze(&mut self) -> Option<Batch> {
-        let empty = self.active.ops() == 0 && self.create.is_empty();
-        if empty { None } else { self.freeze_all() }
+    /// Whether more than the consistent index has changed since the last batch.
+    pub fn has_changes(&self) -> bool {
+        self.active.ops() > 0 || !self.create.is_empty()
     }
 
-    /// As [`Store::freeze`], but makes a batch even if only the consistent index has moved. This is needed
-    /// before a raft snapshot, and before parts of the log are removed.
+    /// Takes what has been applied as a batch for the file, even if only the consistent index has moved. `None` if
+    /// nothing has, or if the last batch has not been committed yet. Call this between transactions.
     pub fn freeze_all(&mut self) -> Option<Batch> {
+        self.freeze_pending().map(|pending| pending.build())
+    }
+
+    /// As [`Store::freeze_all`], but leaves most of the work to the thread that commits the batch.
+    pub fn freeze_pending(&mut self) -> Option<PendingBatch> {
         if self.frozen.is_some() {
             return None;
         }
@@ -227,7 +231,7 @@ impl Store {
                 self.set_meta_number(schema::TERM, term);
             }
         }
-        if self.active.ops() == 0 && self.create.is_empty() {
+        if !self.has_changes() {
             return None;
         }
         let (frozen, batch) = self.active.freeze(std::mem::take(&mut self.create), self.deletes_max);

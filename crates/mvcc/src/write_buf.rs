@@ -19,10 +19,11 @@
 //!   mark that says that a compaction is complete waits with the deletes
 //! - the caller bounds what a buffer holds: it stops applying at its limit of unflushed bytes
 
+use crate::Revision;
+use crate::pending_batch::{KeyChanges, PendingBatch};
 use crate::schema::{self, Bucket};
-use crate::{Revision, revision};
 use bolt::{Batch, Op, Reserve};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use planted::Fault;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -126,7 +127,7 @@ pub(crate) struct BufView {
 pub(crate) struct DeadRecord {
     main: i64,
     sub: u32,
-    tombstone: bool,
+    pub(crate) tombstone: bool,
 }
 
 impl DeadRecord {
@@ -267,19 +268,17 @@ impl WriteBuf {
 
     /// Empties the buffer. Returns what readers keep seeing, and the batch for the file. The batch deletes at
     /// most `deletes_max` older records; the other deletes wait in the buffer.
-    pub(crate) fn freeze(&mut self, create: Vec<Bucket>, deletes_max: usize) -> (Frozen, Batch) {
+    pub(crate) fn freeze(&mut self, create: Vec<Bucket>, deletes_max: usize) -> (Frozen, PendingBatch) {
         let WriteBuf { view, mut side, bytes, records_bytes } = std::mem::take(self);
         let mut batch = Batch::default();
         for bucket in &create {
             batch.bucket(bucket.name()).create = true;
         }
-        let (mut deletes, mut has_puts) = (0, false);
+        let (mut deletes, mut keys) = (0, None);
         if view.records.len() + view.deletes.len() > 0 {
             let Dead { now, later, unwritten } = Dead::of(&view, deletes_max);
-            let changes = key_changes(&view, &now, &unwritten);
-            has_puts = changes.iter().any(|(key, op)| key.len() == revision::KEY_LEN && *op != Op::Delete);
-            batch.bucket(Bucket::Key.name()).changes = changes;
             deletes = now.len();
+            keys = Some(KeyChanges { records: view.records.clone(), deletes: now, unwritten });
             later.iter().for_each(|dead| self.delete(*dead));
             let mark = (Bucket::Meta, Bytes::from_static(schema::FINISHED_COMPACT_REV));
             if !later.is_empty()
@@ -291,12 +290,13 @@ impl WriteBuf {
         // A batch that only makes room may use the whole reserve: one with compaction, deletions, and changes
         // of small buckets that store no lease.
         let has_leases = side.iter().any(|((bucket, _), value)| *bucket == Bucket::Lease && value.is_some());
+        let has_puts = keys.as_ref().is_some_and(KeyChanges::has_puts);
         batch.reserve = if has_puts || has_leases { Reserve::Keep } else { Reserve::All };
         for ((bucket, key), value) in &side {
             let op = value.clone().map_or(Op::Delete, Op::Put);
             batch.bucket(bucket.name()).changes.push((key.clone(), op));
         }
-        (Frozen { view, bytes, records_bytes, deletes, side, create }, batch)
+        (Frozen { view, bytes, records_bytes, deletes, side, create }, PendingBatch { rest: batch, keys })
     }
 
     /// Puts a frozen buffer, which did not reach the file, before what has come since. Puts of either that
@@ -359,32 +359,6 @@ impl Dead {
     }
 }
 
-/// The changes of the key bucket, sorted: deletes are of older records than the buffer's own, so they come first.
-fn key_changes(view: &BufView, deletes: &[DeadRecord], unwritten: &[DeadRecord]) -> Vec<(Bytes, Op)> {
-    let entries = deletes.len() + view.records.len();
-    let mut keys = BytesMut::with_capacity(entries * revision::TOMBSTONE_KEY_LEN);
-    let mut key = |revision: Revision, tombstone: bool| {
-        if tombstone {
-            keys.put_slice(&revision.tombstone_key());
-        } else {
-            keys.put_slice(&revision.key());
-        }
-        keys.split().freeze()
-    };
-    let mut changes = Vec::with_capacity(entries - unwritten.len());
-    for dead in deletes {
-        changes.push((key(dead.revision(), dead.tombstone), Op::Delete));
-    }
-    let mut unwritten = unwritten.iter().peekable();
-    for record in view.records.iter() {
-        if unwritten.next_if(|dead| dead.revision() == record.revision()).is_none() {
-            changes.push((key(record.revision(), record.tombstone), Op::Put(record.value.clone())));
-        }
-    }
-    assert!(unwritten.next().is_none(), "a dead record that is nowhere");
-    changes
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -425,7 +399,7 @@ mod tests {
         buf.set_side(Bucket::Meta, Bytes::from_static(b"term"), Some(Bytes::from_static(b"1")));
         buf.set_side(Bucket::Lease, Bytes::from_static(b"l"), None);
         assert_eq!(buf.ops(), 9);
-        let (_, batch) = buf.freeze(vec![Bucket::Auth], usize::MAX);
+        let batch = buf.freeze(vec![Bucket::Auth], usize::MAX).1.build();
         assert_eq!((buf.ops(), buf.bytes()), (0, 0));
         let names: Vec<&[u8]> = batch.buckets.keys().map(|name| &name[..]).collect();
         assert_eq!(names, [&b"auth"[..], b"key", b"lease", b"meta"]);
@@ -460,99 +434,101 @@ mod tests {
     }
 
     proptest! {
-        /// Of two buffers the first is taken back. The result is written in one batch, or in several if
-        /// deletes wait. The file must then be as if both buffers had been written one after the other.
-        #[test]
-        fn what_is_taken_back_is_as_if_both_were_written(
-            changes in prop::collection::vec((0u8..4, any::<prop::sample::Index>()), 0..120),
-            cut in any::<prop::sample::Index>(),
-            deletes_max in 0usize..6,
-        ) {
-            let old: Vec<Revision> = (2..20).map(|main| Revision::new(main, 0)).collect();
-            let mut file: BTreeMap<Bytes, Bytes> =
-                old.iter().map(|old| (Bytes::copy_from_slice(&old.key()), Bytes::from_static(b"old"))).collect();
-            let (mut first, mut one_by_one) = (WriteBuf::default(), file.clone());
-            let mut alive: Vec<(Revision, bool)> = old.iter().map(|old| (*old, false)).collect();
-            let mut buf = WriteBuf::default();
-            let next = Revision::new(20 + changes.len() as i64, 0);
-            let cut = cut.index(changes.len() + 1);
-            for (at, (kind, which)) in changes.into_iter().enumerate() {
-                if at == cut {
+            /// Of two buffers the first is taken back. The result is written in one batch, or in several if
+            /// deletes wait. The file must then be as if both buffers had been written one after the other.
+            #[test]
+            fn what_is_taken_back_is_as_if_both_were_written(
+                changes in prop::collection::vec((0u8..4, any::<prop::sample::Index>()), 0..120),
+                cut in any::<prop::sample::Index>(),
+                deletes_max in 0usize..6,
+            ) {
+                let old: Vec<Revision> = (2..20).map(|main| Revision::new(main, 0)).collect();
+                let mut file: BTreeMap<Bytes, Bytes> =
+                    old.iter().map(|old| (Bytes::copy_from_slice(&old.key()), Bytes::from_static(b"old"))).collect();
+                let (mut first, mut one_by_one) = (WriteBuf::default(), file.clone());
+                let mut alive: Vec<(Revision, bool)> = old.iter().map(|old| (*old, false)).collect();
+                let mut buf = WriteBuf::default();
+                let next = Revision::new(20 + changes.len() as i64, 0);
+                let cut = cut.index(changes.len() + 1);
+                for (at, (kind, which)) in changes.into_iter().enumerate() {
+                    if at == cut {
+                        first = std::mem::take(&mut buf);
+                    }
+                    let revision = Revision::new(20 + at as i64, 0);
+                    let value = Bytes::from(format!("v{at}"));
+                    let side = Bytes::copy_from_slice(&[which.index(5) as u8]);
+                    buf.append(revision, kind == 3, value);
+                    match kind {
+                        0 => buf.set_side(Bucket::Lease, side, (at % 3 > 0).then(|| Bytes::from(format!("s{at}")))),
+                        1 if !alive.is_empty() => {
+                            let (dead, tombstone) = alive.swap_remove(which.index(alive.len()));
+                            buf.delete(DeadRecord::new(dead, tombstone));
+                        }
+                        _ => {}
+                    }
+                    alive.push((revision, kind == 3));
+                }
+                if cut > 0 && first.ops() == 0 {
                     first = std::mem::take(&mut buf);
                 }
-                let revision = Revision::new(20 + at as i64, 0);
-                let value = Bytes::from(format!("v{at}"));
-                let side = Bytes::copy_from_slice(&[which.index(5) as u8]);
-                buf.append(revision, kind == 3, value);
-                match kind {
-                    0 => buf.set_side(Bucket::Lease, side, (at % 3 > 0).then(|| Bytes::from(format!("s{at}")))),
-                    1 if !alive.is_empty() => {
-                        let (dead, tombstone) = alive.swap_remove(which.index(alive.len()));
-                        buf.delete(DeadRecord::new(dead, tombstone));
+                let (frozen, batch) = first.freeze(Vec::new(), usize::MAX);
+    let batch = batch.build();
+                let (before, side, bytes) = (buf.view().clone(), buf.side.clone(), buf.bytes());
+                change(&mut one_by_one, &batch);
+                buf.take_back(&frozen, deletes_max == 0);
+                prop_assert!(buf.bytes() <= bytes + frozen.bytes);
+                for (revision, tombstone) in &alive {
+                    let found = buf.view().get(*revision);
+                    let expected = frozen.view.get(*revision).or_else(|| before.get(*revision));
+                    prop_assert_eq!(found, expected, "{} {}", revision, tombstone);
+                }
+                // The next changes may come before all deletes have been written.
+                buf.append(next, false, Bytes::from_static(b"more"));
+                for _ in 0..200 {
+                    let (frozen, batch) = buf.freeze(Vec::new(), deletes_max.max(1));
+    let batch = batch.build();
+                    prop_assert!(frozen.deletes <= deletes_max.max(1));
+                    change(&mut file, &batch);
+                    if buf.ops() == 0 {
+                        break;
                     }
-                    _ => {}
                 }
-                alive.push((revision, kind == 3));
-            }
-            if cut > 0 && first.ops() == 0 {
-                first = std::mem::take(&mut buf);
-            }
-            let (frozen, batch) = first.freeze(Vec::new(), usize::MAX);
-            let (before, side, bytes) = (buf.view().clone(), buf.side.clone(), buf.bytes());
-            change(&mut one_by_one, &batch);
-            buf.take_back(&frozen, deletes_max == 0);
-            prop_assert!(buf.bytes() <= bytes + frozen.bytes);
-            for (revision, tombstone) in &alive {
-                let found = buf.view().get(*revision);
-                let expected = frozen.view.get(*revision).or_else(|| before.get(*revision));
-                prop_assert_eq!(found, expected, "{} {}", revision, tombstone);
-            }
-            // The next changes may come before all deletes have been written.
-            buf.append(next, false, Bytes::from_static(b"more"));
-            for _ in 0..200 {
-                let (frozen, batch) = buf.freeze(Vec::new(), deletes_max.max(1));
-                prop_assert!(frozen.deletes <= deletes_max.max(1));
-                change(&mut file, &batch);
-                if buf.ops() == 0 {
-                    break;
+                prop_assert_eq!(buf.ops(), 0);
+                one_by_one.insert(Bytes::copy_from_slice(&next.key()), Bytes::from_static(b"more"));
+                let mut second = WriteBuf { side, ..WriteBuf::default() };
+                for record in before.records.iter() {
+                    second.push(record.clone());
                 }
+                second.view.has_gaps = true;
+                for dead in before.deletes.iter() {
+                    second.delete(*dead);
+                }
+                let batch = second.freeze(Vec::new(), usize::MAX).1.build();
+                change(&mut one_by_one, &batch);
+                prop_assert_eq!(file, one_by_one);
             }
-            prop_assert_eq!(buf.ops(), 0);
-            one_by_one.insert(Bytes::copy_from_slice(&next.key()), Bytes::from_static(b"more"));
-            let mut second = WriteBuf { side, ..WriteBuf::default() };
-            for record in before.records.iter() {
-                second.push(record.clone());
-            }
-            second.view.has_gaps = true;
-            for dead in before.deletes.iter() {
-                second.delete(*dead);
-            }
-            let (_, batch) = second.freeze(Vec::new(), usize::MAX);
-            change(&mut one_by_one, &batch);
-            prop_assert_eq!(file, one_by_one);
-        }
 
-        #[test]
-        fn lower_bound_equals_a_count(
-            gaps in any::<bool>(),
-            transactions in prop::collection::vec(1u32..6, 0..120),
-            probes in prop::collection::vec((0i64..140, 0i64..7), 1..40),
-        ) {
-            let mut buf = WriteBuf::default();
-            buf.view.has_gaps = gaps;
-            for (main, changes) in (10..).zip(&transactions).filter(|(main, _)| !gaps || main % 3 > 0) {
-                for sub in 0..i64::from(*changes) {
-                    buf.append(Revision::new(main, sub), false, Bytes::copy_from_slice(&[main as u8, sub as u8]));
+            #[test]
+            fn lower_bound_equals_a_count(
+                gaps in any::<bool>(),
+                transactions in prop::collection::vec(1u32..6, 0..120),
+                probes in prop::collection::vec((0i64..140, 0i64..7), 1..40),
+            ) {
+                let mut buf = WriteBuf::default();
+                buf.view.has_gaps = gaps;
+                for (main, changes) in (10..).zip(&transactions).filter(|(main, _)| !gaps || main % 3 > 0) {
+                    for sub in 0..i64::from(*changes) {
+                        buf.append(Revision::new(main, sub), false, Bytes::copy_from_slice(&[main as u8, sub as u8]));
+                    }
+                }
+                let view = buf.view();
+                for (main, sub) in probes {
+                    let probe = Revision::new(main, sub);
+                    let below = view.records.iter().filter(|record| record.revision() < probe).count();
+                    prop_assert_eq!(view.lower_bound(probe), below);
+                    let found = view.records.iter().find(|record| record.revision() == probe).map(|r| r.value.clone());
+                    prop_assert_eq!(view.get(probe).cloned(), found);
                 }
             }
-            let view = buf.view();
-            for (main, sub) in probes {
-                let probe = Revision::new(main, sub);
-                let below = view.records.iter().filter(|record| record.revision() < probe).count();
-                prop_assert_eq!(view.lower_bound(probe), below);
-                let found = view.records.iter().find(|record| record.revision() == probe).map(|r| r.value.clone());
-                prop_assert_eq!(view.get(probe).cloned(), found);
-            }
         }
-    }
 }

@@ -77,14 +77,19 @@ pub struct FileState {
 /// One job for the writer of the database file.
 #[derive(Debug)]
 pub struct Commit {
-    batch: Option<bolt::Batch>,
+    batch: Option<mvcc::PendingBatch>,
     force: bool,
     index: u64,
     cluster: Arc<Cluster>,
 }
 
 impl Commit {
-    pub(super) fn new(batch: Option<bolt::Batch>, force: bool, index: u64, cluster: Arc<Cluster>) -> Commit {
+    pub(super) fn new(
+        batch: Option<mvcc::PendingBatch>,
+        force: bool,
+        index: u64,
+        cluster: Arc<Cluster>,
+    ) -> Commit {
         // A commit without changes is only asked for to make the newest state durable.
         Commit { force: force || batch.is_none(), batch, index, cluster }
     }
@@ -103,7 +108,7 @@ impl Commit {
     /// there is no space, nothing is written, and the answer is [`Input::CommitRefused`]. After any other
     /// error the process must end: what a failed write or sync left behind cannot be known.
     pub fn write(&self, db: &mut bolt::Db, built: &mut dyn FnMut()) -> Result<(), bolt::Error> {
-        self.batch.as_ref().map_or(Ok(()), |batch| db.commit_watched(batch, built).map(drop))
+        self.batch.as_ref().map_or(Ok(()), |batch| db.commit_watched(&batch.build(), built).map(drop))
     }
 
     /// Makes the newest state durable, if somebody relies on that.

@@ -203,7 +203,7 @@ impl Member {
         let store = self.applier.store_mut();
         // Whoever waits relies on the consistent index in the file, so it is written even if no key has
         // changed.
-        let mut batch = if is_awaited { store.freeze_all() } else { store.freeze() };
+        let mut batch = if is_awaited || store.has_changes() { store.freeze_pending() } else { None };
         // When space is short, some deletions of a compaction may be left for a later batch.
         let is_whole = store.unflushed_ops() == 0;
         self.file.unflushed_since = (!is_whole).then_some(now.mono_ns);
@@ -211,7 +211,8 @@ impl Member {
             return;
         }
         if let Some(batch) = &mut batch {
-            batch.reserve = self.room.admit(batch.reserve);
+            let reserve = batch.reserve_mut();
+            *reserve = self.room.admit(*reserve);
         }
         if self.file.snapshot == SnapshotStep::Due && force {
             self.file.snapshot = SnapshotStep::Committing;

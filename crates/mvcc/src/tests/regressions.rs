@@ -213,7 +213,7 @@ fn data_and_consistent_index_are_never_apart() {
                 txn.put(b"k", index.to_string().as_bytes(), 0, false).unwrap();
             });
             member.store.set_consistent_index(index, 2);
-            let Some(batch) = member.store.freeze() else { continue };
+            let Some(batch) = member.store.freeze_all() else { continue };
             match member.db.commit(&batch) {
                 Ok(_) => member.store.committed(member.db.reader().view()),
                 Err(_) => break,

@@ -240,9 +240,9 @@ fn a_write_that_changes_nothing_leaves_nothing() {
     member.flush();
     assert!(member.transaction_with_events(|_| {}).is_none());
     assert_eq!(member.store.revision(), 1);
-    assert!(member.store.freeze().is_none());
+    assert!(!member.store.has_changes());
     member.store.set_consistent_index(7, 1);
-    assert!(member.store.freeze().is_none(), "an index alone waits");
+    assert!(!member.store.has_changes(), "an index alone waits");
     assert!(member.freeze(), "unless it is asked for");
     member.commit();
     assert_eq!(member.reopen().restored.consistent_index, 7);
