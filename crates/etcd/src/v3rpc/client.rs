@@ -13,6 +13,7 @@ use transport::net::io::Stream;
 
 use super::unread::Backlog;
 use super::usage::Attribution;
+use super::watch_pacing::WatchPacing;
 use super::{Handler, Services, Waiting};
 use crate::mail::{Door, Pipes};
 
@@ -60,6 +61,7 @@ pub(crate) struct Client {
     pub(crate) has_had_its_turn: bool,
     /// Requests and messages that it has delivered in this turn, and in the last one in which it was read.
     received: [usize; 2],
+    pub(super) watch_pacing: WatchPacing,
     /// Whether it is in the turn's list of connections to write.
     pub(crate) is_dirty: bool,
     /// Wakes the task that waits on the socket.
@@ -106,6 +108,7 @@ impl Client {
             wants_write: false,
             has_had_its_turn: false,
             received: [0; 2],
+            watch_pacing: WatchPacing::default(),
             is_dirty: false,
             wake: Rc::new(Notify::new()),
             timer: None,
@@ -125,7 +128,7 @@ impl Client {
         }
         let Some(stream) = &self.stream else { return State::Open };
         let most = if services.is_crowded() && !self.is_heavy() { CROWDED_READ_BYTES } else { buffer.len() };
-        let read = match stream.read(&mut buffer[..most]) {
+        let read = match stream.read(&mut buffer[..most.min(self.watch_pacing.read_limit())]) {
             Ok(Some(0)) | Err(_) => return State::Closed,
             Ok(Some(read)) => read,
             Ok(None) => return State::Open,
@@ -163,9 +166,10 @@ impl Client {
         }
         let mut handler =
             Handler::new(services, &mut self.calls, number, self.common_name.as_ref(), &mut self.attribution);
-        let before = handler.services.received;
+        let (before, watches_before) = (handler.services.received, handler.services.watch.load.requests);
         let received = self.connection.receive(now, input, &mut handler);
         self.received[0] += services.received - before;
+        self.watch_pacing.observe(input.len(), services.watch.load.requests - watches_before);
         match received {
             Ok(used) => (State::Open, used),
             Err(error) => {

@@ -45,6 +45,7 @@ mod unread;
 mod usage;
 mod waiting;
 mod watch;
+mod watch_pacing;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -256,6 +257,7 @@ impl Services {
     /// Hands the turn's requests to the member thread: one lock, at most one wake-up.
     pub(crate) fn send_turn(&mut self) {
         (self.answered_bytes, self.received) = (0, 0);
+        self.watch.load = watch_pacing::WatchLoad::default();
         let turn = &mut self.turn;
         if !turn.proposals.is_empty() {
             self.batch.push(MemberInput::Propose(std::mem::take(&mut turn.proposals), Instant::now()));

@@ -25,6 +25,7 @@ use transport::net::io::{Socket, Stream};
 use super::Services;
 use super::client::{Client, State};
 use super::http1::Visitor;
+use super::watch_pacing::POSTPONED_ITERATIONS_MAX;
 use crate::mail::CONNECTIONS_MAX;
 use crate::mail::Mail;
 use crate::member::handle::Shared;
@@ -280,6 +281,7 @@ impl Thread {
             connections.clients.insert(number, client);
             (number, wake)
         };
+        self.wait_for_turn(number).await;
         let mut state = self.step(number, |client, services, _| client.on_carried(number, services));
         while state == State::Open {
             // Another task may have closed it: when its time was up, or when its last answer was written.
@@ -323,12 +325,22 @@ impl Thread {
     }
 
     /// Makes a connection with much input wait for an iteration of its own while the thread is crowded. A hundred of
-    /// them in one iteration would delay everybody else by the sum of their work.
+    /// them in one iteration would delay everybody else by the sum of their work. The same goes for connections that
+    /// create or drop many watchers.
     async fn wait_for_turn(&self, number: u32) {
+        let is_postponed = || {
+            let Connections { clients, services, .. } = &*self.connections.borrow();
+            clients.get(&number).is_some_and(|client| client.watch_pacing.postpones(services.watch.load))
+        };
+        for _ in (0..POSTPONED_ITERATIONS_MAX).take_while(|_| is_postponed()) {
+            tokio::task::yield_now().await;
+        }
         let must_wait = {
             let connections = self.connections.borrow();
             let is_crowded = connections.services.is_crowded() || self.gate.available_permits() == 0;
-            is_crowded && connections.clients.get(&number).is_some_and(|client| client.is_heavy())
+            let client = connections.clients.get(&number);
+            client
+                .is_some_and(|client| (is_crowded && client.is_heavy()) || client.watch_pacing.is_in_burst())
         };
         if must_wait {
             let _pass = self.gate.acquire().await;

@@ -21,6 +21,7 @@ use pb::watch_request::RequestUnion;
 use prost::Message;
 use telemetry::metrics;
 
+use super::watch_pacing::WatchLoad;
 use super::{Clients, Handler, Services, Waiting};
 use crate::auth;
 use crate::member::handle::{Shared, State};
@@ -47,6 +48,7 @@ pub(crate) struct WatchService {
     due: BTreeMap<u64, u64>,
     progress_interval_ms: u64,
     fragment_bytes: usize,
+    pub(super) load: WatchLoad,
 }
 
 fn stream_of(connection: u32, call: u32) -> u64 {
@@ -67,6 +69,7 @@ impl WatchService {
             due: BTreeMap::new(),
             progress_interval_ms: interval,
             fragment_bytes: shared.grpc.max_message_bytes,
+            load: WatchLoad::default(),
         }
     }
 
@@ -104,7 +107,9 @@ impl WatchService {
     /// A stream is gone.
     pub(super) fn drop_call(&mut self, connection: u32, call: u32) {
         let stream = stream_of(connection, call);
+        let before = self.hub.counts().watchers;
         self.hub.drop_stream(stream);
+        self.load.dropped += before - self.hub.counts().watchers;
         if let Some(at) = self.due.remove(&stream) {
             self.ticks.remove(&(at, stream));
         }
@@ -133,6 +138,7 @@ impl Handler<'_> {
         message: &[u8],
     ) -> Result<(), Status> {
         let request: pb::WatchRequest = api::wire::decode(Bytes::copy_from_slice(message))?;
+        self.services.watch.load.requests += 1;
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create_watch(replies, call, create),
             Some(RequestUnion::CancelRequest(cancel)) => self.cancel_watch(replies, call, cancel.watch_id),
