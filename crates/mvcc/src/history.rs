@@ -14,10 +14,12 @@ pub struct History {
     pub batches: Vec<EventBatch>,
     /// The first transaction that was not looked at: where to continue.
     pub next: i64,
+    /// How many records were examined, wanted or not.
+    pub examined: usize,
 }
 
 /// Most records that are looked at for one piece, wanted or not. Transactions are not split.
-const RECORDS_MAX: usize = 20_000;
+pub(crate) const RECORDS_MAX: usize = 5_000;
 /// An event that is longer than this is mostly a value, which costs little more than a copy.
 const LARGE_BYTES: usize = 16 << 10;
 /// Beyond [`LARGE_BYTES`] this many bytes count as one, so that a few very long values still come as one
@@ -64,7 +66,7 @@ pub(crate) fn read(
     })?;
     match failed {
         Some(error) => Err(error),
-        None => Ok(History { batches: reader.batches, next: reader.next.max(from) }),
+        None => Ok(History { batches: reader.batches, next: reader.next.max(from), examined: reader.seen }),
     }
 }
 

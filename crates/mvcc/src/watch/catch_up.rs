@@ -33,6 +33,8 @@ const REVISIONS_PER_RESPONSE: usize = 1000;
 const PIECE_BYTES: usize = 256 << 10;
 /// Every piece counts as at least this many bytes, so that one with few events is not free.
 const STEP_BYTES: usize = 16 << 10;
+/// What examining a record counts as. Watchers of keys that rarely change get few bytes, but cost as much time.
+const RECORD_BYTES: usize = PIECE_BYTES.div_ceil(crate::history::RECORDS_MAX);
 /// Most bytes sent to one stream in one call, apart from one response. The other watchers of the stream wait.
 const STREAM_BYTES: usize = 2 << 20;
 
@@ -204,7 +206,7 @@ impl Hub {
     }
 
     /// Reads a piece of history and sends it to the watchers in it. Returns whether any of them advanced, and
-    /// how many bytes were sent or read, whichever is more.
+    /// what the work counts as: the bytes that were sent, read or examined, whichever is most.
     fn read_piece(
         &mut self,
         view: &View,
@@ -256,7 +258,7 @@ impl Hub {
             }
         }
         self.behind.sweep = piece.next;
-        Ok((moved, bytes))
+        Ok((moved, bytes.max(piece.examined * RECORD_BYTES)))
     }
 }
 

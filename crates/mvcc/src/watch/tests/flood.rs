@@ -62,3 +62,15 @@ fn a_flood_gets_the_same_events_in_small_steps() {
     many.retain(|id, _| *id <= 120);
     assert_eq!(many, few);
 }
+
+/// Regression: only the events that a watcher got counted as work, so one step examined up to 320,000 other records.
+#[test]
+fn the_history_of_other_keys_is_passed_in_small_steps() {
+    let mut bench = Bench::new();
+    (0..120).for_each(|_| bench.apply(&[("busy", Some("v")); 100]));
+    bench.put("quiet", "v");
+    let (id, view) = (bench.watch(1, "quiet", 1), bench.view());
+    let has_more = [(); 3].map(|()| bench.hub.catch_up(&view, 256 << 10, &mut bench.out).unwrap());
+    assert_eq!(has_more, [true, true, false]);
+    assert_eq!(bench.seen(), [events(id, 122, &["put quiet=v @122"])]);
+}
