@@ -9,7 +9,7 @@ use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::response_op::Response;
 use api::etcdserverpb::{self as pb, range_request};
 use e2e::rpc::{Link, runtime};
-use harness::{Cluster, Member, Options, ours};
+use harness::{Cluster, Member, Options, ours, run};
 
 const KEYS: i64 = 30_000;
 const PER_TXN: i64 = 5_000;
@@ -126,7 +126,8 @@ fn concurrent_gets_of_uncached_keys_are_right() {
             link.call(txn(puts.collect())).await.unwrap();
         }
         // This commits the database without reading it through the mapping, whose pages could not be evicted.
-        member.ctl(&["snapshot", "save", scratch.path().join("snapshot").to_str().unwrap()]).ok();
+        let snapshot = scratch.path().join("snapshot").display().to_string();
+        run(&ours().etcdctl, &["--endpoints", &member.endpoint(), "snapshot", "save", &snapshot]).ok();
         let database = member.data_dir().join("member/snap/db");
         File::open(&database).unwrap().sync_all().unwrap();
         let input = format!("if={}", database.display());
