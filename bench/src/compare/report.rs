@@ -33,6 +33,8 @@ pub(super) fn page(options: &Options, upstream: &str, machine: &str, results: &R
          - *CPU* is the server's user and system time per operation.\n\
          - Ratios are calculated for each round. A ratio above 1 means that Mainstay uses less CPU time or has \
          the higher throughput.\n\
+         - Rows are measured minutes apart, and the speed of a virtual machine drifts. Do not compare the absolute \
+         figures of different rows, such as those with and without TLS.\n\
          - A round is repeated if steal time exceeds {}% of CPU time or unrelated processes use more than {}%. \
          A dagger (†) marks a row that still includes such a round, and is therefore less reliable.\n\
          - Puts and gets use values of 256 bytes.\n",
