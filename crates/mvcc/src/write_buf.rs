@@ -434,101 +434,101 @@ mod tests {
     }
 
     proptest! {
-            /// Of two buffers the first is taken back. The result is written in one batch, or in several if
-            /// deletes wait. The file must then be as if both buffers had been written one after the other.
-            #[test]
-            fn what_is_taken_back_is_as_if_both_were_written(
-                changes in prop::collection::vec((0u8..4, any::<prop::sample::Index>()), 0..120),
-                cut in any::<prop::sample::Index>(),
-                deletes_max in 0usize..6,
-            ) {
-                let old: Vec<Revision> = (2..20).map(|main| Revision::new(main, 0)).collect();
-                let mut file: BTreeMap<Bytes, Bytes> =
-                    old.iter().map(|old| (Bytes::copy_from_slice(&old.key()), Bytes::from_static(b"old"))).collect();
-                let (mut first, mut one_by_one) = (WriteBuf::default(), file.clone());
-                let mut alive: Vec<(Revision, bool)> = old.iter().map(|old| (*old, false)).collect();
-                let mut buf = WriteBuf::default();
-                let next = Revision::new(20 + changes.len() as i64, 0);
-                let cut = cut.index(changes.len() + 1);
-                for (at, (kind, which)) in changes.into_iter().enumerate() {
-                    if at == cut {
-                        first = std::mem::take(&mut buf);
-                    }
-                    let revision = Revision::new(20 + at as i64, 0);
-                    let value = Bytes::from(format!("v{at}"));
-                    let side = Bytes::copy_from_slice(&[which.index(5) as u8]);
-                    buf.append(revision, kind == 3, value);
-                    match kind {
-                        0 => buf.set_side(Bucket::Lease, side, (at % 3 > 0).then(|| Bytes::from(format!("s{at}")))),
-                        1 if !alive.is_empty() => {
-                            let (dead, tombstone) = alive.swap_remove(which.index(alive.len()));
-                            buf.delete(DeadRecord::new(dead, tombstone));
-                        }
-                        _ => {}
-                    }
-                    alive.push((revision, kind == 3));
-                }
-                if cut > 0 && first.ops() == 0 {
+        /// Of two buffers the first is taken back. The result is written in one batch, or in several if
+        /// deletes wait. The file must then be as if both buffers had been written one after the other.
+        #[test]
+        fn what_is_taken_back_is_as_if_both_were_written(
+            changes in prop::collection::vec((0u8..4, any::<prop::sample::Index>()), 0..120),
+            cut in any::<prop::sample::Index>(),
+            deletes_max in 0usize..6,
+        ) {
+            let old: Vec<Revision> = (2..20).map(|main| Revision::new(main, 0)).collect();
+            let mut file: BTreeMap<Bytes, Bytes> =
+                old.iter().map(|old| (Bytes::copy_from_slice(&old.key()), Bytes::from_static(b"old"))).collect();
+            let (mut first, mut one_by_one) = (WriteBuf::default(), file.clone());
+            let mut alive: Vec<(Revision, bool)> = old.iter().map(|old| (*old, false)).collect();
+            let mut buf = WriteBuf::default();
+            let next = Revision::new(20 + changes.len() as i64, 0);
+            let cut = cut.index(changes.len() + 1);
+            for (at, (kind, which)) in changes.into_iter().enumerate() {
+                if at == cut {
                     first = std::mem::take(&mut buf);
                 }
-                let (frozen, batch) = first.freeze(Vec::new(), usize::MAX);
-    let batch = batch.build();
-                let (before, side, bytes) = (buf.view().clone(), buf.side.clone(), buf.bytes());
-                change(&mut one_by_one, &batch);
-                buf.take_back(&frozen, deletes_max == 0);
-                prop_assert!(buf.bytes() <= bytes + frozen.bytes);
-                for (revision, tombstone) in &alive {
-                    let found = buf.view().get(*revision);
-                    let expected = frozen.view.get(*revision).or_else(|| before.get(*revision));
-                    prop_assert_eq!(found, expected, "{} {}", revision, tombstone);
-                }
-                // The next changes may come before all deletes have been written.
-                buf.append(next, false, Bytes::from_static(b"more"));
-                for _ in 0..200 {
-                    let (frozen, batch) = buf.freeze(Vec::new(), deletes_max.max(1));
-    let batch = batch.build();
-                    prop_assert!(frozen.deletes <= deletes_max.max(1));
-                    change(&mut file, &batch);
-                    if buf.ops() == 0 {
-                        break;
+                let revision = Revision::new(20 + at as i64, 0);
+                let value = Bytes::from(format!("v{at}"));
+                let side = Bytes::copy_from_slice(&[which.index(5) as u8]);
+                buf.append(revision, kind == 3, value);
+                match kind {
+                    0 => buf.set_side(Bucket::Lease, side, (at % 3 > 0).then(|| Bytes::from(format!("s{at}")))),
+                    1 if !alive.is_empty() => {
+                        let (dead, tombstone) = alive.swap_remove(which.index(alive.len()));
+                        buf.delete(DeadRecord::new(dead, tombstone));
                     }
+                    _ => {}
                 }
-                prop_assert_eq!(buf.ops(), 0);
-                one_by_one.insert(Bytes::copy_from_slice(&next.key()), Bytes::from_static(b"more"));
-                let mut second = WriteBuf { side, ..WriteBuf::default() };
-                for record in before.records.iter() {
-                    second.push(record.clone());
-                }
-                second.view.has_gaps = true;
-                for dead in before.deletes.iter() {
-                    second.delete(*dead);
-                }
-                let batch = second.freeze(Vec::new(), usize::MAX).1.build();
-                change(&mut one_by_one, &batch);
-                prop_assert_eq!(file, one_by_one);
+                alive.push((revision, kind == 3));
             }
+            if cut > 0 && first.ops() == 0 {
+                first = std::mem::take(&mut buf);
+            }
+            let (frozen, batch) = first.freeze(Vec::new(), usize::MAX);
+            let batch = batch.build();
+            let (before, side, bytes) = (buf.view().clone(), buf.side.clone(), buf.bytes());
+            change(&mut one_by_one, &batch);
+            buf.take_back(&frozen, deletes_max == 0);
+            prop_assert!(buf.bytes() <= bytes + frozen.bytes);
+            for (revision, tombstone) in &alive {
+                let found = buf.view().get(*revision);
+                let expected = frozen.view.get(*revision).or_else(|| before.get(*revision));
+                prop_assert_eq!(found, expected, "{} {}", revision, tombstone);
+            }
+            // The next changes may come before all deletes have been written.
+            buf.append(next, false, Bytes::from_static(b"more"));
+            for _ in 0..200 {
+                let (frozen, batch) = buf.freeze(Vec::new(), deletes_max.max(1));
+                let batch = batch.build();
+                prop_assert!(frozen.deletes <= deletes_max.max(1));
+                change(&mut file, &batch);
+                if buf.ops() == 0 {
+                    break;
+                }
+            }
+            prop_assert_eq!(buf.ops(), 0);
+            one_by_one.insert(Bytes::copy_from_slice(&next.key()), Bytes::from_static(b"more"));
+            let mut second = WriteBuf { side, ..WriteBuf::default() };
+            for record in before.records.iter() {
+                second.push(record.clone());
+            }
+            second.view.has_gaps = true;
+            for dead in before.deletes.iter() {
+                second.delete(*dead);
+            }
+            let batch = second.freeze(Vec::new(), usize::MAX).1.build();
+            change(&mut one_by_one, &batch);
+            prop_assert_eq!(file, one_by_one);
+        }
 
-            #[test]
-            fn lower_bound_equals_a_count(
-                gaps in any::<bool>(),
-                transactions in prop::collection::vec(1u32..6, 0..120),
-                probes in prop::collection::vec((0i64..140, 0i64..7), 1..40),
-            ) {
-                let mut buf = WriteBuf::default();
-                buf.view.has_gaps = gaps;
-                for (main, changes) in (10..).zip(&transactions).filter(|(main, _)| !gaps || main % 3 > 0) {
-                    for sub in 0..i64::from(*changes) {
-                        buf.append(Revision::new(main, sub), false, Bytes::copy_from_slice(&[main as u8, sub as u8]));
-                    }
+        #[test]
+        fn lower_bound_equals_a_count(
+            gaps in any::<bool>(),
+            transactions in prop::collection::vec(1u32..6, 0..120),
+            probes in prop::collection::vec((0i64..140, 0i64..7), 1..40),
+        ) {
+            let mut buf = WriteBuf::default();
+            buf.view.has_gaps = gaps;
+            for (main, changes) in (10..).zip(&transactions).filter(|(main, _)| !gaps || main % 3 > 0) {
+                for sub in 0..i64::from(*changes) {
+                    buf.append(Revision::new(main, sub), false, Bytes::copy_from_slice(&[main as u8, sub as u8]));
                 }
-                let view = buf.view();
-                for (main, sub) in probes {
-                    let probe = Revision::new(main, sub);
-                    let below = view.records.iter().filter(|record| record.revision() < probe).count();
-                    prop_assert_eq!(view.lower_bound(probe), below);
-                    let found = view.records.iter().find(|record| record.revision() == probe).map(|r| r.value.clone());
-                    prop_assert_eq!(view.get(probe).cloned(), found);
-                }
+            }
+            let view = buf.view();
+            for (main, sub) in probes {
+                let probe = Revision::new(main, sub);
+                let below = view.records.iter().filter(|record| record.revision() < probe).count();
+                prop_assert_eq!(view.lower_bound(probe), below);
+                let found = view.records.iter().find(|record| record.revision() == probe).map(|r| r.value.clone());
+                prop_assert_eq!(view.get(probe).cloned(), found);
             }
         }
+    }
 }

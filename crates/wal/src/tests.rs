@@ -397,7 +397,7 @@ fn no_zeros_are_written_ahead_of_large_runs() {
     assert!((13..40).any(has_job), "small runs need the zeros again");
 }
 
-/// Regression: zeros were written 8 or 16 MiB at a time, by all members at once, and puts stalled meanwhile.
+/// Regression: zeros were written 8 or 16 MiB at a time, by all members at once.
 #[test]
 fn zeros_are_written_in_small_bursts_also_across_segments() {
     let disk = MemDisk::new();
