@@ -58,6 +58,12 @@ struct Parked {
     entry: eraftpb::Entry,
 }
 
+impl Parked {
+    fn cost(&self) -> u32 {
+        cost(self.entry.data.len())
+    }
+}
+
 /// Requests that wait behind each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Flow {
@@ -177,12 +183,12 @@ impl Proposals {
     }
 
     /// A small request of a connection without a backlog need not wait for the window of those that have one.
-    fn may_pass(&mut self, flow: Flow) -> bool {
+    fn may_pass(&mut self, flow: Flow, request: &Parked) -> bool {
         let backlog = Backlog { cost: self.held.cost(), flows: self.held.flows() };
         !self.is_held_back
             && !flow.is_large
             && !self.held.contains(flow)
-            && self.window.lets_pass(self.waiting.in_flight(), backlog)
+            && self.window.lets_pass(request.cost().into(), backlog)
     }
 
     fn admit(&mut self, request: Parked) {
@@ -191,18 +197,18 @@ impl Proposals {
     }
 
     fn admit_in_turn(&mut self, request: Parked) {
+        self.window.admitted(request.cost().into());
         self.admit(request);
-        self.window.admitted(self.waiting.in_flight());
     }
 
     /// Takes a client's request.
     fn enqueue(&mut self, flow: Flow, request: Parked) {
         if self.held.is_empty() && self.may_admit() {
             self.admit_in_turn(request);
-        } else if !self.held.is_empty() && self.may_pass(flow) {
+        } else if !self.held.is_empty() && self.may_pass(flow, &request) {
             self.admit(request);
         } else {
-            self.held.push(flow, cost(request.entry.data.len()), request);
+            self.held.push(flow, request.cost(), request);
         }
     }
 

@@ -11,6 +11,9 @@ const NARROW_DIVISOR: u64 = 3;
 const NARROW_TICKS: u32 = 10;
 /// The least average backlog of the flows in a flood. Many clients with a few requests each are ordinary load.
 const FLOOD_BYTES_PER_FLOW: u64 = 4 * PROPOSAL_QUANTUM_BYTES as u64;
+/// Requests that pass the backlog get this fraction of what the backlog gets. Without a limit, new requests from many
+/// connections would keep the window full, and the backlog would starve.
+const PASSING_DIVISOR: u64 = 8;
 
 /// The requests that wait for admission.
 #[derive(Clone, Copy, Debug)]
@@ -23,13 +26,13 @@ pub(super) struct Backlog {
 pub(super) struct Window {
     wide: u64,
     narrow_ticks_left: u32,
-    /// The cost in flight after the last admission in turn. A large request takes it far beyond the window's size.
-    filled: u64,
+    /// A leaky bucket of the window's size: requests that pass fill it, and admissions in turn drain it.
+    passed: u64,
 }
 
 impl Window {
     pub(super) fn new() -> Window {
-        Window { wide: PROPOSAL_WINDOW_BYTES, narrow_ticks_left: 0, filled: 0 }
+        Window { wide: PROPOSAL_WINDOW_BYTES, narrow_ticks_left: 0, passed: 0 }
     }
 
     /// Widens the window with the distance between the members, which requests spend waiting and not working.
@@ -47,17 +50,22 @@ impl Window {
         in_flight < self.size()
     }
 
-    /// Notes the cost in flight after such a request has been admitted.
-    pub(super) fn admitted(&mut self, in_flight: u64) {
-        self.filled = in_flight;
+    /// Notes that such a request has been admitted.
+    pub(super) fn admitted(&mut self, cost: u64) {
+        self.passed = self.passed.saturating_sub(cost / PASSING_DIVISOR);
     }
 
-    /// Whether a small request of a connection without a backlog may pass the backlog of the others.
-    pub(super) fn lets_pass(&mut self, in_flight: u64, backlog: Backlog) -> bool {
+    /// Whether a small request of a connection without a backlog may pass the backlog of the others. If so, its cost is
+    /// charged.
+    pub(super) fn lets_pass(&mut self, cost: u64, backlog: Backlog) -> bool {
         if backlog.cost >= self.wide.max(backlog.flows as u64 * FLOOD_BYTES_PER_FLOW) {
             self.narrow_ticks_left = NARROW_TICKS;
         }
-        in_flight < self.filled.max(self.size()) + self.size()
+        let passes = self.passed < self.size();
+        if passes {
+            self.passed += cost;
+        }
+        passes
     }
 }
 
@@ -71,8 +79,7 @@ mod tests {
     #[test]
     fn it_is_narrow_for_a_while_after_a_request_has_passed_a_flood() {
         let mut window = Window::new();
-        window.admitted(2 * HALF);
-        assert!(window.lets_pass(2 * HALF, FLOOD));
+        assert!(window.lets_pass(1, FLOOD));
         for _ in 0..NARROW_TICKS {
             assert!(window.admits(0) && !window.admits(HALF));
             window.tick(None);
@@ -84,20 +91,19 @@ mod tests {
     fn a_short_backlog_and_one_of_many_clients_leave_it_wide() {
         for backlog in [Backlog { cost: HALF, flows: 1 }, Backlog { cost: 32 * HALF, flows: 16_000 }] {
             let mut window = Window::new();
-            assert!(window.lets_pass(2 * HALF, backlog) && !window.lets_pass(4 * HALF, backlog));
+            assert!(window.lets_pass(1, backlog));
             assert!(window.admits(HALF), "{backlog:?}");
         }
     }
 
     /// Otherwise a busy connection could pass with all its requests, and keep the window closed for the others.
     #[test]
-    fn one_window_of_requests_may_pass_however_far_the_last_admission_has_overfilled_it() {
-        let narrow = PROPOSAL_WINDOW_BYTES / NARROW_DIVISOR;
-        for filled in [narrow, narrow + 1_500_000] {
-            let mut window = Window::new();
-            window.admitted(filled);
-            assert!(window.lets_pass(filled + narrow - 1, FLOOD));
-            assert!(!window.lets_pass(filled + narrow, FLOOD));
-        }
+    fn one_window_of_requests_may_pass_and_then_an_eighth_of_what_is_admitted_in_turn() {
+        let mut window = Window::new();
+        window.admitted(100 * HALF);
+        assert!(window.lets_pass(PROPOSAL_WINDOW_BYTES / NARROW_DIVISOR - 1, FLOOD));
+        assert!(window.lets_pass(1, FLOOD) && !window.lets_pass(1, FLOOD));
+        window.admitted(80);
+        assert_eq!((0..80).filter(|_| window.lets_pass(1, FLOOD)).count(), 10);
     }
 }

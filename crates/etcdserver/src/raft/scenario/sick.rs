@@ -211,6 +211,29 @@ fn a_flood_delays_neither_other_connections_nor_small_requests_beside_large_ones
 }
 
 #[test]
+fn new_requests_from_many_connections_do_not_starve_queued_ones() {
+    const QUEUED: u32 = 4_000;
+    let (mut sim, leader, _) = three();
+    let before = sim.node(leader).unwrap().committed();
+    let mut requests = (1..).map(|connection| from_connection(connection, 0, 10));
+    sim.step(leader, RaftInput::Propose(requests.by_ref().take(QUEUED as usize).collect()));
+    for _ in 0..40 {
+        sim.step(leader, RaftInput::Propose(requests.by_ref().take(300).collect()));
+        for id in ALL {
+            sim.drain(*id);
+            sim.work(*id);
+        }
+        for message in std::mem::take(&mut sim.network) {
+            sim.step(message.to(), RaftInput::Message(message));
+        }
+    }
+    sim.settle();
+    let index = reply(&sim, reply_to(QUEUED.into(), 0)).unwrap().unwrap();
+    let overtaken_by = index - before - u64::from(QUEUED);
+    assert!(overtaken_by <= u64::from(QUEUED / 8), "overtaken by {overtaken_by}");
+}
+
+#[test]
 fn only_the_flood_is_rejected() {
     let (mut sim, leader, _) = three();
     let flood = (1..=WAITING_MAX as u32).map(|stream| from_connection(7, stream, 0));
