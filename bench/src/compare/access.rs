@@ -66,17 +66,17 @@ pub(super) fn measure(rounds: &Rounds<'_>, binaries: &[Binaries; 2]) -> Result<(
     let (mut plaintext, mut results) = (Vec::new(), Measurements::default());
     for row in ROWS {
         let kinds = variants(row, options);
-        for (kind, series) in kinds.iter().zip(measure_variants(rounds, binaries, row, &kinds)?) {
-            if kind.tls || kind.users {
-                results.secured.push(Pair { title: format!("{}: {}", row.title, kind.title), series });
-            } else {
-                plaintext.push(Pair { title: row.title.to_owned(), series });
-            }
+        let mut measured = kinds.iter().zip(measure_variants(rounds, binaries, row, &kinds)?);
+        let Some((_, reference)) = measured.next() else { continue };
+        for (kind, series) in measured {
+            let overhead = Some(series.relative_to(&reference, |round| round.cpu));
+            results.secured.push(Pair { title: format!("{}: {}", row.title, kind.title), series, overhead });
         }
+        plaintext.push(Pair::new(row.title, reference));
     }
     for row in JSON_ROWS.iter().filter(|row| options.wants(row.name)) {
         let series = measure_variants(rounds, binaries, row, &[&PLAINTEXT])?.remove(0);
-        results.json.push(Pair { title: row.title.to_owned(), series });
+        results.json.push(Pair::new(row.title, series));
     }
     if options.wants("logins") {
         let logins = |side: usize, _: &mut _| beside_logins(options, &binaries[side]);
@@ -89,19 +89,20 @@ pub(super) fn measure(rounds: &Rounds<'_>, binaries: &[Binaries; 2]) -> Result<(
             let mut proxies = start_both(options, |side| in_front(&binaries[side], kind, &server))?;
             let load = |side, _: &mut _| proxies.side(side).1.load(row.load, options.seconds);
             let series = rounds.measure(row.name, options.rounds, load)?;
-            results.proxies.push(Pair { title: row.title.to_owned(), series });
+            results.proxies.push(Pair::new(row.title, series));
         }
     }
     Ok((plaintext, results))
 }
 
-/// The selected variants of a workload.
+/// The selected variants of a workload. Plaintext comes first, because the others are compared with it.
 fn variants(row: &Row, options: &Options) -> Vec<&'static Access> {
     let mut kinds = Vec::new();
-    if !options.access && options.wants(row.name) {
+    let is_secured = row.access_name.is_some_and(|name| options.wants(name));
+    if is_secured || (!options.access && options.wants(row.name)) {
         kinds.push(&PLAINTEXT);
     }
-    if row.access_name.is_some_and(|name| options.wants(name)) {
+    if is_secured {
         if !options.quick {
             kinds.extend([&TLS, &AUTHENTICATION]);
         }

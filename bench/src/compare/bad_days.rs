@@ -185,7 +185,7 @@ fn fault_scenarios() -> Vec<Scenario> {
             Fault::FreezeLeader,
         ),
         link("leader-mute", "the leader can receive but not send", Duration::ZERO, STALL),
-        link("leader-deaf", "the leader can send but not receive", STALL, Duration::ZERO),
+        link("leader-deaf", "the leader can send but not receive", STALL, Duration::ZERO).long(),
         Scenario::new("leader-killed", "the leader is killed", three, Follower, Fault::KillLeader),
         Scenario::new(
             "leader-killed-relay",

@@ -52,10 +52,7 @@ pub(super) fn measure(
     for row in rows.iter().filter(|row| options.wants(row.name)) {
         let mut clusters = start_both(options, |side| Members::start(&binaries[side], options, setup))?;
         let load = |side, _: &mut _| clusters.side(side).target().load(row.load, options.seconds);
-        pairs.push(Pair {
-            title: row.title.to_owned(),
-            series: rounds.measure(row.name, options.rounds, load)?,
-        });
+        pairs.push(Pair::new(row.title, rounds.measure(row.name, options.rounds, load)?));
     }
     Ok(pairs)
 }

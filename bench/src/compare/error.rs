@@ -1,5 +1,6 @@
 //! Why a comparison failed.
 
+use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::time::Duration;
 use std::{fmt, io};
@@ -9,6 +10,7 @@ pub(super) type Result<T> = std::result::Result<T, Error>;
 #[derive(Debug)]
 pub(super) enum Error {
     UpstreamMissing,
+    BaselineNotAFile(PathBuf),
     /// `subject` is a path or an action.
     Io {
         subject: String,
@@ -40,6 +42,9 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Error::UpstreamMissing => write!(f, "upstream etcd is missing: run `cargo xtask peers`"),
+            Error::BaselineNotAFile(path) => {
+                write!(f, "{} is not a file: set --baseline to the path of an etcd binary", path.display())
+            }
             Error::Io { subject, source } => write!(f, "{subject}: {source}"),
             Error::Procfs(message) => write!(f, "{message}"),
             Error::Seccomp(source) => {

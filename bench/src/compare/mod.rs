@@ -36,6 +36,14 @@ use self::server::Measured;
 struct Pair {
     title: String,
     series: Series<Measured>,
+    /// With TLS or authentication, each server's CPU time relative to plaintext, for each round.
+    overhead: Option<[Vec<f64>; 2]>,
+}
+
+impl Pair {
+    fn new(title: &str, series: Series<Measured>) -> Pair {
+        Pair { title: title.to_owned(), series, overhead: None }
+    }
 }
 
 /// Everything that a run measured.
@@ -61,7 +69,7 @@ pub(crate) fn run(options: &Options) -> ExitCode {
 }
 
 fn compare(options: &Options) -> Result<()> {
-    let binaries = [harness::go_release("3.7").ok_or(Error::UpstreamMissing)?, harness::ours()];
+    let binaries = [reference(options)?, harness::ours()];
     let meter = Meter::start()?;
     let results = measure(&Rounds::new(options), &binaries)?;
     let machine = report::machine(meter.read()?);
@@ -70,6 +78,9 @@ fn compare(options: &Options) -> Result<()> {
     } else {
         report::page(options, &binaries[0].label, &machine, &results)
     };
+    if let Some(server) = &options.baseline {
+        println!("In this report, \"upstream etcd\" stands for {}.\n", server.display());
+    }
     print!("{text}");
     match &options.write {
         Some(path) if options.access => report::replace_access(path, &text)?,
@@ -80,6 +91,18 @@ fn compare(options: &Options) -> Result<()> {
         0 => Ok(()),
         count => Err(Error::ScenariosFailed(count)),
     }
+}
+
+/// What Mainstay is compared with.
+fn reference(options: &Options) -> Result<Binaries> {
+    let Some(server) = &options.baseline else {
+        return harness::go_release("3.7").ok_or(Error::UpstreamMissing);
+    };
+    let etcd = server.canonicalize().map_err(Error::io(server.display()))?;
+    if !etcd.is_file() {
+        return Err(Error::BaselineNotAFile(etcd));
+    }
+    Ok(Binaries { label: "baseline".into(), etcd, ..harness::ours() })
 }
 
 fn measure(rounds: &Rounds<'_>, binaries: &[Binaries; 2]) -> Result<Results> {

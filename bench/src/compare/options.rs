@@ -26,6 +26,9 @@ pub(crate) struct Options {
     /// Only this server
     #[arg(long, value_parser = SIDES)]
     pub(super) side: Option<String>,
+    /// Compare with this etcd binary, such as an earlier build of Mainstay, instead of upstream's
+    #[arg(long, value_name = "FILE", conflicts_with = "write")]
+    pub(super) baseline: Option<PathBuf>,
     /// A round is disturbed if steal time exceeds this percentage of all CPU time
     #[arg(long, default_value_t = 3.0)]
     pub(super) max_steal: f64,

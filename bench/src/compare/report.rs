@@ -33,8 +33,8 @@ pub(super) fn page(options: &Options, upstream: &str, machine: &str, results: &R
          - *CPU* is the server's user and system time per operation.\n\
          - Ratios are calculated for each round. A ratio above 1 means that Mainstay uses less CPU time or has \
          the higher throughput.\n\
-         - Rows are measured minutes apart, and the speed of a virtual machine drifts. Do not compare the absolute \
-         figures of different rows, such as those with and without TLS.\n\
+         - The speed of a virtual machine drifts within seconds, so ratios are more reliable than absolute \
+         figures.\n\
          - A round is repeated if steal time exceeds {}% of CPU time or unrelated processes use more than {}%. \
          A dagger (†) marks a row that still includes such a round, and is therefore less reliable.\n\
          - Puts and gets use values of 256 bytes.\n",
@@ -105,8 +105,9 @@ fn table(text: &mut String, introduction: &str, pairs: &[Pair]) {
     if pairs.is_empty() {
         return;
     }
-    let columns =
-        ["Workload", "CPU (µs)", "CPU ratio", "Operations/s", "Throughput ratio", "p50 (ms)", "p99 (ms)"];
+    let mut columns =
+        vec!["Workload", "CPU (µs)", "CPU ratio", "Operations/s", "Throughput ratio", "p50 (ms)", "p99 (ms)"];
+    columns.extend(pairs[0].overhead.is_some().then_some("CPU relative to plaintext"));
     head(text, introduction, &columns);
     pairs.iter().for_each(|pair| row(text, pair));
     for pair in pairs {
@@ -120,8 +121,8 @@ fn table(text: &mut String, introduction: &str, pairs: &[Pair]) {
     }
 }
 
-fn row(text: &mut String, Pair { title, series }: &Pair) {
-    let cells = [
+fn row(text: &mut String, Pair { title, series, overhead }: &Pair) {
+    let mut cells = vec![
         marked(title, series),
         both(series.medians(|m| m.cpu), 1),
         with_spread(&series.ratios(|m| m.cpu), 1),
@@ -130,11 +131,14 @@ fn row(text: &mut String, Pair { title, series }: &Pair) {
         both(series.medians(|m| m.p50), 2),
         both(series.medians(|m| m.p99), 1),
     ];
+    if let Some(sides) = overhead {
+        cells.push(sides.each_ref().map(|rounds| with_spread(rounds, 2)).join(" / "));
+    }
     line(text, &cells);
 }
 
 /// The latency of each kind of request, if the workload has more than a request and its watch event.
-fn request_kinds(text: &mut String, Pair { title, series }: &Pair) {
+fn request_kinds(text: &mut String, Pair { title, series, .. }: &Pair) {
     let Some(first) = series.sides.iter().flatten().next().filter(|first| first.kinds.len() > 2) else {
         return;
     };
@@ -272,8 +276,9 @@ pub(super) fn access(options: &Options, machine: Option<&str>, measured: &Measur
         &mut text,
         "### TLS and authentication\n\n\
          With TLS, the server requires client certificates (`--client-cert-auth`). With authentication, every \
-         request carries the token of a user whose role covers the keys. The plaintext figures are under \
-         [One member](#one-member).",
+         request carries the token of a user whose role covers the keys. The last column divides each server's \
+         CPU time by its own with [plaintext](#one-member) in the same round. If its spread includes 1, the \
+         overhead is too small to be measured on this machine.",
         &measured.secured,
     );
     if let Some(series) = &measured.logins {
@@ -398,7 +403,7 @@ mod tests {
         let round = |&cpu: &f64| Measured { cpu, throughput: 3600.0 / cpu, ..Measured::default() };
         let sides = cpu.map(|rounds| rounds.iter().map(round).collect());
         let mut text = String::new();
-        row(&mut text, &Pair { title: "put".into(), series: Series { sides, disturbed } });
+        row(&mut text, &Pair::new("put", Series { sides, disturbed }));
         text
     }
 
@@ -409,6 +414,15 @@ mod tests {
             text.starts_with("| put | 100.0 / 10.0 | 10.0 (7.5-15.0) | 36 / 360 | 10.0 (7.5-15.0) |"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn a_row_with_tls_shows_its_overhead() {
+        let pair = Pair::new("put", Series { sides: [Vec::new(), Vec::new()], disturbed: false });
+        let mut text = String::new();
+        table(&mut text, "", &[Pair { overhead: Some([vec![2.0, 3.0], vec![1.2, 1.0]]), ..pair }]);
+        assert!(text.contains("| p99 (ms) | CPU relative to plaintext |\n"), "{text}");
+        assert!(text.ends_with("| 2.50 (2.00-3.00) / 1.10 (1.00-1.20) |\n"), "{text}");
     }
 
     #[test]

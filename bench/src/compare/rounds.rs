@@ -1,7 +1,8 @@
 //! Runs a measurement on both servers in alternation, and repeats the rounds that were disturbed.
 //!
 //! Invariants:
-//! - A round is kept or discarded for both servers together, so every ratio compares adjacent measurements.
+//! - A round is kept or discarded for both servers and all interleaved rows together, so every ratio compares adjacent
+//!   measurements.
 //! - Rounds are selected by their disturbance, never by their result.
 
 use std::cell::Cell;
@@ -38,8 +39,17 @@ impl<T> Series<T> {
     /// Upstream's figure divided by Mainstay's, for each round.
     pub(super) fn ratios(&self, of: impl Fn(&T) -> f64) -> Vec<f64> {
         let [upstream, mainstay] = &self.sides;
-        upstream.iter().zip(mainstay).map(|(upstream, mainstay)| of(upstream) / of(mainstay)).collect()
+        quotients(upstream, mainstay, of)
     }
+
+    /// Each server's figure divided by its own in an interleaved row, for each round.
+    pub(super) fn relative_to(&self, other: &Series<T>, of: impl Fn(&T) -> f64) -> [Vec<f64>; 2] {
+        [UPSTREAM, MAINSTAY].map(|side| quotients(&self.sides[side], &other.sides[side], &of))
+    }
+}
+
+fn quotients<T>(dividends: &[T], divisors: &[T], of: impl Fn(&T) -> f64) -> Vec<f64> {
+    dividends.iter().zip(divisors).map(|(dividend, divisor)| of(dividend) / of(divisor)).collect()
 }
 
 /// NaN if there are no values.
@@ -58,7 +68,8 @@ pub(super) fn spread(values: &[f64]) -> [f64; 2] {
 }
 
 struct Round<T> {
-    sides: [Option<T>; 2],
+    /// One value per interleaved row; empty for a server that `--side` excludes.
+    sides: [Vec<T>; 2],
     /// See [`Disturbance::excess`].
     excess: f64,
     took: Duration,
@@ -94,15 +105,13 @@ impl Rounds<'_> {
         count: usize,
         mut run: impl FnMut(usize, usize, &mut Meter) -> Result<T>,
     ) -> Result<Vec<Series<T>>> {
-        let mut rows: Vec<Vec<Round<T>>> = names.iter().map(|_| Vec::new()).collect();
-        for attempt in 0..count + self.options.repeats {
-            for (at, row) in rows.iter_mut().enumerate() {
-                if attempt < count || self.grant_repeat(row, count) {
-                    row.push(self.round(names[at], row.len(), |side, meter| run(at, side, meter))?);
-                }
+        let mut rounds = Vec::new();
+        for index in 0..count + self.options.repeats {
+            if index < count || self.grant_repeat(&rounds, count) {
+                rounds.push(self.round(names, index, &mut run)?);
             }
         }
-        Ok(rows.into_iter().map(|row| least_disturbed(row, count)).collect())
+        Ok(least_disturbed(rounds, names.len(), count))
     }
 
     /// Charges the budget for another round, if the row needs one and the budget covers it.
@@ -119,31 +128,42 @@ impl Rounds<'_> {
 
     fn round<T: Display>(
         &self,
-        name: &str,
+        names: &[&str],
         index: usize,
-        mut run: impl FnMut(usize, &mut Meter) -> Result<T>,
+        mut run: impl FnMut(usize, usize, &mut Meter) -> Result<T>,
     ) -> Result<Round<T>> {
-        // The second server inherits the first one's writeback, so neither is always second.
-        let order = if index.is_multiple_of(2) { [UPSTREAM, MAINSTAY] } else { [MAINSTAY, UPSTREAM] };
-        let (began, mut sides, mut worst) = (Instant::now(), [None, None], Disturbance::default());
-        for side in order.into_iter().filter(|side| self.options.measures(*side)) {
+        let selected = [UPSTREAM, MAINSTAY].into_iter().filter(|side| self.options.measures(*side));
+        let mut order: Vec<(usize, usize)> =
+            selected.flat_map(|side| (0..names.len()).map(move |row| (side, row))).collect();
+        // A measurement inherits the writeback of the previous one, so no two always run in the same order.
+        let is_reversed = !index.is_multiple_of(2);
+        if is_reversed {
+            order.reverse();
+        }
+        let (began, mut sides, mut worst) =
+            (Instant::now(), [Vec::new(), Vec::new()], Disturbance::default());
+        for (side, row) in order {
             let mut meter = Meter::start()?;
-            let value = run(side, &mut meter)?;
+            let value = run(row, side, &mut meter)?;
             let disturbance = meter.read()?;
-            eprintln!("round {} {:>4} {name:<24} {value} ({disturbance})", index + 1, SIDES[side]);
-            (sides[side], worst) = (Some(value), worst.max(disturbance));
+            eprintln!("round {} {:>4} {:<24} {value} ({disturbance})", index + 1, SIDES[side], names[row]);
+            sides[side].insert(if is_reversed { 0 } else { row }, value);
+            worst = worst.max(disturbance);
         }
         let limit = Disturbance { steal: self.options.max_steal, foreign: self.options.max_foreign };
         Ok(Round { sides, excess: worst.excess(limit), took: began.elapsed() })
     }
 }
 
-fn least_disturbed<T>(mut rounds: Vec<Round<T>>, count: usize) -> Series<T> {
+/// Keeps `count` rounds, and returns their values by row.
+fn least_disturbed<T>(mut rounds: Vec<Round<T>>, rows: usize, count: usize) -> Vec<Series<T>> {
     rounds.sort_by(|a, b| a.excess.total_cmp(&b.excess));
-    let mut series = Series { sides: [Vec::new(), Vec::new()], disturbed: false };
-    for round in rounds.into_iter().take(count) {
-        series.disturbed |= round.excess > 0.0;
-        series.sides.iter_mut().zip(round.sides).for_each(|(values, value)| values.extend(value));
+    rounds.truncate(count);
+    let disturbed = rounds.iter().any(|round| round.excess > 0.0);
+    let mut series: Vec<Series<T>> =
+        (0..rows).map(|_| Series { sides: [Vec::new(), Vec::new()], disturbed }).collect();
+    for (side, values) in rounds.into_iter().flat_map(|round| round.sides.into_iter().enumerate()) {
+        series.iter_mut().zip(values).for_each(|(row, value)| row.sides[side].push(value));
     }
     series
 }
@@ -154,7 +174,7 @@ mod tests {
 
     fn rounds(excesses: &[f64]) -> Vec<Round<usize>> {
         let took = Duration::from_secs(4);
-        let round = |(at, &excess)| Round { sides: [Some(at), Some(at + 10)], excess, took };
+        let round = |(at, &excess)| Round { sides: [vec![at], vec![at + 10]], excess, took };
         excesses.iter().enumerate().map(round).collect()
     }
 
@@ -174,9 +194,9 @@ mod tests {
 
     #[test]
     fn the_least_disturbed_rounds_are_kept_for_both_servers() {
-        let series = least_disturbed(rounds(&[-2.0, 5.0, -1.0]), 2);
+        let series = least_disturbed(rounds(&[-2.0, 5.0, -1.0]), 1, 2).remove(0);
         assert_eq!((series.sides, series.disturbed), ([vec![0, 2], vec![10, 12]], false));
-        let series = least_disturbed(rounds(&[7.0, 5.0, -1.0]), 2);
+        let series = least_disturbed(rounds(&[7.0, 5.0, -1.0]), 1, 2).remove(0);
         assert_eq!((series.sides, series.disturbed), ([vec![2, 1], vec![12, 11]], true));
     }
 
@@ -198,7 +218,20 @@ mod tests {
             calls.push((row, side));
             Ok(0)
         });
-        assert_eq!(calls, [(0, 0), (0, 1), (1, 0), (1, 1), (0, 1), (0, 0), (1, 1), (1, 0)]);
+        assert_eq!(calls, [(0, 0), (1, 0), (0, 1), (1, 1), (1, 1), (0, 1), (1, 0), (0, 0)]);
         assert!(series.unwrap().iter().all(|row| row.disturbed && row.sides[MAINSTAY].len() == 1));
+    }
+
+    #[test]
+    fn a_drift_between_rounds_does_not_change_the_ratio_of_interleaved_rows() {
+        let options = Options::from_flags("--repeats 2 --max-steal=-1");
+        let mut calls = 0;
+        let series = Rounds::new(&options).interleave(&["plaintext", "TLS"], 4, |row, side, _| {
+            let slowdown = 1 + calls / 4;
+            calls += 1;
+            Ok(f64::from(slowdown * [[10, 30], [1, 2]][side][row]))
+        });
+        let series = series.unwrap();
+        assert_eq!(series[1].relative_to(&series[0], |cpu| *cpu), [[3.0; 4], [2.0; 4]]);
     }
 }
