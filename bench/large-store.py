@@ -126,9 +126,9 @@ class Member:
         return status.returncode == 0 and self.etcdctl("get", "key", f"--consistency={consistency}").returncode == 0
 
     def is_checkpoint_idle(self) -> bool:
-        """Whether no checkpoint is written for a while. A member begins the next one within a second, if it is due."""
+        """Whether no checkpoint is written for a while. A member begins the next one within 3 s, if it is due."""
         self.check_running()
-        for _ in range(3):
+        for _ in range(6):
             if (self.directory / "member/mainstay/index.tmp").exists():
                 return False
             time.sleep(0.7)
