@@ -30,7 +30,9 @@ pub(crate) fn record() -> Result<()> {
     let programs = super::build_with(vec![format!("-Cprofile-generate={}", counts.display())])?;
     eprintln!("putting them to work");
     Cmd::cargo(["run", "--profile", "bench", "--package", "bench", "--", "compare", "--side", "ours"])
-        .args(["--no-store", "--no-bad-days", "--kills", "0"])
+        .args(["--no-bad-days", "--kills", "0"])
+        // Enough keys for a start from the key index checkpoint.
+        .args(["--keys", "1000000", "--settle", "5", "--baseline-seconds", "1"])
         .args(["--rounds", "1", "--repeats", "0", "--seconds", "1"])
         .env("MAINSTAY_BIN_DIR", &programs.to_string_lossy())
         .output()?;
