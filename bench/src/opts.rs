@@ -137,7 +137,7 @@ pub(crate) enum Workload {
         #[command(flatten)]
         keys: Keys,
     },
-    /// Put every key of the space once, several in one transaction
+    /// Put the keys of the space in order, several in one transaction, until --total or --duration is reached
     Fill {
         #[command(flatten)]
         keys: Keys,

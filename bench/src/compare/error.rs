@@ -10,7 +10,7 @@ pub(super) type Result<T> = std::result::Result<T, Error>;
 #[derive(Debug)]
 pub(super) enum Error {
     UpstreamMissing,
-    BaselineNotAFile(PathBuf),
+    BaselineNotEtcd(PathBuf),
     /// `subject` is a path or an action.
     Io {
         subject: String,
@@ -42,8 +42,12 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Error::UpstreamMissing => write!(f, "upstream etcd is missing: run `cargo xtask peers`"),
-            Error::BaselineNotAFile(path) => {
-                write!(f, "{} is not a file: set --baseline to the path of an etcd binary", path.display())
+            Error::BaselineNotEtcd(path) => {
+                write!(
+                    f,
+                    "{} prints no etcd version: set --baseline to an executable etcd binary",
+                    path.display()
+                )
             }
             Error::Io { subject, source } => write!(f, "{subject}: {source}"),
             Error::Procfs(message) => write!(f, "{message}"),

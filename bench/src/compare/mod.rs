@@ -20,7 +20,7 @@ mod server;
 mod slow_disk;
 mod store;
 
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
 use harness::Binaries;
 
@@ -99,8 +99,9 @@ fn reference(options: &Options) -> Result<Binaries> {
         return harness::go_release("3.7").ok_or(Error::UpstreamMissing);
     };
     let etcd = server.canonicalize().map_err(Error::io(server.display()))?;
-    if !etcd.is_file() {
-        return Err(Error::BaselineNotAFile(etcd));
+    let version = Command::new(&etcd).arg("--version").output();
+    if !version.is_ok_and(|output| output.stdout.starts_with(b"etcd Version:")) {
+        return Err(Error::BaselineNotEtcd(etcd));
     }
     Ok(Binaries { label: "baseline".into(), etcd, ..harness::ours() })
 }
@@ -143,5 +144,18 @@ struct Both<T>([Option<T>; 2]);
 impl<T> Both<T> {
     fn side(&mut self, side: usize) -> &mut T {
         self.0[side].as_mut().expect("rounds run only on the selected servers")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_baseline_that_is_not_a_server_is_rejected() {
+        for path in [".", "/dev/null", "/bin/true"] {
+            let options = Options::from_flags(&format!("--baseline {path}"));
+            assert!(matches!(reference(&options), Err(Error::BaselineNotEtcd(_))), "{path}");
+        }
     }
 }
