@@ -25,7 +25,7 @@ pub(super) fn page(options: &Options, upstream: &str, machine: &str, results: &R
          `cargo xtask bench` writes this page. It compares the release build of Mainstay with upstream etcd \
          {upstream}. Both use the same disk and cores, which they share with the load generator, and have fsync \
          enabled. Each workload starts with empty data directories and runs for {} of {} s. In each round, the \
-         two servers run it one directly after the other.\n\n\
+         two servers run it one after the other.\n\n\
          Machine: {machine}.\n\n\
          - Each figure is the median of the rounds. Parentheses show the *spread*, which is the lowest and the \
          highest value of a round.\n\

@@ -1,8 +1,8 @@
 //! Runs a measurement on both servers in alternation, and repeats the rounds that were disturbed.
 //!
 //! Invariants:
-//! - A round is kept or discarded for both servers and all interleaved rows together, so every ratio compares adjacent
-//!   measurements.
+//! - A round is kept or discarded for both servers and all interleaved rows together, so every ratio compares
+//!   measurements of one round.
 //! - Rounds are selected by their disturbance, never by their result.
 
 use std::cell::Cell;

@@ -91,7 +91,7 @@ mod tests {
     fn a_short_backlog_and_one_of_many_clients_leave_it_wide() {
         for backlog in [Backlog { cost: HALF, flows: 1 }, Backlog { cost: 32 * HALF, flows: 16_000 }] {
             let mut window = Window::new();
-            assert!(window.lets_pass(1, backlog));
+            assert!(window.lets_pass(2 * HALF, backlog) && !window.lets_pass(1, backlog));
             assert!(window.admits(HALF), "{backlog:?}");
         }
     }
