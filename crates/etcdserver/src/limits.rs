@@ -63,6 +63,9 @@ pub const ROOM_BYTES: u64 = 16 << 20;
 pub const REQUEST_BYTES_DEFAULT: u32 = 1_572_864;
 /// Default number of log entries between two snapshots on disk.
 pub const SNAPSHOT_COUNT_DEFAULT: u64 = 10_000;
+/// Bytes of applied entries after which a snapshot is due, however few they are. A start loads all entries since the
+/// newest snapshot into memory.
+pub const SNAPSHOT_INTERVAL_BYTES: u64 = 256 << 20;
 /// Default number of applied entries kept in memory for followers that lag.
 pub const CATCH_UP_ENTRIES_DEFAULT: u64 = 5_000;
 /// A read index request that got no answer is sent again after this time.
@@ -130,6 +133,8 @@ pub struct Buffers {
     pub log: u64,
     /// Instead of [`LOG_BYTES_HARD_MAX`].
     pub log_hard: u64,
+    /// Instead of [`SNAPSHOT_INTERVAL_BYTES`].
+    pub snapshot_interval: u64,
     /// Instead of [`APPLY_CREDIT_BYTES`].
     pub apply_credit: u64,
     /// Instead of [`INLINE_READ_WORK`], for the ranges of a transaction that writes.
@@ -143,6 +148,7 @@ impl Default for Buffers {
             unflushed: UNFLUSHED_BYTES_MAX,
             log: LOG_BYTES_MAX,
             log_hard: LOG_BYTES_HARD_MAX,
+            snapshot_interval: SNAPSHOT_INTERVAL_BYTES,
             apply_credit: APPLY_CREDIT_BYTES,
             apply_read_work: INLINE_READ_WORK,
         }
@@ -161,6 +167,7 @@ impl Buffers {
             unflushed: part(16, full.unflushed as u64) as usize,
             log: part(16, full.log),
             log_hard: part(4, full.log_hard).max(2 * few).min(full.log_hard),
+            snapshot_interval: part(8, full.snapshot_interval),
             apply_credit: part(16, full.apply_credit),
             ..full
         }
@@ -199,6 +206,7 @@ mod tests {
         }
         let small = Buffers::within(512 << 20, REQUEST_BYTES_DEFAULT);
         assert_eq!((small.waiting, small.unflushed, small.log), (64 << 20, 32 << 20, 32 << 20));
+        assert_eq!(small.snapshot_interval, 64 << 20);
         assert_eq!(Buffers::within(u64::MAX, REQUEST_BYTES_DEFAULT).log_hard, LOG_BYTES_HARD_MAX);
         // One request of the largest size always fits.
         assert!(Buffers::within(64 << 20, 100 << 20).waiting >= 100 << 20);

@@ -217,7 +217,14 @@ impl Settings {
             ..Buffers::default()
         };
         if self.is_short_of_memory {
-            Buffers { waiting: 48 << 10, log: 24 << 10, log_hard: 96 << 10, apply_credit: 16 << 10, ..full }
+            Buffers {
+                waiting: 48 << 10,
+                log: 24 << 10,
+                log_hard: 96 << 10,
+                snapshot_interval: 24 << 10,
+                apply_credit: 16 << 10,
+                ..full
+            }
         } else {
             full
         }

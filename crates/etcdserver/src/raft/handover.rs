@@ -125,6 +125,7 @@ impl Node {
         self.applied = index;
         while let Some((_, bytes)) = self.handover.handed.pop_front_if(|(last, _)| *last <= index) {
             self.handover.handed_bytes -= bytes;
+            self.bytes_since_snapshot += bytes;
         }
         self.release_applied();
         self.notice_snapshot_due();

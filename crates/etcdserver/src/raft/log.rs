@@ -56,6 +56,11 @@ impl Log {
         self.bytes
     }
 
+    /// The part of [`Log::bytes`] that the entries up to and including `index` take.
+    pub(crate) fn bytes_through(&self, index: u64) -> u64 {
+        self.entries.iter().take_while(|entry| entry.index <= index).map(cost).sum()
+    }
+
     /// Adds entries; those with an index that is already taken replace it and all that follows.
     pub(crate) fn append(&mut self, entries: Vec<Entry>) {
         let Some(start) = entries.first().map(|entry| entry.index) else { return };

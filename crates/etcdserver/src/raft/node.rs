@@ -90,6 +90,8 @@ pub struct Node {
     pub(super) snapshot_under_way: bool,
     pub(super) snapshot_forced: bool,
     pub(super) snapshot_wanted_at: u64,
+    /// Bytes of the entries that were applied since this member last began a snapshot.
+    pub(super) bytes_since_snapshot: u64,
     /// Snapshots that could not be sent: when to report the failure to raft, and the follower. The delay
     /// keeps raft from trying again at once.
     pub(super) failed_snapshots: Vec<(u64, u64)>,
@@ -107,6 +109,7 @@ impl Node {
     /// A member's raft, in the state that its data directory holds.
     pub fn new(config: &Config, start: Start, now: Now) -> Result<Node, Error> {
         let log = build_log(&start)?;
+        let bytes_since_snapshot = log.bytes_through(start.applied);
         let lines = Lines::new(start.id);
         let raft = RawNode::new(&raft_config(config, &start), log, &lines.logger())
             .map_err(|error| Error::Settings(error.to_string()))?;
@@ -162,6 +165,7 @@ impl Node {
             snapshot_under_way: false,
             snapshot_forced: false,
             snapshot_wanted_at: start.snapshot_wanted_at,
+            bytes_since_snapshot,
             failed_snapshots: Vec::new(),
             connected: BTreeMap::new(),
             is_aside: false,

@@ -272,12 +272,15 @@ impl Node {
     }
 
     pub(super) fn notice_snapshot_due(&mut self) {
-        let due = self.applied.saturating_sub(self.disk_snapshot) > self.snapshot_count;
+        let entries = self.applied.saturating_sub(self.disk_snapshot);
+        let due = entries > self.snapshot_count
+            || (entries > 0 && self.bytes_since_snapshot > self.buffers.snapshot_interval);
         let forced = (self.snapshot_forced && self.applied > self.disk_snapshot)
             || (self.snapshot_wanted_at > self.disk_snapshot && self.applied >= self.snapshot_wanted_at);
         if (due || forced) && !self.snapshot_under_way {
             self.snapshot_under_way = true;
             self.snapshot_forced = false;
+            self.bytes_since_snapshot = 0;
             self.effects.push(RaftEffect::SnapshotDue { applied: self.applied });
         }
     }

@@ -15,5 +15,6 @@ mod late;
 mod older;
 mod random;
 mod sick;
+mod snapshot_interval;
 mod strange;
 mod text;

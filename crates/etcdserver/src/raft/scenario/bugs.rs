@@ -223,16 +223,10 @@ fn issue_18055_one_snapshot_on_disk_at_a_time() {
     }
     sim.step(1, RaftInput::ForceSnapshot);
     sim.settle();
-    let due = |sim: &mut Sim| {
-        let told = std::mem::take(&mut sim.told);
-        told.into_iter()
-            .filter_map(|told| if let Told::SnapshotDue(_, at) = told { Some(at) } else { None })
-            .collect::<Vec<_>>()
-    };
-    assert_eq!(due(&mut sim), [11]);
+    assert_eq!(sim.take_due_snapshots(), [(1, 11)]);
     sim.step(1, RaftInput::SnapshotSaved { index: 11 });
     sim.settle();
-    assert_eq!(due(&mut sim), [104], "the next one stands where apply is now");
+    assert_eq!(sim.take_due_snapshots(), [(1, 104)], "the next one stands where apply is now");
 }
 
 /// The crate wins an election for a lone voter at once, and then asserts that its log is durable. A stray

@@ -518,6 +518,12 @@ impl Sim {
         leaders.filter(|(_, role)| role.is_leader).max_by_key(|(_, role)| role.term).map(|(id, _)| id)
     }
 
+    /// Clears `told`, and returns the member and applied index of each snapshot that was due.
+    pub(super) fn take_due_snapshots(&mut self) -> Vec<(u64, u64)> {
+        let due = |told| if let Told::SnapshotDue(id, applied) = told { Some((id, applied)) } else { None };
+        self.told.drain(..).filter_map(due).collect()
+    }
+
     pub(super) fn ids(&self) -> Vec<u64> {
         self.members.keys().copied().collect()
     }
