@@ -316,7 +316,7 @@ pub struct Committed {
 }
 
 /// This member's role in raft, and what follows from it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RoleChange {
     /// Current term.
     pub term: u64,
