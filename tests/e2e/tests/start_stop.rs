@@ -303,3 +303,22 @@ fn the_emulated_version_applies_beside_a_configuration_file() {
     assert!(status.contains("\"version\":\"3.5."), "{status}");
     assert!(server.log().contains("ETCD_EMULATED_VERSION"), "{}", server.log());
 }
+
+/// Upstream's `RecoverSnapshotBackend` reports a recovery only if it replaces the database.
+#[test]
+fn a_restart_after_a_local_snapshot_logs_no_recovery() {
+    let (dir, client) = (scratch(), url());
+    let mut flags = lone_member(&dir.path().join("data"), &client, &url());
+    flags.push("--snapshot-count=1".to_owned());
+    let mut first = Process::start(&ours().etcd, &flags, &dir.path().join("first"));
+    first.wait_for(READY, LIMIT);
+    put(&client, "key");
+    first.wait_for("saved snapshot to disk", LIMIT);
+    first.end(libc::SIGTERM);
+
+    let mut second = Process::start(&ours().etcd, &flags, &dir.path().join("second"));
+    second.wait_for(READY, LIMIT);
+    let log = second.log();
+    assert!(log.contains("Skipping snapshot backend"), "{log}");
+    assert!(!log.contains("Recovering from snapshot backend"), "{log}");
+}

@@ -114,8 +114,9 @@ pub(super) fn say_bootstrap(logger: &Logger, db_path: String, took: Duration, re
         logger.warn(warning, &[]);
     }
     if report.snapshot_index > 0 {
+        let is_replaced = report.swapped_database.is_some();
         logger.info(
-            "Recovering from snapshot backend",
+            if is_replaced { "Recovering from snapshot backend" } else { "Skipping snapshot backend" },
             &[
                 ("consistent-index", report.consistent_index.into()),
                 ("snapshot-index", report.snapshot_index.into()),
