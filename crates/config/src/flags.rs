@@ -219,7 +219,7 @@ const MEMBER: &[Flag] = &[
     Flag { name: "name", yaml: Some("name"), kind: Kind::Text, default: "default", shown: "'default'", help: "Human-readable name of this member." },
     Flag { name: "data-dir", yaml: Some("data-dir"), kind: Kind::Text, default: "", shown: "'${name}.etcd'", help: "Directory that stores all data of this member." },
     Flag { name: "wal-dir", yaml: Some("wal-dir"), kind: Kind::Text, default: "", shown: "''", help: "Directory for the write-ahead log (WAL). By default, the WAL is in the data directory." },
-    Flag { name: "snapshot-count", yaml: Some("snapshot-count"), kind: Kind::Uint, default: "10000", shown: "'10000'", help: "Number of applied entries after which a raft snapshot is written." },
+    Flag { name: "snapshot-count", yaml: Some("snapshot-count"), kind: Kind::Uint, default: "10000", shown: "'10000'", help: "Number of applied entries after which a raft snapshot is written. Large entries cause one sooner." },
     Flag { name: "heartbeat-interval", yaml: Some("heartbeat-interval"), kind: Kind::Uint, default: "100", shown: "'100'", help: "Interval between heartbeats, in milliseconds." },
     Flag { name: "election-timeout", yaml: Some("election-timeout"), kind: Kind::Uint, default: "1000", shown: "'1000'", help: "Time without a leader before an election starts, in milliseconds." },
     Flag { name: "initial-election-tick-advance", yaml: Some("initial-election-tick-advance"), kind: Kind::Bool, default: "true", shown: "'true'", help: "Skip most of the first election timeout at startup, so that a leader is elected sooner." },
