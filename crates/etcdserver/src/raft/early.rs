@@ -128,17 +128,21 @@ impl Node {
                 self.early.lost = None;
             }
             MessageType::MsgRequestPreVote | MessageType::MsgRequestVote => {
+                let is_pre_vote = message.msg_type == MessageType::MsgRequestPreVote;
+                let has_lost_leader = self.has_lost_leader();
                 // A candidate knows of no leader. Only another candidate is its rival.
-                let is_no_rival = self.raft.raft.state == StateRole::Candidate
-                    && message.msg_type == MessageType::MsgRequestPreVote;
-                if (self.has_lost_leader() || Fault::LoneComplainer.is_on()) && !is_no_rival {
+                let is_no_rival = self.raft.raft.state == StateRole::Candidate && is_pre_vote;
+                if (has_lost_leader || Fault::LoneComplainer.is_on()) && !is_no_rival {
                     // Raft refuses votes until an election timeout has passed since it last heard from the
                     // leader.
                     let raft = &mut self.raft.raft;
                     raft.election_elapsed = raft.election_elapsed.max(self.election_ticks);
                 }
-                if let Some(lost) = &mut self.early.lost {
-                    // Another member is already campaigning.
+                // Waiting for another member's campaign avoids a split vote. But one that lacks this member's pre-vote
+                // is likely to fail, and each of its retries would delay the member that can win.
+                let is_up_to_date = self.raft.raft.raft_log.is_up_to_date(message.index, message.log_term);
+                let may_win = !is_pre_vote || (has_lost_leader && is_up_to_date);
+                if may_win && let Some(lost) = &mut self.early.lost {
                     lost.next_ns = lost.next_ns.max(now_ns + self.heartbeat_ns);
                 }
             }

@@ -49,6 +49,43 @@ fn writes_wait_for_the_next_leader() {
     assert!(is_taken(&sim, others[0], 1) && is_taken(&sim, others[1], 2));
 }
 
+/// A leader that is killed under load has often sent its last entry to only one follower, which alone can win.
+#[test]
+fn a_candidate_with_a_shorter_log_does_not_delay_the_election() {
+    // With some seeds, the randomized election timeout is so short that it would hide the delay.
+    for seed in 0..8 {
+        let (mut sim, leader, others) = three_with(Config { seed, ..Config::default() });
+        let (behind, ahead) = (others[0], others[1]);
+        sim.cut.insert((leader, behind));
+        sim.step(leader, RaftInput::Propose(vec![put(leader, 1)]));
+        sim.settle();
+        sim.crash(leader, 0);
+        lose(&mut sim, leader, &others);
+        sim.tick(&[behind], 2);
+        assert_eq!(sim.leader(), None);
+        sim.step(ahead, RaftInput::Tick);
+        sim.settle();
+        assert_eq!(sim.leader(), Some(ahead), "seed {seed}");
+    }
+}
+
+/// The follower that received the leader's last heartbeat still ignores the other one's first request.
+#[test]
+fn an_ignored_candidate_does_not_delay_the_election() {
+    let (mut sim, leader, others) = three();
+    let (first, second) = (others[0], others[1]);
+    sim.cut.insert((leader, first));
+    sim.tick(&[leader], 1);
+    sim.crash(leader, 0);
+    lose(&mut sim, leader, &others);
+    sim.tick(&[first], 1);
+    assert_eq!(sim.leader(), None);
+    sim.now = sim.now.plus(50 * MILLISECOND);
+    sim.step(second, RaftInput::Tick);
+    sim.settle();
+    assert_eq!(sim.leader(), Some(second));
+}
+
 /// Each vote has to be durable on two disks first. On slow ones a candidate once gave up its election for the next
 /// one before the votes came, and nobody was elected until the election timeout.
 #[test]
