@@ -144,9 +144,20 @@ impl Node {
                 let may_win = !is_pre_vote || (has_lost_leader && is_up_to_date);
                 if may_win && let Some(lost) = &mut self.early.lost {
                     lost.next_ns = lost.next_ns.max(now_ns + self.heartbeat_ns);
+                    self.break_tie(message);
                 }
             }
             _ => {}
+        }
+    }
+
+    /// Withdraws from a pre-vote in favour of a rival with a lower id. Members whose ticks coincide would otherwise
+    /// grant each other's pre-vote and split the vote, and retry at the same time with the same result.
+    fn break_tie(&mut self, request: &Message) {
+        let raft = &mut self.raft.raft;
+        if raft.state == StateRole::PreCandidate && request.term > raft.term && request.from < self.id {
+            raft.become_follower(raft.term, raft::INVALID_ID);
+            self.timeouts.pin(&mut self.raft);
         }
     }
 

@@ -49,6 +49,21 @@ fn writes_wait_for_the_next_leader() {
     assert!(is_taken(&sim, others[0], 1) && is_taken(&sim, others[1], 2));
 }
 
+/// Members that were started together tick together. If they split the vote once, they would do so in every retry.
+#[test]
+fn members_that_campaign_at_the_same_time_do_not_split_the_vote() {
+    for size in [3, 5] {
+        let mut sim = Sim::new(Config::default(), size);
+        sim.tick(&sim.ids(), 25);
+        let leader = sim.leader().unwrap();
+        let others: Vec<u64> = sim.ids().into_iter().filter(|id| *id != leader).collect();
+        sim.crash(leader, 0);
+        lose(&mut sim, leader, &others);
+        sim.tick(&others, 2);
+        assert_eq!(sim.leader(), Some(others[0]), "{size} members");
+    }
+}
+
 /// A leader that is killed under load has often sent its last entry to only one follower, which alone can win.
 #[test]
 fn a_candidate_with_a_shorter_log_does_not_delay_the_election() {
