@@ -12,6 +12,8 @@
 //!   replaced, and ends.
 //! - Messages that wait on a stream leave with the connection that carries it. When that connection ends,
 //!   those that still wait are dropped.
+//! - The streams of a stopped peer end after the messages that already wait, unless those are a backlog. They tell a
+//!   removed follower that its removal is committed, so that it can respond to a client that requested it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -35,6 +37,8 @@ const STREAM_QUEUE: usize = 4096;
 /// Most bytes that wait on one stream. Raft has at most 512 appends of a megabyte under way; a peer that slow
 /// is better off with fewer.
 const STREAM_QUEUE_BYTES: usize = 64 << 20;
+/// Most bytes that are still written to a stream after its peer is stopped. A stalled connection would retain them.
+const DRAIN_BYTES: usize = 4 << 20;
 /// Most messages that wait to be sent as requests of their own, as in etcd.
 const PIPELINE_QUEUE: usize = 64;
 
@@ -144,6 +148,8 @@ struct Outgoing {
     queue: Queue,
     /// The connection that carries the stream; 0 if there is none.
     carrier: u64,
+    /// The connection that carried the stream when the peer was stopped. It may still empty the queue.
+    draining: Option<u64>,
     /// Wakes the connection when there is something to carry, or when it no longer carries the stream.
     waker: Option<Waker>,
 }
@@ -327,7 +333,8 @@ impl Peer {
         waker: &Waker,
     ) -> Taken {
         let mut outgoing = self.outgoing(kind).lock();
-        if outgoing.carrier != carrier {
+        let is_draining = outgoing.draining == Some(carrier) && !outgoing.queue.messages.is_empty();
+        if outgoing.carrier != carrier && !is_draining {
             return Taken::Replaced;
         }
         let mut taken = 0;
@@ -354,7 +361,10 @@ impl Peer {
         for kind in Kind::BOTH {
             let mut outgoing = self.outgoing(kind).lock();
             let (carrier, waker) = (std::mem::take(&mut outgoing.carrier), outgoing.waker.take());
-            outgoing.queue = Queue::default();
+            outgoing.draining = Some(carrier);
+            if outgoing.queue.bytes > DRAIN_BYTES {
+                outgoing.queue = Queue::default();
+            }
             drop(outgoing);
             if let Some(waker) = waker {
                 waker.wake();

@@ -689,6 +689,38 @@ fn a_late_failure_does_not_hide_a_peer_that_has_its_stream() {
     one.transport.stop();
 }
 
+/// Regression test: the leader dropped the message that tells a follower that its own removal is committed.
+#[test]
+fn messages_that_were_sent_before_a_removal_arrive() {
+    let (one, two) = (Node::new(1), Node::new(2));
+    one.knows(&two);
+    two.knows(&one);
+    wait("link heartbeats pass on both streams", || two.counts.of(1).received_bytes.get() >= 11);
+    let appends = (1..=500).map(|index| one.message(&two, MessageType::MsgApp, index)).collect();
+    one.transport.send(appends);
+    one.transport.remove_peer(2);
+    assert!(two.messages(500).iter().map(Message::index).eq(1..=500));
+    let peer = two.transport.inner().known(1).unwrap();
+    wait("the streams end", || peer.reading.load(Ordering::Relaxed) == 0);
+    one.transport.stop();
+    two.transport.stop();
+}
+
+#[test]
+fn a_stopped_peer_retains_no_backlog() {
+    let one = Node::new(1);
+    let inner = one.transport.inner();
+    let peer = peer::Peer::new(2, &[], false, inner.counts.of(2));
+    assert_eq!(peer.attach(Kind::Append, 1), Some(false));
+    let mut append = one.message(&one, MessageType::MsgApp, 1);
+    append.entries[0].data = Some(vec![0; 8 << 20].into());
+    assert!(peer.send(append).is_none());
+    peer.stop(inner);
+    let taken = peer.take(Kind::Append, 1, 1, &mut Vec::new(), std::task::Waker::noop());
+    assert_eq!(taken, peer::Taken::Replaced);
+    one.transport.stop();
+}
+
 /// A member that was removed while it asked for a stream kept it, and got nothing but heartbeats.
 #[test]
 fn a_member_that_is_just_being_removed_gets_no_stream() {

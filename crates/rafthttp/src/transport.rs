@@ -68,6 +68,8 @@ pub struct Inner {
     removed: RwLock<BTreeSet<u64>>,
     pub(super) drive: Drive,
     outgoing: Mutex<Outgoing>,
+    /// Held while a batch is given to the peers, so that batches keep their order if two threads do so.
+    routing: Mutex<()>,
     /// Notified when there are messages to send, or when it is another thread's turn to run the connections.
     pub(super) outgoing_ready: Notify,
     inbound: AtomicUsize,
@@ -113,6 +115,7 @@ impl Transport {
             removed: RwLock::default(),
             drive: Drive::new(runtime),
             outgoing: Mutex::default(),
+            routing: Mutex::default(),
             outgoing_ready: Notify::new(),
             inbound: AtomicUsize::new(0),
             carriers: AtomicU64::new(0),
@@ -240,8 +243,10 @@ impl Transport {
         );
     }
 
-    /// Ends the streams of a removed member, and refuses its messages from now on.
+    /// Ends the streams of a removed member after the messages that were sent to it, and refuses its messages from now
+    /// on.
     pub fn remove_peer(&self, id: u64) {
+        self.inner.route_all();
         self.inner.removed.write().insert(id);
         self.forget(id);
     }
@@ -347,6 +352,7 @@ impl Inner {
 
     /// Gives the messages of the member thread to their peers.
     pub(super) fn route_all(&self) {
+        let _routing = self.routing.lock();
         let batch = std::mem::take(&mut *self.outgoing.lock());
         let mut dropped = BTreeSet::new();
         for message in batch.messages {

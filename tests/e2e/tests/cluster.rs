@@ -213,6 +213,22 @@ fn members_come_and_go() {
     cluster.agree();
 }
 
+/// Regression test: a follower that was asked to remove itself never learned that the removal was committed, and its
+/// client got an error.
+#[test]
+fn a_follower_confirms_its_own_removal() {
+    let scratch = tempfile::tempdir().expect("scratch is writable");
+    let mut cluster = three(scratch.path(), &["--strict-reconfig-check=false"]);
+    cluster.retry(&["put", "/before", "removal"]);
+    cluster.agree();
+    let leaving = (cluster.leader() + 1) % 3;
+    let id = format!("{:x}", cluster.id(leaving));
+    let removed = cluster.ctl_on(leaving, &["member", "remove", &id]).ok();
+    assert!(removed.contains("removed from cluster"), "{removed}");
+    assert_eq!(cluster.member_mut(leaving).wait(PATIENCE), Some(0));
+    assert_eq!(cluster.ctl(&["member", "list"]).ok().lines().count(), 2);
+}
+
 /// Delays every sync of a member's WAL by 200 ms, until the returned process is dropped.
 fn delay_wal_syncs(member: &Member, log: &Path) -> Option<Process> {
     let threads = std::fs::read_dir(format!("/proc/{}/task", member.pid())).unwrap();

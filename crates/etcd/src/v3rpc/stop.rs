@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use api::Status;
-use api::error::Code;
+use api::error::{Code, ErrorCode};
 
 use super::Waiting;
 use super::thread::{Connections, Thread};
@@ -32,10 +32,13 @@ impl Thread {
             let shared = &connections.services.shared;
             (Instant::now() + shared.request_timeout(), shared.was_removed())
         };
-        while self.end_calls(Waiting::is_endless) && !was_removed && Instant::now() < deadline {
+        let closing = Status::new(Code::Unavailable, "transport is closing");
+        while self.end_calls(&closing, Waiting::is_endless) && !was_removed && Instant::now() < deadline {
             tokio::time::sleep(LOOK).await;
         }
-        self.end_calls(|_| true);
+        // Upstream stops a removed member's server before its listeners, so pending requests get the server's error.
+        let status = if was_removed { ErrorCode::Stopped.into() } else { closing };
+        self.end_calls(&status, |_| true);
         let account = self.connections.borrow().services.unread.clone();
         loop {
             let before = account.bytes();
@@ -53,11 +56,10 @@ impl Thread {
 
     /// Ends waiting calls of this kind. Returns whether any calls may be under way: others, or those by which
     /// one that was ended cleans up.
-    fn end_calls(&self, are_meant: impl Fn(&Waiting) -> bool) -> bool {
-        let status = Status::new(Code::Unavailable, "transport is closing");
+    fn end_calls(&self, status: &Status, are_meant: impl Fn(&Waiting) -> bool) -> bool {
         let is_busy = {
             let Connections { clients, services, .. } = &mut *self.connections.borrow_mut();
-            services.end_calls(clients, &status, are_meant)
+            services.end_calls(clients, status, are_meant)
                 || clients.values().any(|client| client.connection.has_unanswered())
         };
         self.flush_turn();
