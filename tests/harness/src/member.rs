@@ -240,8 +240,25 @@ impl Member {
 
     /// Sends SIGTERM and waits for the end. Returns the exit code, or `None` if a signal ended it.
     pub fn stop(&mut self) -> Option<i32> {
+        self.await_signal_handler(&self.log);
         self.signal(libc::SIGTERM);
         self.wait(PATIENCE)
+    }
+
+    /// Waits until a member that serves clients and logs to `log` handles SIGTERM. Upstream etcd installs its handler
+    /// just after it starts serving, and is killed without a shutdown until then.
+    pub fn await_signal_handler(&self, log: &Path) {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let bytes = std::fs::read(log).expect("the log is readable");
+            let text = String::from_utf8_lossy(&bytes);
+            let Some((_, run)) = text.rsplit_once("starting an etcd server") else { return };
+            if !run.contains("ready to serve client requests") || run.contains("notifying init daemon") {
+                return;
+            }
+            assert!(Instant::now() < deadline, "{} does not finish its startup", self.binaries.label);
+            std::thread::sleep(Duration::from_millis(5));
+        }
     }
 
     /// Waits until the process ends by itself. Returns the exit code, or `None` if a signal ended it.

@@ -44,8 +44,6 @@ fn console_lines_go_to_every_output() {
         let file = scratch.path().join(format!("{name}.file"));
         let flags = ["--log-format=console".to_string(), format!("--log-outputs=stdout,{}", file.display())];
         let mut member = Member::start(&binaries, &scratch.path().join(name), options(&flags));
-        // Clients may be served before this is logged.
-        until("it notifies the init daemon", || member.log().contains("notifying init daemon"));
         member.stop();
         let written = fs::read_to_string(&file).expect("the file was made");
         // Standard error is empty, so the log of the process is its standard output.
@@ -101,6 +99,7 @@ fn a_full_file_is_rotated_as_in_go() {
             let is_packed =
                 |files: &[String]| files.len() == 2 && files.iter().any(|name| name.contains(".gz"));
             until("the old file is compressed", || !compress || is_packed(&listing(&dir)));
+            member.await_signal_handler(&file);
             member.stop();
             assert!(fs::read_to_string(&file).expect("it is there").contains("closed etcd server"), "{name}");
             listing(&dir)
