@@ -74,8 +74,10 @@ pub const READ_RETRY_NS: u64 = 500 * MILLISECOND;
 pub const LEASE_SWEEP_NS: u64 = 500 * MILLISECOND;
 /// Revokes of expired leases that may be proposed per second while upstream members may be present.
 pub const LEASE_REVOKES_PER_SECOND: u64 = 1_000;
-/// Revokes of expired leases in one batch.
+/// Revokes of expired leases in the batch that a sweep proposes.
 pub const LEASE_REVOKES_PER_SWEEP: usize = 500;
+/// Revokes in each batch between two sweeps. These follow each other without a pause, so every write waits behind one.
+pub const LEASE_REVOKES_BETWEEN_SWEEPS: usize = 200;
 /// Most leases that a new leader lets expire within one second.
 pub const LEASE_SPREAD_PER_SECOND: usize = 750;
 /// Number of leases from which on a new leader spreads their deadlines.

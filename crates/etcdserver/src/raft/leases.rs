@@ -285,7 +285,7 @@ impl Node {
         if !self.is_confirmed_primary() || Fault::LeaseNeverEnds.is_on() {
             return;
         }
-        self.revoke_expired();
+        self.revoke_expired(limits::LEASE_REVOKES_PER_SWEEP);
         for _ in 0..LEASE_CHECKPOINT_ENTRIES_PER_SWEEP {
             let due = self.leases.due_checkpoints(now_ns, limits::LEASE_CHECKPOINT_BATCH);
             if due.is_empty() {
@@ -296,9 +296,9 @@ impl Node {
     }
 
     /// Proposes one batch of revokes, for leases that had expired at the last sweep.
-    fn revoke_expired(&mut self) {
-        let due = self.leases.due(self.lease_sweep_ns, limits::LEASE_REVOKES_PER_SWEEP);
-        let is_continued = due.len() == limits::LEASE_REVOKES_PER_SWEEP && !self.may_lead_upstream();
+    fn revoke_expired(&mut self, batch_size: usize) {
+        let due = self.leases.due(self.lease_sweep_ns, batch_size);
+        let is_continued = due.len() == batch_size && !self.may_lead_upstream();
         let mut last = self.raft.raft.raft_log.last_index();
         let under_way = if due.is_empty() { BTreeSet::new() } else { self.revokes_under_way() };
         for id in due {
@@ -316,7 +316,7 @@ impl Node {
     pub(super) fn continue_revokes(&mut self) {
         let next = self.leading.as_ref().and_then(|leading| leading.next_revokes_at);
         if next.is_some_and(|index| self.applied >= index) && self.is_confirmed_primary() {
-            self.revoke_expired();
+            self.revoke_expired(limits::LEASE_REVOKES_BETWEEN_SWEEPS);
         }
     }
 
