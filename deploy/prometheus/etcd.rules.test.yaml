@@ -91,6 +91,16 @@ tests:
         exp_samples:
           - { labels: '{alertname="EtcdScrubberStalled", instance="stalled"}', value: 1 }
           - { labels: '{alertname="EtcdScrubberStalled", instance="failing"}', value: 1 }
+  # A sync that never returns is in no histogram. A busy disk or a single short stall raises no alert.
+  - interval: 1m
+    input_series:
+      - { series: 'mainstay_disk_stalled_seconds{job="etcd", instance="hung"}', values: '0+60x3' }
+      - { series: 'mainstay_disk_stalled_seconds{job="etcd", instance="busy"}', values: '0.5x3' }
+      - { series: 'mainstay_disk_stalled_seconds{job="etcd", instance="once"}', values: '0 0 9 0' }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{ labels: '{alertname="EtcdDiskHung", instance="hung"}', value: 1 }]
   # The clock of a test starts at 0.
   - interval: 1m
     input_series:

@@ -99,6 +99,13 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is full"
           description: Free disk space or enlarge the file system. The member then catches up automatically.
+      - alert: EtcdDiskHung
+        expr: mainstay_disk_stalled_seconds{job=~".*etcd.*"} > 7
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has not responded for {{ $value | humanizeDuration }}"
+          description: Check its disk. Do not stop another member until it has recovered.
       - alert: EtcdFilesLow
         expr: process_open_fds{job=~".*etcd.*"} / process_max_fds{job=~".*etcd.*"} > 0.8
         for: 10m

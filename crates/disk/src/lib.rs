@@ -8,7 +8,7 @@
 //! What it must not know: any file format, that etcd exists, what time it is.
 //!
 //! Reading order: this file, `os.rs`, `space.rs`, `map.rs` (nearly all `unsafe` of the repository), `mem.rs` and what is
-//! under it.
+//! under it, `monitor.rs`.
 //!
 //! # What is durable after what
 //!
@@ -24,6 +24,7 @@ use std::sync::Arc;
 
 pub mod map;
 pub mod mem;
+pub mod monitor;
 pub mod os;
 mod space;
 

@@ -31,6 +31,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use config::{Config, value};
+use disk::monitor::MonitoredDisk;
 use etcdserver::apply::{Applier, Settings};
 use etcdserver::bootstrap::{self, StorageOptions};
 use etcdserver::member::Standing;
@@ -55,10 +56,10 @@ use crate::mail::ThreadMailbox;
 use crate::mail::{Mail, MemberInput};
 use crate::member::autopilot::{self, Autopilot};
 use crate::member::handle::{Parts, Shared, State, now_since};
-use crate::member::lane::Lane;
+use crate::member::lane::{self, Lane};
 use crate::member::lines::{raft_level, say_defragmented, say_defragmenting, say_recovered, size_fields};
 use crate::member::repair::{Repairs, await_quarantine, restart};
-use crate::member::{checksums, commit, compare, corruption, forward, log, room, versions};
+use crate::member::{checksums, commit, compare, corruption, disk_health, forward, log, room, versions};
 use accept::{accept_http, serve_clients};
 use admission::Applicant;
 use core_config::core_config;
@@ -69,9 +70,6 @@ use limits::LimitsFile;
 pub(crate) use lines::say_advice;
 use replace::Opening;
 pub(crate) use signals::Early;
-
-/// Stack size of the threads that run lanes, which do not recurse over user data.
-const LANE_STACK_BYTES: usize = 2 << 20;
 
 /// Bound sockets, before anything is served on them.
 struct Listeners {
@@ -125,7 +123,8 @@ fn start(
     descriptors::check_limit(logger);
     let mut listeners = listen(config, logger)?;
     let (traces, exporter) = Exporter::start(config, logger)?.unzip();
-    let disk: Arc<dyn disk::Disk> = Arc::new(disk::os::OsDisk::new());
+    let monitored = Arc::new(MonitoredDisk::new(disk::os::OsDisk::new(), move || start.elapsed()));
+    let disk: Arc<dyn disk::Disk> = monitored.clone();
     let mut core = prepare(config, logger, &*disk, &mut listeners.dialer)?;
     admission::warn_of_ineffective_flags(config, &listeners, logger);
     let autopilot = Arc::new(Autopilot::new(logger));
@@ -166,7 +165,7 @@ fn start(
             standing: Standing::Room,
         },
         core,
-        disk,
+        disk: monitored,
         network_threads: network_threads(),
         repairs,
         autopilot,
@@ -357,7 +356,7 @@ fn network_threads() -> usize {
 /// Starts the threads of the lanes; they end by themselves after [`MemberInput::Stop`].
 fn spawn_lanes(shared: &Arc<Shared>, lanes: Lanes) -> Vec<thread::JoinHandle<()>> {
     let spawn = |name: &str, run: Box<dyn FnOnce() + Send>| {
-        let builder = thread::Builder::new().name(name.into()).stack_size(LANE_STACK_BYTES);
+        let builder = thread::Builder::new().name(name.into()).stack_size(lane::STACK_BYTES);
         builder.spawn(run).expect("failed to start a thread")
     };
     let log = log::Lane::new(lanes.wal);
@@ -478,6 +477,7 @@ fn spawn_background_tasks(shared: &Arc<Shared>) {
     tokio::task::spawn_local(chores::advance_ticks(shared.clone()));
     tokio::task::spawn_local(versions::watch(shared.clone()));
     tokio::task::spawn_local(versions::end_downgrade(shared.clone()));
+    tokio::task::spawn_local(disk_health::log_hangs(shared.clone()));
     tokio::task::spawn_local(room::watch(shared.clone()));
     tokio::task::spawn_local(corruption::check_periodically(shared.clone()));
     tokio::task::spawn_local(corruption::check_compactions(shared.clone()));

@@ -341,6 +341,9 @@ impl<'a> ReceivedDb<'a> {
     }
 }
 
+/// A large file is written back in pieces of this size. One sync of gigabytes would look like a hung disk.
+const WRITE_BACK_BYTES: u64 = 32 << 20;
+
 /// A file that does not have its final name yet.
 #[derive(Debug)]
 struct Preliminary<'a> {
@@ -371,7 +374,11 @@ impl<'a> Preliminary<'a> {
 
     fn write(&mut self, bytes: &[u8]) -> Result<()> {
         self.file.write_all_at(bytes, self.len).map_err(no_space)?;
+        let first_piece = self.len / WRITE_BACK_BYTES;
         self.len += bytes.len() as u64;
+        for piece in first_piece..self.len / WRITE_BACK_BYTES {
+            self.file.start_write_back(piece * WRITE_BACK_BYTES, WRITE_BACK_BYTES).map_err(no_space)?;
+        }
         Ok(())
     }
 

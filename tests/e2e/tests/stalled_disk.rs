@@ -257,3 +257,122 @@ fn a_sole_member_renews_leases_while_its_disk_stalls() {
         write.await.expect("writing does not panic").expect("the lease is still there");
     });
 }
+
+fn page(member: &Member, path: &str) -> (u16, String) {
+    member.http(path).unwrap_or_else(|| panic!("{path} does not respond"))
+}
+
+fn metric(member: &Member, name: &str) -> f64 {
+    let (_, metrics) = page(member, "/metrics");
+    metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).expect(name)
+}
+
+/// Waits until member `i` reports a hung disk, and checks every place that shows it.
+fn expect_hang(cluster: &Cluster, i: usize) {
+    let member = cluster.member(i);
+    cluster.until("the hang is logged", |_| member.log().contains("the disk is hung"));
+    for (path, text) in
+        [("/readyz", "[-]disk failed"), ("/readyz/disk", "[-]disk failed"), ("/health", "DISK HUNG")]
+    {
+        let (code, body) = page(member, path);
+        assert!(code == 503 && body.contains(text), "{path}: {code} {body}");
+    }
+    for path in ["/livez", "/health?serializable=true", "/readyz?exclude=disk", "/health?exclude=disk"] {
+        assert_eq!(page(member, path).0, 200, "{path}");
+    }
+    let report: serde_json::Value = serde_json::from_str(&page(member, "/mainstay/status").1).expect("JSON");
+    assert!(
+        report["disk"]["hung"] == true && report["disk"]["stalled_seconds"].as_f64() > Some(7.0),
+        "{report}"
+    );
+    assert!(metric(member, "mainstay_disk_stalled_seconds") > 7.0);
+    assert_eq!(cluster.ctl_on(i, &["endpoint", "health", "--command-timeout=1s"]).code, 1);
+    cluster.ctl_on(i, &["endpoint", "status"]).ok();
+}
+
+fn expect_recovery(cluster: &Cluster, i: usize) {
+    let member = cluster.member(i);
+    cluster.until("the recovery is logged", |_| member.log().contains("the disk responds again"));
+    let (code, checks) = page(member, "/readyz?verbose");
+    assert!(code == 200 && !checks.contains("disk"), "{checks}");
+    assert_eq!(metric(member, r#"etcd_server_healthcheck{name="disk",type="readyz"}"#), 1.0);
+    cluster.ctl_on(i, &["endpoint", "health"]).ok();
+}
+
+fn set_directories(cluster: &mut Cluster, i: usize, data: &Path, wal: &Path) {
+    let mut flags = cluster.flags(i);
+    flags.extend([format!("--data-dir={}", data.display()), format!("--wal-dir={}", wal.display())]);
+    cluster.member_mut(i).set_flags(flags);
+}
+
+/// Members with a hung disk passed every probe, so a rolling restart could stop all writes.
+#[test]
+fn a_member_whose_wal_or_database_hangs_is_not_ready() {
+    let scratch = tempfile::tempdir().expect("scratch is writable");
+    let Some(disk) = Disk::mount(scratch.path()) else { return };
+    let ours = ours();
+    let mut cluster = Cluster::place(&[&ours, &ours, &ours], scratch.path(), &["--flight-recorder=false"]);
+    set_directories(&mut cluster, 0, &scratch.path().join("data"), &disk.0.join("wal"));
+    set_directories(&mut cluster, 1, &disk.0.join("data"), &scratch.path().join("wal"));
+    cluster.launch();
+    lead(&cluster, 2);
+    cluster.ctl(&["endpoint", "health"]).ok();
+
+    let frozen = disk.freeze();
+    let first_check = cluster.ctl_on(0, &["endpoint", "health", "--command-timeout=2s"]);
+    assert_eq!(first_check.code, 1, "upstream notices it on an idle cluster");
+    cluster.ctl_on(2, &["put", "k", "v"]).ok();
+    for i in [0, 1] {
+        expect_hang(&cluster, i);
+        cluster.ctl_on(i, &["put", "k", "still served"]).ok();
+    }
+    assert_eq!(page(cluster.member(2), "/readyz").0, 200);
+    drop(frozen);
+    expect_recovery(&cluster, 0);
+    expect_recovery(&cluster, 1);
+    cluster.agree();
+}
+
+/// A sole member synced on the thread that enforces timeouts, so clients without a deadline waited forever.
+#[test]
+fn requests_to_a_sole_member_time_out_while_its_disk_hangs() {
+    let scratch = tempfile::tempdir().expect("scratch is writable");
+    let Some(disk) = Disk::mount(scratch.path()) else { return };
+    let mut cluster = Cluster::place(&[&ours()], scratch.path(), &[]);
+    set_directories(&mut cluster, 0, &disk.0.join("data"), &disk.0.join("wal"));
+    cluster.launch();
+    let member = cluster.member(0);
+    let frozen = block(async {
+        let link = Link::new(&member.client_url());
+        let id = link.call(pb::LeaseGrantRequest { ttl: 600, id: 0 }).await.expect("it grants").id;
+        let frozen = disk.freeze();
+        let put = link.call(pb::PutRequest { key: "k".into(), ..pb::PutRequest::default() });
+        let behind_the_put = async {
+            let start = Instant::now();
+            while metric(member, "etcd_server_proposals_pending") == 0.0 {
+                assert!(start.elapsed() < STALL, "the put is not pending");
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+            assert!(
+                link.call(pb::LeaseTimeToLiveRequest { id, keys: false }).await.expect("it is served").ttl
+                    > 0
+            );
+            link.call(pb::LeaseRevokeRequest { id }).await
+        };
+        let (put, revoke) = tokio::join!(put, behind_the_put);
+        for error in [put.unwrap_err(), revoke.unwrap_err()] {
+            assert_eq!(error.message(), "etcdserver: request timed out");
+        }
+        frozen
+    });
+    assert_eq!(metric(member, "etcd_server_proposals_failed_total"), 2.0);
+    expect_hang(&cluster, 0);
+    drop(frozen);
+    expect_recovery(&cluster, 0);
+
+    // Two threads have written the WAL, which is only valid if they kept the order.
+    cluster.ctl(&["put", "k", "last"]).ok();
+    cluster.member_mut(0).kill();
+    cluster.member_mut(0).start_again();
+    assert_eq!(cluster.ctl(&["get", "k"]).ok(), "k\nlast\n");
+}

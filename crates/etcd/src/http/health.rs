@@ -23,20 +23,32 @@ use crate::member::handle::{Shared, State};
 struct Check {
     name: &'static str,
     is_linearizable: bool,
+    /// Upstream etcd lacks this check, so it is shown only when it fails or is requested by name.
+    is_own: bool,
     check: fn(&Shared, &State) -> Result<(), String>,
 }
 
 const fn local(name: &'static str, check: fn(&Shared, &State) -> Result<(), String>) -> Check {
-    Check { name, is_linearizable: false, check }
+    Check { name, is_linearizable: false, is_own: false, check }
+}
+
+const fn own(name: &'static str, check: fn(&Shared, &State) -> Result<(), String>) -> Check {
+    Check { is_own: true, ..local(name, check) }
 }
 
 const LIVE: &[Check] = &[local("serializable_read", read)];
 const READY: &[Check] = &[
     local("data_corruption", data_corruption),
     local("serializable_read", read),
-    Check { name: "linearizable_read", is_linearizable: true, check: read },
+    Check { is_linearizable: true, ..local("linearizable_read", read) },
     local("non_learner", non_learner),
+    own("disk_space", disk_space),
+    DISK,
 ];
+const DISK: Check = own("disk", disk);
+/// The checks that also fail `/health`, with its reason. `serializable=true` skips them, because that is a liveness
+/// probe and a restart would not help.
+const HEALTH: &[(Check, &str)] = &[(DISK, "DISK HUNG")];
 
 /// The answer, if the path is that of a health check. The future that is returned keeps nothing of the
 /// request.
@@ -107,6 +119,21 @@ fn non_learner(_: &Shared, state: &State) -> Result<(), String> {
     if state.role.is_learner { Err("not supported for learner".into()) } else { Ok(()) }
 }
 
+fn disk_space(_: &Shared, state: &State) -> Result<(), String> {
+    if is_aside(state) { Err(FULL.message.into()) } else { Ok(()) }
+}
+
+fn disk(shared: &Shared, _: &State) -> Result<(), String> {
+    let Some(stall) = shared.disk_health.hang() else { return Ok(()) };
+    Err(format!("the disk is hung: {} has not returned for {}s", stall.operation, stall.duration.as_secs()))
+}
+
+/// The logger for the result of a probe. A log file on a hung disk would block this thread and all its clients, so
+/// the hang is logged elsewhere.
+fn result_logger(shared: &Shared) -> Logger {
+    if shared.disk_health.is_hung() { Logger::silent() } else { shared.logger.clone() }
+}
+
 /// The checks that `exclude` does not name.
 fn without_excluded(shared: &Shared, checks: &[Check], query: &Query) -> Vec<Check> {
     let excluded = || query.all("exclude").filter(|name| !name.is_empty());
@@ -139,8 +166,13 @@ async fn run(
         let index = if check.is_linearizable { read_index(shared).await } else { Ok(()) };
         let state = shared.published.load_full();
         let result = index.and_then(|()| (check.check)(shared, &state));
-        shared.metrics.http.checked(endpoint, check.name, result.is_ok());
+        let (http, is_hidden) = (&shared.metrics.http, check.is_own && is_all && result.is_ok());
+        // A series that has shown a failure must also show the recovery.
+        if !is_hidden || http.checks.lock().contains_key(&(endpoint, check.name)) {
+            http.checked(endpoint, check.name, result.is_ok());
+        }
         match result {
+            Ok(()) if is_hidden => {}
             Ok(()) => lines.push_str(&format!("[+]{} ok\n", check.name)),
             Err(why) => {
                 failed = true;
@@ -148,15 +180,10 @@ async fn run(
             }
         }
     }
-    // etcd has no such check, so it is shown only when it fails.
-    if is_all && endpoint == "readyz" && is_aside(&shared.published.load()) {
-        failed = true;
-        lines.push_str(&format!("[-]disk_space failed: {}\n", FULL.message));
-    }
     let status = if failed { 503u64 } else { 200 };
     let fields = [("path", path.into()), ("reason", (&lines).into()), ("status-code", status.into())];
     if failed {
-        shared.logger.error("Health check error", &fields);
+        result_logger(shared).error("Health check error", &fields);
         return super::text(StatusCode::SERVICE_UNAVAILABLE, lines + "\n");
     }
     shared.logger.named("", Level::Debug, "Health check OK", &fields);
@@ -179,6 +206,7 @@ async fn health(shared: &Shared, query: &Query) -> Response {
     let excluded: Vec<&str> = query.all("exclude").collect();
     let mut reason = alarm_reason(shared, &state, &excluded)
         .or_else(|| disk_reason(is_aside(&state), &excluded))
+        .or_else(|| (!serializable).then(|| check_reason(shared, &state, &excluded)).flatten())
         .or_else(|| (!serializable).then(|| leader_reason(shared, &state)).flatten());
     if reason.is_none() {
         let index = if serializable { Ok(()) } else { read_index(shared).await };
@@ -194,7 +222,7 @@ async fn health(shared: &Shared, query: &Query) -> Response {
     let http = &shared.metrics.http;
     let counter = if reason.is_none() { &http.health_success } else { &http.health_failures };
     counter.add(1);
-    verdict(&shared.logger, reason)
+    verdict(&result_logger(shared), reason)
 }
 
 /// The first alarm that is on, as a reason. Those in `excluded` do not count.
@@ -220,6 +248,12 @@ fn alarm_reason(shared: &Shared, state: &State, excluded: &[&str]) -> Option<Str
 /// probe does, because a restart frees none.
 fn disk_reason(is_aside: bool, excluded: &[&str]) -> Option<String> {
     (is_aside && !excluded.contains(&"NOSPACE")).then(|| "DISK FULL".to_owned())
+}
+
+/// The reason of the first check in [`HEALTH`] that fails and is not excluded.
+fn check_reason(shared: &Shared, state: &State, excluded: &[&str]) -> Option<String> {
+    let fails = |check: &Check| !excluded.contains(&check.name) && (check.check)(shared, state).is_err();
+    HEALTH.iter().find(|(check, _)| fails(check)).map(|(_, reason)| (*reason).to_owned())
 }
 
 fn range_reason(logger: &Logger, why: &str) -> String {

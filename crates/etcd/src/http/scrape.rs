@@ -178,6 +178,7 @@ fn store(page: &mut Page, shared: &Shared, state: &State) {
 
 fn disk(page: &mut Page, shared: &Shared) {
     let metrics = &shared.metrics;
+    page.value("mainstay_disk_stalled_seconds", shared.disk_health.stalled_for().as_secs_f64());
     page.value("etcd_disk_wal_write_bytes_total", metrics.wal_write_bytes.get() as f64);
     page.value("etcd_disk_defrag_inflight", metrics.defrag_inflight.get() as f64);
     // Our engine merges pages while it builds them, so there is no separate phase that takes time.

@@ -54,6 +54,10 @@ pub(super) async fn status(shared: &Shared) -> Response {
         "voters": raft.voters,
         "learners": raft.learners,
         "settings": settings,
+        "disk": {
+            "stalled_seconds": shared.disk_health.stalled_for().as_secs_f64(),
+            "hung": shared.disk_health.is_hung(),
+        },
         "autopilot": config.autopilot.is_enabled,
         "is_promotion_pending": crate::member::autopilot::is_promotion_pending(shared),
         "repair": repair,
@@ -64,16 +68,21 @@ pub(super) async fn status(shared: &Shared) -> Response {
 /// The state of repairs. The text of a finding is only logged, because it may name a key.
 async fn repair(shared: &Shared) -> Value {
     let (disk, core) = (shared.disk.clone(), shared.core.clone());
-    let entries = tokio::task::spawn_blocking(move || -> disk::Result<_> {
+    let list = move || -> disk::Result<_> {
         let mut entries = Archive::of(&*disk, &core).entries()?;
         if let Some(wal_dir) = &core.wal_dir {
             entries.extend(Archive::in_wal_dir(&*disk, wal_dir).entries()?);
         }
         Ok(entries)
-    });
+    };
     // Null if the disk is stalled or failing, which must not hide the rest of the status.
-    let entries =
-        tokio::time::timeout(ARCHIVE_TIMEOUT, entries).await.ok().and_then(|listed| listed.ok()?.ok());
+    let entries = if shared.disk_health.stalled_for() < ARCHIVE_TIMEOUT {
+        let listed = tokio::time::timeout(ARCHIVE_TIMEOUT, tokio::task::spawn_blocking(list)).await;
+        listed.ok().and_then(|listed| listed.ok()?.ok())
+    } else {
+        // Each request would block one more worker.
+        None
+    };
     let archived = entries.map(|entries| {
         let describe = |entry: &etcdserver::repair::archive::Entry| {
             json!({ "path": absolute(&entry.path), "unix_seconds": entry.unix_seconds, "bytes": entry.bytes })

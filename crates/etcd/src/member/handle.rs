@@ -23,6 +23,7 @@ use crate::auth::Authority;
 use crate::mail::{Mail, MemberInput, TaskMailbox, ThreadMailbox};
 use crate::member::ask::Tasks;
 use crate::member::autopilot::Autopilot;
+use crate::member::disk_health::DiskHealth;
 use crate::member::forward::Forward;
 use crate::member::heartbeats::Heartbeats;
 use crate::member::keepalives::Keepalives;
@@ -71,6 +72,7 @@ pub(crate) struct Shared {
     /// Settings of `etcdserver`.
     pub(crate) core: etcdserver::Config,
     pub(crate) disk: Arc<dyn disk::Disk>,
+    pub(crate) disk_health: DiskHealth,
     pub(crate) member: Arc<ThreadMailbox<MemberInput>>,
     /// Connections to the other members.
     pub(crate) transport: Transport,
@@ -128,7 +130,7 @@ pub(crate) struct Parts {
     pub(crate) member_id: u64,
     pub(crate) state: State,
     pub(crate) core: etcdserver::Config,
-    pub(crate) disk: Arc<dyn disk::Disk>,
+    pub(crate) disk: Arc<disk::monitor::MonitoredDisk>,
     pub(crate) network_threads: usize,
     pub(crate) autopilot: Arc<Autopilot>,
     pub(crate) member: Arc<ThreadMailbox<MemberInput>>,
@@ -143,6 +145,7 @@ impl Shared {
     pub(crate) fn new(parts: Parts) -> Arc<Shared> {
         let unix_ms =
             SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
+        let request_timeout = std::time::Duration::from_nanos(parts.core.request_timeout_ns());
         Arc::new(Shared {
             grpc: grpc_settings(&parts.config),
             request_ids: RequestIds::new(parts.member_id, unix_ms),
@@ -154,6 +157,7 @@ impl Shared {
             member_id: parts.member_id,
             published: ArcSwap::from_pointee(parts.state),
             core: parts.core,
+            disk_health: DiskHealth::new(parts.disk.clone(), request_timeout),
             disk: parts.disk,
             member: parts.member,
             transport: parts.transport,

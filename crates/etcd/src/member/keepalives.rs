@@ -1,6 +1,6 @@
 //! Keeps leases alive while a sole member syncs its WAL on the member thread.
 //!
-//! That thread cannot respond until the disk does, and clients would give up their leases during a stall. So it lends
+//! That thread cannot respond until the disk does, and keepalives must not wait for every sync. So it lends
 //! the deadlines to the network threads for the duration of the sync.
 
 use etcdserver::effect::{Asker, Renewal};
@@ -30,23 +30,20 @@ impl Keepalives {
         state.queued = state.queued.saturating_sub(1);
     }
 
-    /// Runs `sync` while network threads renew the leases, and returns how many they have renewed. Returns `None`
-    /// without running it if keepalives are waiting for the member thread.
-    pub(super) fn during(&self, lent: &mut Option<LentLeases>, sync: impl FnOnce()) -> Option<u64> {
-        if lent.is_none() {
-            sync();
-            return Some(0);
-        }
+    /// Lets network threads renew the leases. Returns them instead if keepalives are waiting for the member thread.
+    pub(super) fn lend(&self, leases: LentLeases) -> Option<LentLeases> {
         let mut state = self.0.lock();
         if state.queued > 0 {
-            return None;
+            return Some(leases);
         }
-        state.lent = lent.take();
-        drop(state);
-        sync();
+        state.lent = Some(leases);
+        None
+    }
+
+    /// Ends the loan, if there is one. Also returns how many leases were renewed during it.
+    pub(super) fn reclaim(&self) -> Option<(LentLeases, u64)> {
         let mut state = self.0.lock();
-        *lent = state.lent.take();
-        Some(std::mem::take(&mut state.renewed))
+        Some((state.lent.take()?, std::mem::take(&mut state.renewed)))
     }
 }
 

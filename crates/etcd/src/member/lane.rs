@@ -4,10 +4,12 @@
 //! The published state is replaced before the answers of the same turn leave. So a client that has an answer
 //! can read its effect.
 
+mod alarm_replies;
 mod effects;
 mod measure;
 mod peers;
 mod pulse;
+mod standby;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +20,7 @@ use api::error::ErrorCode;
 use api::raftpb::{Message, SnapshotMetadata};
 use etcdserver::apply::Applier;
 use etcdserver::apply::reply::Reply;
-use etcdserver::effect::{LeaseQuestion, LeaseTimes, RaftInput, Renewal, ReplyTo};
+use etcdserver::effect::{Append, LeaseQuestion, LeaseTimes, RaftInput, Renewal, ReplyTo};
 use etcdserver::member::{Effect, Error, Input, Member, Pause, Settings};
 use etcdserver::raft::Node;
 use rafthttp::PeerEvent;
@@ -30,6 +32,9 @@ use crate::member::commit;
 use crate::member::handle::{Shared, State};
 use crate::member::log;
 use crate::member::meter::Meter;
+
+/// Stack size of the threads that run lanes, which do not recurse over user data.
+pub(crate) const STACK_BYTES: usize = 2 << 20;
 
 /// Most revisions that one compaction step looks at. Other work gets its turn between the steps.
 const COMPACTION_STEP: usize = 1000;
@@ -59,6 +64,9 @@ pub(crate) struct Lane {
     /// Inputs that arrived during an apply and were put off until its end.
     later: Vec<MemberInput>,
     outgoing: Vec<Outgoing>,
+    /// A batch that the member thread should write itself.
+    inline: Option<Append>,
+    alarm_replies: alarm_replies::AlarmReplies,
     file_waiters: Vec<FileWaiter>,
     /// Members that the transport knows, with their URLs.
     peers: BTreeMap<u64, Vec<String>>,
@@ -106,6 +114,8 @@ impl Lane {
             member,
             effects: Vec::new(),
             later: Vec::new(),
+            inline: None,
+            alarm_replies: alarm_replies::AlarmReplies::default(),
             file_waiters: Vec::new(),
             peers: BTreeMap::new(),
             versions_wanted: false,
@@ -115,34 +125,30 @@ impl Lane {
         }
     }
 
-    /// Runs until told to stop, then writes everything applied to the database file, durably.
-    pub(crate) fn run(mut self) {
-        self.shared.transport.set_removed(self.member.applier().cluster().removed());
-        let mut batch = Vec::new();
-        while !self.stopping {
-            let later = std::mem::take(&mut self.later);
-            let deadline = if later.is_empty() {
-                self.shared.instant_of(self.member.deadline_ns())
-            } else {
-                Instant::now()
-            };
-            if self.shared.transport.drive(deadline) {
-                self.shared.member.take(&mut batch);
-            } else {
-                self.shared.member.take_until(deadline, &mut batch);
-            }
-            for input in later.into_iter().chain(batch.drain(..)) {
-                self.input(input);
-            }
-            let ticked = self.member.tick(self.shared.now());
-            self.or_end(ticked);
-            self.settle();
-            self.compact();
-            self.member.flush(self.shared.now());
-            self.carry_out();
-            self.publish_and_send();
+    /// Waits for inputs or the next deadline, and passes them to the member. `batch` is an empty buffer.
+    fn begin_turn(&mut self, batch: &mut Vec<MemberInput>) {
+        let later = std::mem::take(&mut self.later);
+        let deadline =
+            if later.is_empty() { self.shared.instant_of(self.member.deadline_ns()) } else { Instant::now() };
+        if self.shared.transport.drive(deadline) {
+            self.shared.member.take(batch);
+        } else {
+            self.shared.member.take_until(deadline, batch);
         }
-        self.finish();
+        for input in later.into_iter().chain(batch.drain(..)) {
+            self.input(input);
+        }
+        let ticked = self.member.tick(self.shared.now());
+        self.or_end(ticked);
+    }
+
+    /// Completes a turn once the member has settled.
+    fn end_turn(&mut self) {
+        self.compact();
+        self.member.flush(self.shared.now());
+        self.carry_out();
+        self.hand_off_inline();
+        self.publish_and_send();
     }
 
     /// Unwraps a result. An error means that the member cannot go on, and ends the process.
@@ -224,6 +230,13 @@ impl Lane {
 
     /// Runs the member until it has no more effects to carry out.
     fn settle(&mut self) {
+        while let Some(append) = self.settle_until_inline() {
+            self.log.push(log::Job::Append(append));
+        }
+    }
+
+    /// Like [`Lane::settle`], but returns early with a batch that the caller must write.
+    fn settle_until_inline(&mut self) -> Option<Append> {
         let mut began = None;
         loop {
             let (now, has_company) = (self.shared.now(), self.has_company());
@@ -231,8 +244,8 @@ impl Lane {
             let mut beside = pulse::Beside::new(shared, log, meter, later, outgoing, has_company, &mut began);
             let settled = member.settle(now, &mut beside);
             self.or_end(settled);
-            if !self.carry_out() {
-                return;
+            if !self.carry_out() || self.inline.is_some() {
+                return self.inline.take();
             }
         }
     }
@@ -274,6 +287,7 @@ impl Lane {
         }
         let events = std::mem::take(&mut self.member.outbox().events);
         let events = (!events.is_empty()).then(|| Arc::new(events));
+        self.alarm_replies.exchange(&mut self.member, &self.shared);
         self.sort_answers();
         for (thread, outgoing) in self.outgoing.iter_mut().enumerate() {
             // All of it in one push. After events alone, the thread could wake up twice.

@@ -13,7 +13,7 @@ use api::raftpb;
 use etcdserver::effect::Append;
 use etcdserver::member::Input;
 use etcdserver::snapshot::{self, LocalSnapshot};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::mail::MemberInput;
 use crate::mail::ThreadMailbox;
@@ -86,6 +86,25 @@ pub(crate) struct Lane {
     ahead: ThreadMailbox<Option<wal::PrepareJob>>,
 }
 
+/// Exclusive use of the WAL. It counts as a job, and later jobs wait until it is dropped.
+pub(crate) struct Claim<'a> {
+    log: &'a Lane,
+    wal: MutexGuard<'a, wal::Wal>,
+}
+
+impl Claim<'_> {
+    /// Writes one batch, as [`Lane::append`] does.
+    pub(crate) fn append(&mut self, shared: &Shared, append: &Append) {
+        self.log.write(shared, &mut self.wal, std::slice::from_ref(append));
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.log.under_way.fetch_sub(1, Ordering::AcqRel);
+    }
+}
+
 impl Lane {
     pub(crate) fn new(wal: wal::Wal) -> Arc<Lane> {
         Arc::new(Lane {
@@ -107,16 +126,10 @@ impl Lane {
         self.is_quick.load(Ordering::Relaxed)
     }
 
-    /// Writes a batch on the member thread, which may call this only while [`Lane::is_idle`] is true. Returns
-    /// false if there is no room. Then the batch is for the log thread, which can wait for room, while the
-    /// member thread reports the full disk and answers requests whose time is over.
-    pub(crate) fn append_now(&self, shared: &Shared, append: &Append) -> bool {
-        let mut wal = self.wal.lock();
-        match wal.reserve(&append.entries) {
-            Ok(()) => self.write(shared, &mut wal, std::slice::from_ref(append)) == 1,
-            Err(wal::Error::NoSpace(_)) => false,
-            Err(error) => fail(shared, &error),
-        }
+    /// Takes the WAL for a write on the member thread, which may call this only while [`Lane::is_idle`] is true.
+    pub(crate) fn claim(&self) -> Claim<'_> {
+        self.under_way.fetch_add(1, Ordering::AcqRel);
+        Claim { log: self, wal: self.wal.lock() }
     }
 
     /// Hands a job to the thread.
@@ -227,10 +240,9 @@ impl Lane {
                 }
             }
             if let Some(snapshot) = postponed.take_if(|snapshot| snapshot.due <= Instant::now()) {
+                self.under_way.fetch_add(1, Ordering::AcqRel);
                 postponed = self.snapshot(shared, snapshot.local);
-                if let Some(postponed) = &postponed {
-                    shared.member.push(no_space(postponed.what.clone()));
-                }
+                self.done(shared, postponed.as_ref().map(|postponed| no_space(postponed.what.clone())));
             }
         }
     }

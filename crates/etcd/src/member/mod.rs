@@ -14,7 +14,7 @@
 //! thread), `caller.rs` (who may do what), `inside.rs` (calls that start in this process), `forward.rs` and `peer_calls.rs` (lease requests
 //! that only the leader can answer, on both sides), `change.rs` (membership changes), `versions.rs` and
 //! `corruption.rs` (what a leader compares between members), `room.rs` (disk space of the other members),
-//! `space.rs` (automatic space management), `usage.rs` and `recorder.rs` (accounting and its history).
+//! `disk_health.rs`, `space.rs` (automatic space management), `usage.rs` and `recorder.rs` (accounting and its history).
 
 pub(crate) mod ask;
 pub(crate) mod autopilot;
@@ -24,6 +24,7 @@ pub(crate) mod checksums;
 pub(crate) mod commit;
 pub(crate) mod compare;
 pub(crate) mod corruption;
+pub(crate) mod disk_health;
 pub(crate) mod forward;
 pub(crate) mod handle;
 pub(crate) mod heartbeats;

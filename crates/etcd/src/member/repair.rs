@@ -178,6 +178,7 @@ pub(crate) fn health(shared: &Shared) -> Health {
         _ if shared.repairs.is_quarantined.load(Ordering::Acquire) => Health::Repairing,
         Some(_) if shared.repairs.refusal().is_none() => Health::Corrupt,
         Some(_) => Health::Unhealthy,
+        None if shared.disk_health.is_hung() => Health::Unhealthy,
         None if shared.stops() || shared.published.load().standing != etcdserver::member::Standing::Room => {
             Health::Unhealthy
         }

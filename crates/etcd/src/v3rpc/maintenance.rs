@@ -57,6 +57,8 @@ impl Handler<'_> {
         let shared = self.services.shared.clone();
         self.task(call, async move {
             shared.read_index().await?;
+            // `etcdctl endpoint health` relies on this request to reach the disk.
+            crate::member::disk_health::probe(&shared).await?;
             let state = shared.published.load_full();
             let (revision, alarms) = (state.store.view.revision(), state.store.alarms.list(request.alarm));
             let mut out = Vec::new();

@@ -433,14 +433,14 @@ impl Member {
         self.node.prepare_to_stop();
     }
 
-    /// Runs `wait`, which blocks on the disk. It gets what [`Node::lend_leases`] returns, and must leave it in place.
-    pub fn lending_leases<T>(&mut self, wait: impl FnOnce(&mut Option<LentLeases>) -> T) -> T {
-        let mut lent = self.node.lend_leases();
-        let was_lent = lent.is_some();
-        let result = wait(&mut lent);
-        assert_eq!(lent.is_some(), was_lent, "lent leases must come back");
-        lent.into_iter().for_each(|lent| self.node.return_leases(lent));
-        result
+    /// See [`Node::lend_leases`].
+    pub fn lend_leases(&mut self) -> Option<LentLeases> {
+        self.node.lend_leases()
+    }
+
+    /// See [`Node::return_leases`].
+    pub fn return_leases(&mut self, lent: LentLeases) {
+        self.node.return_leases(lent);
     }
 
     /// See [`Node::fast_forward`].

@@ -23,7 +23,10 @@ impl Lane {
             Effect::Append(append) => self.append(append),
             Effect::Send(messages) => self.shared.send(messages),
             Effect::SendDatabase(message, view) => self.shared.transport.send_snapshot(message, view),
-            Effect::Record(snapshot) => self.log.push(log::Job::Snapshot(snapshot)),
+            Effect::Record(snapshot) => {
+                self.hand_off_inline();
+                self.log.push(log::Job::Snapshot(snapshot));
+            }
             Effect::Commit(commit) => self.shared.commit.push(commit::Job::Commit(commit)),
             Effect::Install { index, before } => {
                 self.shared.commit.push(commit::Job::Install { index, before });
@@ -91,40 +94,31 @@ impl Lane {
     /// next batch, without another thread that would have to be woken for each. Otherwise the log thread
     /// writes, and large batches are applied while the next one is being written. In a cluster, if only with a
     /// learner, the log thread always writes, so that a slow disk delays neither heartbeats nor the connections
-    /// that this thread runs. So it does when the disk is full. At shutdown the log thread has already ended, so
-    /// this thread writes.
+    /// that this thread runs. At shutdown the log thread has already ended, so this thread writes.
     fn append(&mut self, append: Append) {
         if let Some(last) = append.entries.last() {
             self.meter.appended(last.index);
         }
         let is_short = append.entries.len() <= SHORT_BATCH && self.log.is_quick();
         let may_stand_still = !self.has_company() && (is_short || self.shared.member.is_empty());
-        let is_written = self.log.is_idle()
-            && if self.stopping {
-                self.log.append(&self.shared, std::slice::from_ref(&append)) == 1
-            } else {
-                may_stand_still && self.append_inline(&append)
-            };
-        if is_written {
+        self.hand_off_inline();
+        if self.log.is_idle() && self.stopping {
+            self.log.claim().append(&self.shared, &append);
             if let Some(ready) = append.ready {
                 self.say(Input::Raft(RaftInput::Persisted { ready }));
             }
+        } else if self.log.is_idle() && may_stand_still {
+            self.inline = Some(append);
         } else {
             self.log.push(log::Job::Append(append));
         }
     }
 
-    /// Writes on this thread, unless keepalives would have to wait for that, or the disk is full.
-    fn append_inline(&mut self, append: &Append) -> bool {
-        let Lane { member, shared, log, .. } = self;
-        if !member.outbox().renewed.is_empty() {
-            return false;
+    /// Gives the log thread the batch that this thread was going to write, so that no later job overtakes it.
+    pub(super) fn hand_off_inline(&mut self) {
+        if let Some(append) = self.inline.take() {
+            self.log.push(log::Job::Append(append));
         }
-        let mut is_written = false;
-        let write = || is_written = log.append_now(shared, append);
-        let renewed = member.lending_leases(|lent| shared.keepalives.during(lent, write));
-        shared.metrics.lane.lease_renewed.bump(renewed.unwrap_or(0));
-        is_written
     }
 
     /// Reads the piece on a short-lived thread of its own.
