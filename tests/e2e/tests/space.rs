@@ -8,7 +8,7 @@ use std::time::Duration;
 use api::ErrorCode;
 use api::etcdserverpb as pb;
 use e2e::secured::{SecuredCluster, until};
-use harness::{Binaries, go_release, ours};
+use harness::{Binaries, Cluster, go_release, ours};
 use pb::alarm_request::AlarmAction;
 
 const QUOTA_BYTES: i64 = 6_000_000;
@@ -214,4 +214,31 @@ fn autopilot_keeps_history_that_is_too_young_or_frees_too_little() {
     for action in ["compactions", "disarms"] {
         assert!(page.contains(&format!("\nmainstay_auto_{action}_total ")), "{action}");
     }
+}
+
+/// A learner that joined with a smaller quota compacted the history of the whole cluster.
+#[test]
+fn a_member_with_a_smaller_quota_compacts_in_no_role() {
+    let dir = tempfile::tempdir().expect("scratch is writable");
+    let mut cluster =
+        Cluster::start(&[&ours()], dir.path(), &["--autopilot", "--strict-reconfig-check=false"]);
+    let small = cluster.join(&ours(), true);
+    cluster.until("the learner has started", |cluster| cluster.field(small, "RaftAppliedIndex").is_some());
+    let id = format!("{:x}", cluster.id(small));
+    let flags = [cluster.flags(small), vec!["--quota-backend-bytes=2000000".to_owned()]].concat();
+    cluster.member_mut(small).stop();
+    cluster.member_mut(small).set_flags(flags);
+    cluster.member_mut(small).launch();
+    let value = "v".repeat(100_000);
+    for _ in 0..16 {
+        cluster.ctl_on(0, &["put", "k", &value]).ok();
+    }
+    cluster.until("it explains", |cluster| cluster.member(small).log().contains("has a larger quota"));
+    for change in [&["member", "list"][..], &["member", "promote", &id], &["move-leader", &id]] {
+        cluster.until("its role changes", |cluster| cluster.ctl_on(0, change).code == 0);
+        // Longer than a member waits for the quotas of the others after an election.
+        std::thread::sleep(Duration::from_millis(1_500));
+        cluster.ctl_on(0, &["get", "k", "--rev=2", "--keys-only"]).ok();
+    }
+    assert!(!cluster.member(small).log().contains(COMPACTING));
 }

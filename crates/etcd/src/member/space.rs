@@ -114,6 +114,13 @@ pub(super) fn report(shared: &Shared, report: &Report) {
             fields.extend([("reclaimable-bytes", (*reclaimable).into()), ("remedy", remedy.into())]);
             logger.warn("the database is near its quota, and compaction cannot free enough space", &fields);
         }
+        Report::QuotaSmaller(usage) => {
+            let remedy =
+                "set the same --quota-backend-bytes on all members, before this one raises the NOSPACE alarm";
+            let mut fields = usage_fields(usage);
+            fields.push(("remedy", remedy.into()));
+            logger.warn("not compacting near the quota, because another member has a larger quota", &fields);
+        }
         Report::SurveyFailed(error) => {
             logger.warn("failed to plan a compaction near the quota", &[("error", error.into())]);
         }

@@ -25,6 +25,8 @@ pub(super) struct Space {
     committed: Option<u64>,
     /// Whether the log already explains why the present alarm stays.
     is_alarm_explained: bool,
+    /// Whether the log already explains that this member's quota is too small to compact for.
+    is_quota_explained: bool,
 }
 
 impl Member {
@@ -53,6 +55,7 @@ impl Member {
         if self.is_defrag_due(now) {
             self.effects.push(Effect::LookForRoom);
         }
+        self.explain_smaller_quota();
         if self.may_compact()
             && let conditions = self.history_conditions()
             && let Some(survey) = self.space.history.tick(now.mono_ns, conditions)
@@ -73,6 +76,7 @@ impl Member {
                 let conditions = self.history_conditions();
                 match self.space.history.surveyed(now.mono_ns, result, conditions) {
                     Next::Continue(survey) => self.survey(survey),
+                    Next::Compact { .. } if !self.decides_on_history() => {}
                     Next::Compact { plan, usage } => {
                         self.report_space(space::Report::Compacting { plan, usage });
                         self.propose_for_space(now, compaction_proposal(plan.revision))?;
@@ -196,6 +200,29 @@ impl Member {
             && self.leader != 0
             && !self.is_aside()
             && !self.applier.alarms().any(CORRUPT)
+            && self.decides_on_history()
+    }
+
+    /// A compaction discards the history of all members, so the flags of a learner, or one quota that is too small, must
+    /// not cause it.
+    fn decides_on_history(&self) -> bool {
+        self.applier.cluster().local().is_some_and(|member| !member.is_learner)
+            && self.has_smaller_quota() == Some(false)
+    }
+
+    fn has_smaller_quota(&self) -> Option<bool> {
+        let largest = self.node.largest_quota()?;
+        Some(self.usage().quota.is_some_and(|own| own < largest))
+    }
+
+    fn explain_smaller_quota(&mut self) {
+        let usage = self.usage();
+        if !self.space.settings.compacts || usage.in_use <= usage.percent(space::COMPACT_AT) {
+            self.space.is_quota_explained = false;
+        } else if !self.space.is_quota_explained && self.has_smaller_quota() == Some(true) {
+            self.space.is_quota_explained = true;
+            self.report_space(space::Report::QuotaSmaller(usage));
+        }
     }
 
     fn history_conditions(&self) -> history::Conditions {

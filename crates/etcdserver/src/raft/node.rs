@@ -134,7 +134,7 @@ impl Node {
             timeouts: Timeouts::new(config.seed, start.id, config.election_ticks())
                 .at(config.leader_priority),
             early: Early::new(config.pre_vote),
-            peers: Peers::default(),
+            peers: Peers::new(crate::apply::quota::Quota::new(config.quota_bytes)),
             placement: Placement::new(config.leader_priority),
             stranded: Stranded::None,
             effects: Vec::new(),

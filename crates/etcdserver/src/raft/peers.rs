@@ -4,7 +4,8 @@
 //! ignore that field there, and it never reaches a log. The leader sends its status with the heartbeat of each tick, and
 //! a follower returns its own. A member that responds without one is taken for upstream etcd.
 //!
-//! A status is only a hint. It never commits an entry, and if it is lost, late or wrong, only speed suffers.
+//! A status is only a hint. It never commits an entry, and if it is lost, late or wrong, only speed and the choice
+//! of who compacts near the quota suffer.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +14,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{ProgressState, StateRole};
 
 use super::node::Node;
+use crate::apply::quota::Quota;
 
 /// The state of a member.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -41,6 +43,12 @@ pub(super) struct PeerStatus {
     /// Set by a follower that cannot acknowledge entries, because its WAL is behind.
     #[prost(message, optional, tag = "8")]
     received: Option<Received>,
+    /// Its quota; `u64::MAX` if that is disabled.
+    #[prost(uint64, optional, tag = "12")]
+    quota: Option<u64>,
+    /// A leader's [`Node::largest_quota`].
+    #[prost(uint64, optional, tag = "13")]
+    largest_quota: Option<u64>,
 }
 
 /// How far the log of a follower goes.
@@ -80,6 +88,14 @@ pub(crate) struct Peers {
     known: BTreeMap<u64, Peer>,
     /// The last term whose leader has been told that this member's WAL is behind.
     reported_term: u64,
+    /// What this member reports as its quota.
+    own_quota: u64,
+}
+
+impl Peers {
+    pub(super) fn new(quota: Quota) -> Peers {
+        Peers { own_quota: if quota.limit() == 0 { u64::MAX } else { quota.limit() }, ..Peers::default() }
+    }
 }
 
 impl Node {
@@ -125,6 +141,29 @@ impl Node {
         rtts.get(voters.len().div_ceil(2).checked_sub(1)?).copied()
     }
 
+    /// The largest quota of this member and the voters that have reported theirs, also if they are down now. The leader
+    /// collects them. `None` while reports may still be on their way.
+    pub(crate) fn largest_quota(&self) -> Option<u64> {
+        let last_status = |id: u64| Some(self.peers.known.get(&id)?.status?.1);
+        let unreported = (!self.is_recent(self.leader_since_ns)).then_some(0);
+        let own = self.peers.own_quota;
+        if self.role.is_leader {
+            let quota_of = |id| last_status(id).and_then(|status| status.quota).or(unreported);
+            return self
+                .other_voters()
+                .into_iter()
+                .try_fold(own, |largest, id| Some(largest.max(quota_of(id)?)));
+        }
+        let largest = match last_status(self.role.leader) {
+            Some(PeerStatus { largest_quota: Some(largest), .. }) => largest,
+            Some(PeerStatus { quota: Some(_), .. }) if self.peer_status(self.role.leader).is_some() => {
+                return None;
+            }
+            _ => unreported?,
+        };
+        Some(own.max(largest))
+    }
+
     fn own_status(&self) -> PeerStatus {
         let log = &self.raft.raft.raft_log;
         let takes_entries = !self.is_aside && !self.log_is_full();
@@ -132,6 +171,8 @@ impl Node {
             priority: self.placement.priority.into(),
             is_unfit: self.is_aside || self.wal_is_behind(),
             quorum_rtt_ns: self.quorum_rtt_ns(),
+            quota: Some(self.peers.own_quota),
+            largest_quota: self.role.is_leader.then(|| self.largest_quota()).flatten(),
             received: (takes_entries && self.wal_is_behind()).then(|| Received {
                 durable: self.durable(),
                 last_index: log.last_index(),

@@ -20,9 +20,9 @@ pub use record::AlarmRecord;
 // Thresholds, in percent of the quota.
 
 /// The leader compacts when this much is in use.
-const COMPACT_AT: u64 = 75;
+pub(crate) const COMPACT_AT: u64 = 75;
 /// Other members compact later, so that they do not repeat the leader's compaction. They are needed if the leader is
-/// upstream's or has a larger quota.
+/// upstream's or does not compact.
 const FOLLOWER_COMPACTS_AT: u64 = 80;
 /// A compaction aims at this usage. The distance to [`COMPACT_AT`] keeps compactions infrequent.
 const COMPACT_TO: u64 = 60;
@@ -128,6 +128,8 @@ pub enum Report {
         /// The size of the database.
         usage: Usage,
     },
+    /// The database is near this member's quota, but a voter has a larger one, so this member does not compact.
+    QuotaSmaller(Usage),
     /// The history could not be read.
     SurveyFailed(String),
 }
