@@ -63,6 +63,8 @@ pub struct Admission {
     directory: Directory,
     stage: Stage,
     cluster_id: Option<u64>,
+    /// See [`Record::stays_learner`].
+    stays_learner: bool,
     /// This member's initial id, if the flags permit it to bootstrap.
     initial_id: Option<u64>,
     /// The peer URLs of each other initial member.
@@ -107,6 +109,7 @@ impl Admission {
                 .and_then(|record| record.cluster_id)
                 .or(computed)
                 .filter(|_| !Fault::RejoinAnyCluster.is_on()),
+            stays_learner: record.is_some_and(|record| record.stays_learner),
             initial_id: founding.map(|founding| founding.local_id),
             initial_members: initial.into_values().collect(),
             contacts: BTreeSet::new(),
@@ -168,6 +171,7 @@ impl Admission {
                     cluster_id: Some(request.cluster_id),
                     member_id: request.replaces,
                     peer_urls: self.contacts(),
+                    stays_learner: request.stays_learner,
                 };
                 self.directory = Directory::Cleared(record.clone());
                 Step::GiveUp(record)
@@ -277,6 +281,16 @@ impl Admission {
         if sponsor.is_none() {
             return Step::Wait(Wait::NoSponsor);
         }
+        if let Some(old) = replaces.and_then(|id| view.member(id)) {
+            self.stays_learner = old.stays_learner();
+        }
+        if self.stays_learner && !keeps_learners(view) {
+            if !sponsors.iter().any(|(_, view)| keeps_learners(view)) {
+                return Step::Wait(Wait::NoLearnerSponsor);
+            }
+            self.attempt += 1;
+            return self.apply(views);
+        }
         self.cluster_id = Some(view.cluster_id);
         let request = Request {
             cluster_id: view.cluster_id,
@@ -285,6 +299,7 @@ impl Admission {
             token: self.token,
             replaces,
             is_dry_run: replaces.is_some() && !matches!(self.directory, Directory::Cleared(_)),
+            stays_learner: self.stays_learner,
         };
         Step::Send((*url).to_owned(), request)
     }
@@ -314,6 +329,10 @@ fn is_new_to(view: &View, id: u64) -> bool {
 
 fn is_sponsor(view: &View) -> bool {
     view.responder.and_then(|responder| view.member(responder.id)).is_some_and(|member| !member.is_learner)
+}
+
+fn keeps_learners(view: &View) -> bool {
+    view.responder.is_some_and(|responder| responder.keeps_learners)
 }
 
 /// Whether an operator has added this member, and no response shows that it has started.

@@ -7,6 +7,7 @@
 //! 2. A request names the exact id that it replaces, so a late or repeated request cannot remove a newer member.
 //! 3. Files are moved aside only after a member with quorum has confirmed that it would accept the replacement.
 //! 4. Only ordinary membership changes enter the raft log. What has to be remembered is encoded in member ids.
+//! 5. A rejoin keeps the member's role: a learner that an operator added is never promoted.
 //!
 //! What it must not know: sockets, threads, clocks, flags.
 //!

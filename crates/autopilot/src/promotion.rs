@@ -23,10 +23,10 @@ impl Promotion {
         Promotion { after_ns, stable_since_ns: None }
     }
 
-    /// Whether this member was added by autopilot and is not known to be a voter yet.
+    /// Whether this member was added by autopilot to become a voter, and is not known to be one yet.
     #[must_use]
     pub fn is_pending(cluster: &Cluster) -> bool {
-        id::is_autopilot(cluster.local_id()) && cluster.local().is_none_or(|member| member.is_learner)
+        id::promotes_itself(cluster.local_id()) && cluster.local().is_none_or(|member| member.is_learner)
     }
 
     /// A linearizable read has failed or was slow, or the disk is full.

@@ -51,6 +51,9 @@ pub struct Responder {
     pub id: u64,
     /// Whether it is an initial member that has seen no election and holds no restored data.
     pub is_pristine: bool,
+    /// Whether it honors [`Request::stays_learner`]. Older versions ignore that field.
+    #[serde(default)]
+    pub keeps_learners: bool,
 }
 
 impl View {
@@ -60,7 +63,11 @@ impl View {
         View {
             cluster_id: cluster.id(),
             members: cluster.members().map(Peer::from).collect(),
-            responder: Some(Responder { id: cluster.local_id(), is_pristine: term == 1 && !has_snapshot }),
+            responder: Some(Responder {
+                id: cluster.local_id(),
+                is_pristine: term == 1 && !has_snapshot,
+                keeps_learners: true,
+            }),
         }
     }
 
@@ -93,6 +100,13 @@ pub struct Peer {
     pub is_published: bool,
 }
 
+impl Peer {
+    /// Whether it is a learner that only an operator may promote.
+    pub(super) fn stays_learner(&self) -> bool {
+        self.is_learner && !super::id::promotes_itself(self.id)
+    }
+}
+
 impl From<&Member> for Peer {
     fn from(member: &Member) -> Peer {
         Peer {
@@ -120,6 +134,9 @@ pub struct Request {
     pub replaces: Option<u64>,
     /// Whether to run all checks, but change nothing.
     pub is_dry_run: bool,
+    /// Whether the sender must not be promoted. If it replaces a member, that member's role takes precedence.
+    #[serde(default)]
+    pub stays_learner: bool,
 }
 
 /// The response to a request that was not rejected.

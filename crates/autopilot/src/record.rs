@@ -11,7 +11,7 @@ use mvcc::schema::{self, Bucket};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use super::protocol::overlap;
+use super::protocol::{Peer, overlap};
 use etcdserver::bootstrap::DIR_MODE;
 use etcdserver::membership::{Cluster, Member, V2Membership};
 use etcdserver::repair::archive::Archive;
@@ -61,6 +61,7 @@ impl Directory {
                 .flat_map(|member| member.peer_urls)
                 .chain(saved.peer_urls)
                 .collect(),
+            stays_learner: saved.stays_learner,
         }))
     }
 }
@@ -74,9 +75,18 @@ pub struct Record {
     pub member_id: Option<u64>,
     /// The peer URLs of the members.
     pub peer_urls: Vec<String>,
+    /// Whether it was a learner that only an operator may promote. After its removal, the cluster no longer knows.
+    #[serde(default)]
+    pub stays_learner: bool,
 }
 
 impl Record {
+    /// Where the file is.
+    #[must_use]
+    pub fn path(config: &Config) -> PathBuf {
+        config.derived_dir().join("rejoin")
+    }
+
     /// The record of a running member.
     #[must_use]
     pub fn of(cluster: &Cluster) -> Record {
@@ -84,12 +94,13 @@ impl Record {
             cluster_id: Some(cluster.id()),
             member_id: Some(cluster.local_id()),
             peer_urls: cluster.members().flat_map(|member| member.peer_urls.clone()).collect(),
+            stays_learner: cluster.local().is_some_and(|member| Peer::from(member).stays_learner()),
         }
     }
 
     /// Reads the file. One that is corrupt still shows that the member has joined before.
     fn load(disk: &dyn Disk, config: &Config) -> disk::Result<Option<Record>> {
-        let path = path(config);
+        let path = Record::path(config);
         let Some(found) = disk.metadata(&path)? else { return Ok(None) };
         let mut bytes = vec![0; found.len.min(FILE_BYTES_MAX) as usize];
         disk.open(&path, OpenMode::Read, 0)?.read_exact_at(&mut bytes, 0)?;
@@ -98,7 +109,7 @@ impl Record {
 
     /// Writes the file durably. From now on, a start with autopilot does not use the old id.
     pub fn save(&self, disk: &dyn Disk, config: &Config) -> disk::Result<()> {
-        let (dir, path) = (config.derived_dir(), path(config));
+        let (dir, path) = (config.derived_dir(), Record::path(config));
         disk::create_dir_durable(disk, &dir, DIR_MODE)?;
         let temporary = path.with_extension("tmp");
         let file = disk.open(&temporary, OpenMode::Truncate, 0o600)?;
@@ -137,16 +148,12 @@ impl Record {
 
     /// Removes the file, if there is one.
     pub fn remove(disk: &dyn Disk, config: &Config) -> disk::Result<()> {
-        if disk.metadata(&path(config))?.is_some() {
-            disk.remove_file(&path(config))?;
+        if disk.metadata(&Record::path(config))?.is_some() {
+            disk.remove_file(&Record::path(config))?;
             disk.sync_dir(&config.derived_dir())?;
         }
         Ok(())
     }
-}
-
-fn path(config: &Config) -> PathBuf {
-    config.derived_dir().join("rejoin")
 }
 
 /// The ids in the WAL. They are checksummed, and readable even if later records are corrupt.

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use api::raftpb::{ConfChange, ConfChangeType};
 use planted::Fault;
 
-use super::id::{self, Purpose};
-use super::protocol::{Refusal, Request, Status, overlap};
+use super::id::{self, Purpose, Role};
+use super::protocol::{Peer, Refusal, Request, Status, overlap};
 use etcdserver::Now;
 use etcdserver::membership::{Cluster, ConfContext, Member};
 
@@ -97,12 +97,14 @@ impl Sponsor<'_> {
         let learners = || others().filter(|member| member.is_learner);
         let is_voter = old.is_some_and(|old| !old.is_learner) && !Fault::ReplacesTwoAtOnce.is_on();
         if learners().count() >= self.limits.learners
-            || (is_voter && learners().any(|learner| id::is_autopilot(learner.id)))
+            || (is_voter && learners().any(|learner| id::promotes_itself(learner.id)))
         {
             return Err(Refusal::Busy);
         }
         let purpose = old.map_or(Ok(Purpose::Join), |old| self.check_frequency(old))?;
-        let id = id::unused(self.cluster, purpose, self.now).ok_or(Refusal::TooFrequent)?;
+        let stays_learner = old.map_or(request.stays_learner, |old| Peer::from(old).stays_learner());
+        let role = if stays_learner { Role::Learner } else { Role::Voter };
+        let id = id::unused(self.cluster, purpose, role, self.now).ok_or(Refusal::TooFrequent)?;
         Ok(Changes {
             callback_urls: old.map_or(&request.peer_urls, |old| &old.peer_urls).clone(),
             removed: request.replaces,

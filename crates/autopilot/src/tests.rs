@@ -92,7 +92,15 @@ fn survey(admission: &mut Admission, responses: &[(&str, Status)]) -> Step {
 
 fn request(name: &str, replaces: Option<u64>) -> Request {
     let (cluster_id, peer_urls) = (working().id(), vec![url(name)]);
-    Request { cluster_id, name: name.to_owned(), peer_urls, token: 7, replaces, is_dry_run: false }
+    Request {
+        cluster_id,
+        name: name.to_owned(),
+        peer_urls,
+        token: 7,
+        replaces,
+        is_dry_run: false,
+        stays_learner: false,
+    }
 }
 
 fn review(cluster: &Cluster, connected: &[u64], request: &Request, now: Now) -> Result<Changes, Refusal> {
@@ -148,7 +156,7 @@ fn a_member_that_has_seen_the_cluster_never_bootstraps() {
 #[test]
 fn files_are_given_up_only_after_a_dry_run() {
     let record =
-        Record { cluster_id: Some(working().id()), member_id: Some(id_of("c")), peer_urls: Vec::new() };
+        Record { cluster_id: Some(working().id()), member_id: Some(id_of("c")), ..Record::default() };
     let mut c = admission(&config("c"), Directory::Unusable(record));
     let view = [("a", running(&working(), 2))];
     let dry_run = Request { is_dry_run: true, ..request("c", Some(id_of("c"))) };
@@ -248,6 +256,62 @@ fn only_a_stable_learner_that_autopilot_added_is_promoted() {
         assert_eq!(change.is_some_and(|change| cluster.apply_conf_change(&change, 1).is_ok()), is_promoted);
         assert!(!Promotion::is_pending(&cluster));
     }
+}
+
+fn with_operators_learner() -> Cluster {
+    let mut cluster = working();
+    add(&mut cluster, Member { id: 4, peer_urls: vec![url("d")], is_learner: true, ..Member::default() });
+    publish(&mut cluster, 4, "d");
+    cluster
+}
+
+fn sent(step: Step) -> Request {
+    let Step::Send(_, request) = step else { panic!("{step:?}") };
+    request
+}
+
+/// A learner that an operator had added became a voter after it lost its directory.
+#[test]
+fn an_operators_learner_stays_one_wherever_its_rejoin_is_interrupted() {
+    for applied in 0..=2 {
+        let mut cluster = with_operators_learner();
+        let view = [("a", running(&cluster, 2))];
+        let mut d = admission(&config("d"), Directory::Empty);
+        let dry_run = sent(survey(&mut d, &view));
+        let Step::GiveUp(record) = d.responded("", &dry_run, Ok(Accepted::Checked)) else { panic!() };
+        let disk = MemDisk::new();
+        record.give_up(&disk, &config("d"), at(0)).unwrap();
+        let changes = review(&cluster, &[id_of("b")], &sent(survey(&mut d, &view)), at(0)).unwrap();
+        changes
+            .proposals()
+            .take(applied)
+            .for_each(|change| drop(cluster.apply_conf_change(&change, 2).unwrap()));
+
+        let mut restarted =
+            admission(&config("d"), Directory::inspect(&disk, &config("d")).unwrap().unwrap());
+        let again = sent(survey(&mut restarted, &[("a", running(&cluster, 2))]));
+        let id = admit(&mut cluster, &again, at(0)).unwrap();
+        assert!(id::is_autopilot(id) && !Promotion::is_pending(&founded(id)), "after {applied} changes");
+        let voter = admit(&mut cluster, &request("c", Some(id_of("c"))), at(0)).expect("nobody waits for it");
+        assert!(Promotion::is_pending(&founded(voter)));
+    }
+}
+
+#[test]
+fn an_operators_learner_stays_one_beside_older_versions() {
+    let mut cluster = with_operators_learner();
+    let json = serde_json::to_string(&running(&cluster, 2)).unwrap();
+    let older: Status = serde_json::from_str(&json.replace(r#","keeps_learners":true"#, "")).unwrap();
+    let mut d = admission(&config("d"), Directory::Empty);
+    assert_eq!(survey(&mut d, &[("a", older.clone())]), Step::Wait(Wait::NoLearnerSponsor));
+    let step = survey(&mut d, &[("a", older), ("b", running(&cluster, 2))]);
+    assert!(matches!(&step, Step::Send(to, _) if *to == url("b")), "{step:?}");
+
+    let json = serde_json::to_string(&sent(step)).unwrap().replace(r#","stays_learner":true"#, "");
+    let of_older: Request = serde_json::from_str(&json).unwrap();
+    assert!(!of_older.stays_learner && !id::promotes_itself(admit(&mut cluster, &of_older, at(0)).unwrap()));
+    let record: Record = serde_json::from_str(r#"{"cluster_id":1,"member_id":2,"peer_urls":[]}"#).unwrap();
+    assert_eq!(record, Record { cluster_id: Some(1), member_id: Some(2), ..Record::default() });
 }
 
 /// Wherever the power fails, the directory must neither look new nor open under the old id.

@@ -24,6 +24,12 @@ pub enum Wait {
     },
     /// No voter that responds has autopilot.
     NoSponsor,
+    /// This member must stay a learner, and no voter that responds supports that.
+    NoLearnerSponsor,
+    /// Somebody else is changing the files in the data directory.
+    FilesChanging,
+    /// Somebody else has put files there on which the member cannot start.
+    FilesUnusable,
     /// The cluster has no member with these peer URLs, and nothing permits this one to join.
     NotAdded,
     /// The cluster has a started member with these peer URLs, and this process may not replace it.
@@ -59,7 +65,8 @@ impl Wait {
             | Wait::MayHaveStarted(_)
             | Wait::Rejected { refusal: Refusal::NoQuorum, .. } => "no-quorum",
             Wait::OtherCluster { .. } => "other-cluster",
-            Wait::NoSponsor => "no-autopilot",
+            Wait::NoSponsor | Wait::NoLearnerSponsor => "no-autopilot",
+            Wait::FilesChanging | Wait::FilesUnusable => "data-directory",
             Wait::NotAdded | Wait::AlreadyMember(_) => "operator",
             Wait::Rejected { .. } => "rejected",
         }
@@ -93,6 +100,19 @@ impl fmt::Display for Wait {
             Wait::NoSponsor => f.write_str(
                 "no voting member that responds runs with --autopilot. Enable it there, or run etcdctl member add and \
                  start this one on an empty data directory. If it was a member before, run etcdctl member remove first",
+            ),
+            Wait::NoLearnerSponsor => f.write_str(
+                "this member must stay a learner, but no voting member that responds can replace it without promoting \
+                 it. Run the current Mainstay with --autopilot on one of them, or run etcdctl member remove and member \
+                 add --learner, and start this one on an empty data directory",
+            ),
+            Wait::FilesChanging => {
+                f.write_str("files in the data directory have changed. They are examined once they stop changing")
+            }
+            Wait::FilesUnusable => f.write_str(
+                "the new files in the data directory lack the WAL or the database, or member/mainstay/rejoin marks \
+                 their member id as given up. They are left alone. Complete the copy, mount the missing volume, or \
+                 restore into an empty directory. To rejoin without them, move them elsewhere",
             ),
             Wait::NotAdded => f.write_str(
                 "the cluster has no member with this peer URL. Start this member on an empty data directory with \

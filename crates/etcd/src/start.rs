@@ -11,6 +11,7 @@ mod audit;
 mod core_config;
 mod descriptors;
 mod directory;
+mod directory_watch;
 mod discovery;
 mod hand_over;
 mod initial;

@@ -202,6 +202,14 @@ fn new_members_take_turns_and_operators_keep_their_learners() {
     });
     assert_eq!(status(cluster.member(learner))["is_promotion_pending"], false);
     assert_eq!(ids(cluster.member(0), "learners"), [cluster.id(learner)].into());
+
+    let old = cluster.id(learner);
+    wipe(cluster.member_mut(learner));
+    cluster.member_mut(learner).launch();
+    await_keys(&cluster, learner, &["--consistency=s"]);
+    assert_ne!(cluster.id(learner), old);
+    assert_eq!(status(cluster.member(learner))["is_promotion_pending"], false);
+    assert_eq!(ids(cluster.member(learner), "learners"), [cluster.id(learner)].into());
 }
 
 #[test]
@@ -275,6 +283,56 @@ fn a_member_whose_disk_has_gone_back_in_time_rejoins() {
     cluster.member_mut(i).launch();
     await_keys(&cluster, i, &[]);
     assert_ne!(cluster.id(i), id);
+}
+
+/// A waiting member ignored the data that had appeared, and moved it aside once the others had quorum.
+#[test]
+fn a_waiting_member_starts_on_volumes_that_appear_one_after_the_other() {
+    let dir = scratch();
+    let mut cluster = three(dir.path(), &INSECURE);
+    let (id, data) = (cluster.id(2), cluster.member(2).data_dir().to_owned());
+    let (volume, wal) = (dir.path().join("volume"), dir.path().join("wal"));
+    (1..3).for_each(|i| cluster.member_mut(i).kill());
+    std::fs::rename(data.join("member/wal"), &wal).unwrap();
+    std::fs::rename(&data, &volume).unwrap();
+    cluster.member_mut(2).launch();
+    await_waiting(&cluster, cluster.member(2), "healthy quorum");
+
+    std::fs::rename(&volume, &data).unwrap();
+    cluster.member_mut(1).start_again();
+    await_waiting(&cluster, cluster.member(2), "lack the WAL or the database");
+    std::fs::rename(&wal, data.join("member/wal")).unwrap();
+    await_keys(&cluster, 2, &[]);
+    assert_eq!(cluster.id(2), id);
+    assert!(!data.join("member/mainstay/corrupt").exists());
+}
+
+#[test]
+fn waiting_members_start_on_a_restore_into_their_directories() {
+    let dir = scratch();
+    let mut cluster = three(dir.path(), &INSECURE);
+    let snapshot = dir.path().join("snapshot.db").display().to_string();
+    await_keys(&cluster, 0, &[]);
+    cluster.ctl_on(0, &["snapshot", "save", &snapshot]).ok();
+    corrupt_wal(cluster.member_mut(0));
+    (1..3).for_each(|i| wipe(cluster.member_mut(i)));
+    (0..2).for_each(|i| cluster.member_mut(i).launch());
+    await_waiting(&cluster, cluster.member(0), "no running member responds");
+    await_waiting(&cluster, cluster.member(1), "the data directory is empty");
+
+    std::fs::remove_dir_all(cluster.member(0).data_dir()).unwrap();
+    for i in 0..2 {
+        let flags = [
+            format!("--name=m{i}"),
+            format!("--data-dir={}", cluster.member(i).data_dir().display()),
+            format!("--initial-cluster={}", cluster.initial_cluster()),
+            format!("--initial-advertise-peer-urls={}", cluster.member(i).peer_url()),
+        ];
+        let words: Vec<&str> =
+            ["snapshot", "restore", &snapshot].into_iter().chain(flags.iter().map(String::as_str)).collect();
+        harness::run(&ours().etcdutl.expect("it is built"), &words).ok();
+    }
+    (0..2).for_each(|i| await_keys(&cluster, i, &[]));
 }
 
 /// The status code of a request to join.

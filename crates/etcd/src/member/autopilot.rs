@@ -26,6 +26,7 @@ const URLS_MAX: usize = 16;
 pub(crate) enum Step {
     Waiting,
     Bootstrapped,
+    FoundData,
     Lost,
     GaveUp,
     Joined,
@@ -35,7 +36,7 @@ pub(crate) enum Step {
     Rejected,
 }
 
-const STEPS: [(Step, &str, Level, &str); 9] = [
+const STEPS: [(Step, &str, Level, &str); 10] = [
     (Step::Waiting, "waiting", Level::Warn, "waiting to become a member of the cluster"),
     (
         Step::Bootstrapped,
@@ -43,6 +44,7 @@ const STEPS: [(Step, &str, Level, &str); 9] = [
         Level::Info,
         "all initial members have confirmed that the cluster is new",
     ),
+    (Step::FoundData, "found-data", Level::Info, "found new data in the data directory; starting on it"),
     (Step::Lost, "lost", Level::Error, "this member has lost data, and must rejoin under a new id"),
     (Step::GaveUp, "gave-up", Level::Warn, "gave up the old member id, and moved its files aside"),
     (Step::Joined, "joined", Level::Info, "joined the cluster"),
@@ -72,6 +74,10 @@ impl Autopilot {
             count.add(1);
             self.logger.named("", *level, message, fields);
         }
+    }
+
+    pub(crate) fn has_recorded(&self, step: Step) -> bool {
+        STEPS.iter().zip(&self.counts).any(|(row, count)| row.0 == step && count.get() > 0)
     }
 
     /// Adds the metrics. They exist only once something has happened, so that the page otherwise has upstream's.

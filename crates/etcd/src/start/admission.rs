@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use autopilot::{self, Accepted, Admission, Directory, Policy, Record, Refusal, Status, Step, Wait};
+use autopilot::{self, Accepted, Admission, Directory, Policy, Record, Refusal, Stage, Status, Step, Wait};
 use axum::extract::Request;
 use axum::http::Method;
 use config::Config;
@@ -21,6 +21,7 @@ use telemetry::logging::Logger;
 use telemetry::metrics::Page;
 use transport::tls::ServerTls;
 
+use super::directory_watch::Files;
 use super::join::{self, Failure};
 use super::{Listeners, lines, waiting};
 use crate::http::status_response;
@@ -58,6 +59,22 @@ struct Progress {
     wait: Option<(Wait, Instant)>,
     /// Why the URLs of the last survey did not respond.
     errors: Vec<String>,
+}
+
+impl Progress {
+    /// With files that it has not examined, the member confirms neither a new cluster nor its earlier requests.
+    fn status(&self) -> Status {
+        match (self.admission.status(), self.has_new_files()) {
+            (Status::Waiting { token, .. }, true) => {
+                Status::Waiting { stage: Stage::Rejoining, token: !token }
+            }
+            (status, _) => status,
+        }
+    }
+
+    fn has_new_files(&self) -> bool {
+        matches!(self.wait, Some((Wait::FilesChanging | Wait::FilesUnusable, _)))
+    }
 }
 
 impl Applicant<'_> {
@@ -116,6 +133,10 @@ impl Applicant<'_> {
         core: &mut etcdserver::Config,
         directory: Directory,
     ) -> Result<Option<Vec<Member>>, String> {
+        // Files that were put in place while this process waited are never moved aside.
+        if self.autopilot.has_recorded(Logged::FoundData) {
+            return Ok(None);
+        }
         let join_urls = self.config.autopilot.join.clone();
         if !join_urls.is_empty() && !self.config.raw.is_set("initial-cluster") && !self.has_discovery() {
             // The default lists this member alone, which would then bootstrap a cluster of its own.
@@ -144,15 +165,20 @@ impl Applicant<'_> {
         !matches!(self.config.discovery, config::discovery::Discovery::None)
     }
 
-    /// Returns the cluster to join, or `None` to bootstrap.
+    /// Returns the cluster to join, or `None` to bootstrap or to start on data that has appeared meanwhile.
     async fn run(
         &self,
         core: &etcdserver::Config,
         progress: &RefCell<Progress>,
     ) -> Result<Option<Founding>, String> {
         let mut pause = PAUSE_MIN;
+        let mut files = self.examined_files(core, progress).map_err(|error| error.to_string())?;
         let mut step = self.survey(progress).await;
         loop {
+            if self.finds_data(core, progress, &mut files).await.map_err(|error| error.to_string())? {
+                self.autopilot.record(Logged::FoundData, &[]);
+                return Ok(None);
+            }
             step = match step {
                 Step::Wait(wait) => {
                     self.say_waiting(&mut progress.borrow_mut(), wait);
@@ -166,6 +192,7 @@ impl Applicant<'_> {
                 }
                 Step::GiveUp(record) => {
                     self.give_up(core, &record)?;
+                    files = self.examined_files(core, progress).map_err(|error| error.to_string())?;
                     self.survey(progress).await
                 }
                 Step::Bootstrap => {
@@ -175,6 +202,44 @@ impl Applicant<'_> {
                 Step::Join(joining) => return self.join(core, joining).await.map(Some),
                 Step::Removed => return Err(REMOVED.to_owned()),
             };
+        }
+    }
+
+    /// The files on which the admission is based. A WAL that has appeared since, as during discovery, is a change.
+    fn examined_files(
+        &self,
+        core: &etcdserver::Config,
+        progress: &RefCell<Progress>,
+    ) -> Result<Files, wal::Error> {
+        let files = Files::list(core)?;
+        let had_data = matches!(progress.borrow().admission.directory(), Directory::Unusable(_));
+        Ok(if had_data || !wal::exists(self.disk, &core.wal_path())? { files } else { Files::default() })
+    }
+
+    /// Whether somebody has replaced the `known` files by data to start on. Waits while such data is incomplete.
+    async fn finds_data(
+        &self,
+        core: &etcdserver::Config,
+        progress: &RefCell<Progress>,
+        known: &mut Files,
+    ) -> Result<bool, wal::Error> {
+        if Files::list(core)? == *known {
+            return Ok(false);
+        }
+        loop {
+            self.say_waiting(&mut progress.borrow_mut(), Wait::FilesChanging);
+            *known = Files::settled(core).await?;
+            if !known.has_data(core) {
+                progress.borrow_mut().wait = None;
+                return Ok(false);
+            }
+            if known.has_database(core) && Directory::inspect(self.disk, core)?.is_none() {
+                return Ok(true);
+            }
+            while Files::list(core)? == *known {
+                self.say_waiting(&mut progress.borrow_mut(), Wait::FilesUnusable);
+                tokio::time::sleep(PAUSE_MAX).await;
+            }
         }
     }
 
@@ -256,7 +321,7 @@ impl Applicant<'_> {
         let (autopilot, for_pages, for_peers) = (self.autopilot.clone(), progress.clone(), progress.clone());
         let peer = move |request: Request| {
             let is_status = (request.method(), request.uri().path()) == (&Method::GET, STATUS_PATH);
-            let response = is_status.then(|| status_response(&for_peers.borrow().admission.status()));
+            let response = is_status.then(|| status_response(&for_peers.borrow().status()));
             std::future::ready(response).boxed_local()
         };
         Server {
@@ -296,7 +361,7 @@ fn pages(autopilot: &Autopilot, progress: &Progress) -> Pages {
     autopilot.put_metrics(&mut page);
     page.labelled("mainstay_autopilot_waiting", &[("reason", reason)], 1.0);
     page.value("etcd_server_has_leader", 0.0);
-    let is_empty = *progress.admission.directory() == Directory::Empty;
+    let is_empty = *progress.admission.directory() == Directory::Empty && !progress.has_new_files();
     let status = [("is_empty".to_owned(), is_empty.into())].into_iter().collect();
     Pages { reason, message, status, metrics: page.render() }
 }

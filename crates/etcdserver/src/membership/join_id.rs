@@ -8,7 +8,7 @@
 //! | 63 to 44 | The minute of creation, modulo about two years |
 //! | 43 | Whether the member replaces one that lost its data |
 //! | 42 to 32 | A counter that makes the id unique |
-//! | 31 to 0 | A checksum of the other bits |
+//! | 31 to 0 | A checksum of the other bits and the [`Role`] |
 
 use sha1::{Digest, Sha1};
 
@@ -29,16 +29,31 @@ pub enum Purpose {
     Replacement,
 }
 
+/// What a member that autopilot adds is meant to be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// It promotes itself.
+    Voter,
+    /// It replaces an operator's learner. Older versions take its id for an operator's, so they do not promote it either.
+    Learner,
+}
+
 /// Whether autopilot added the member with this id.
 #[must_use]
 pub fn is_autopilot(id: u64) -> bool {
-    id == with_checksum(head(id))
+    promotes_itself(id) || id == with_checksum(head(id), Role::Learner)
+}
+
+/// Whether autopilot added the member with this id to become a voter.
+#[must_use]
+pub fn promotes_itself(id: u64) -> bool {
+    id == with_checksum(head(id), Role::Voter)
 }
 
 /// An id that no member of the cluster has had. `None` if all ids of this minute are taken.
-pub fn unused(cluster: &Cluster, purpose: Purpose, now: Now) -> Option<u64> {
+pub fn unused(cluster: &Cluster, purpose: Purpose, role: Role, now: Now) -> Option<u64> {
     let first = ((minute(now) << 1) | u32::from(purpose == Purpose::Replacement)) << COUNTER_BITS;
-    let mut ids = (0..1 << COUNTER_BITS).map(|counter| with_checksum(first | counter));
+    let mut ids = (0..1 << COUNTER_BITS).map(|counter| with_checksum(first | counter, role));
     ids.find(|id| cluster.member(*id).is_none() && !cluster.is_removed(*id))
 }
 
@@ -62,7 +77,11 @@ fn head(id: u64) -> u32 {
     (id >> 32) as u32
 }
 
-fn with_checksum(head: u32) -> u64 {
-    let digest = Sha1::new().chain_update("mainstay-autopilot").chain_update(head.to_be_bytes()).finalize();
+fn with_checksum(head: u32, role: Role) -> u64 {
+    let salt = match role {
+        Role::Voter => "mainstay-autopilot",
+        Role::Learner => "mainstay-autopilot-learner",
+    };
+    let digest = Sha1::new().chain_update(salt).chain_update(head.to_be_bytes()).finalize();
     digest.iter().take(4).fold(u64::from(head), |id, byte| (id << 8) | u64::from(*byte))
 }

@@ -157,11 +157,17 @@ impl World {
         if let Some(old) = changes.removed.and_then(|id| cluster.member(id)) {
             let is_alive = self.by_id.get(&old.id).is_some_and(|at| self.members[*at].run.is_some());
             ensure!(!is_alive, Autopilot, "member {member} replaces {:x}, which is running", old.id);
-            let is_second = cluster.members().any(|other| other.is_learner && id::is_autopilot(other.id));
+            let is_second = cluster.members().any(|other| other.is_learner && id::promotes_itself(other.id));
             ensure!(
                 old.is_learner || !is_second,
                 Autopilot,
                 "member {member} replaces a voter during another rejoin"
+            );
+            ensure!(
+                id::promotes_itself(changes.learner.id) == (!old.is_learner || id::promotes_itself(old.id)),
+                Autopilot,
+                "the replacement of {:x} gets another role",
+                old.id
             );
             if old.is_started() {
                 let is_known = |id: &&u64| cluster.member(**id).is_some() || cluster.is_removed(**id);
