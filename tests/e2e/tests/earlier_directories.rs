@@ -14,7 +14,13 @@ fn stable(output: &str, endpoint: &str) -> String {
     lines.map(|line| line + "\n").collect()
 }
 
-fn assert_opens(commit: &str) {
+fn archived_repairs(data_dir: &Path) -> usize {
+    let archive = data_dir.join("member/mainstay/corrupt");
+    if archive.exists() { std::fs::read_dir(archive).unwrap().count() } else { 0 }
+}
+
+/// Returns the member's log.
+fn assert_opens(commit: &str) -> String {
     let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("../data/earlier");
     let scratch = tempfile::tempdir().unwrap();
     let data_dir = scratch.path().join("data");
@@ -24,8 +30,9 @@ fn assert_opens(commit: &str) {
         .ok();
     let expected = std::fs::read_to_string(stored.join(format!("{commit}.txt"))).unwrap();
 
+    let repairs = archived_repairs(&data_dir);
     let mut member = Member::place(&ours(), &data_dir, Options::default());
-    // The first start computes the checksums, and the second one verifies them.
+    // The first start computes missing checksums, and the second one verifies them.
     for _ in 0..2 {
         member.start_again();
         let endpoint = member.endpoint();
@@ -36,7 +43,8 @@ fn assert_opens(commit: &str) {
         assert_eq!(transcript.collect::<String>(), expected);
         assert_eq!(member.stop(), Some(0));
     }
-    assert!(!data_dir.join("member/mainstay/corrupt").exists(), "{}", member.log());
+    assert_eq!(archived_repairs(&data_dir), repairs, "{}", member.log());
+    member.log()
 }
 
 #[test]
@@ -47,4 +55,18 @@ fn a_directory_of_794642a_opens() {
 #[test]
 fn a_directory_of_fe8ace5_opens() {
     assert_opens("fe8ace5");
+}
+
+/// Its `member/mainstay` holds checksums, the flight recorder, the files of a repair, the record of an active quota alarm
+/// and a key index checkpoint. That needs 256 MiB of values, which are zeros in a sparse file.
+#[test]
+fn a_directory_of_3067819e_opens_with_its_derived_files() {
+    let log = assert_opens("3067819e");
+    let (first_start, _) = log.split_once("closed etcd server").unwrap();
+    for message in ["restored the key index from its checkpoint", "cleared this member's NOSPACE alarm"] {
+        assert!(first_start.contains(message), "{message}: {log}");
+    }
+    for message in ["rebuilt database checksums", "found corruption", "flight recorder"] {
+        assert!(!log.contains(message), "{message}: {log}");
+    }
 }
