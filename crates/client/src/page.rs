@@ -1,9 +1,10 @@
 //! The HTTP pages of a member, such as `/metrics`.
 
 use http_body_util::{BodyExt, Empty, Limited};
-use hyper::body::{Bytes, Incoming};
+use hyper::body::{Body, Bytes};
 use hyper::{Request, Response, StatusCode};
 use tokio::time::{Instant, timeout_at};
+use tower::ServiceExt;
 
 use crate::{Client, Context, Endpoint, Scheme, TlsSettings, http};
 
@@ -65,8 +66,24 @@ async fn get_with_token(
     http::send_via(http::Route::LikeGrpc, &tls.cloned().unwrap_or_default(), request, until).await
 }
 
+/// Requests a path on the client's gRPC connection, without credentials, and returns the body.
+pub async fn get_over_http2(client: &Client, path: &str, until: Instant) -> Result<String, String> {
+    let (connection, _place) =
+        client.pool().pick(Some(until), false).await.map_err(|error| error.to_string())?;
+    let request = Request::get(path).body(tonic::body::Body::empty()).map_err(|error| error.to_string())?;
+    let response =
+        timeout_at(until, connection.channel().oneshot(request)).await.map_err(|_| "i/o timeout")?;
+    match response.map_err(|error| error.to_string())? {
+        response if response.status().is_success() => text(response, until).await,
+        response => Err(format!("HTTP status {}", response.status())),
+    }
+}
+
 /// The text of an answer.
-pub async fn text(answer: Response<Incoming>, until: Instant) -> Result<String, String> {
+pub async fn text<B>(answer: Response<B>, until: Instant) -> Result<String, String>
+where
+    B: Body<Error: std::error::Error + Send + Sync + 'static>,
+{
     let body = timeout_at(until, Limited::new(answer.into_body(), PAGE_MAX).collect());
     let body = body.await.map_err(|_| "i/o timeout")?.map_err(|error| error.to_string())?;
     Ok(String::from_utf8_lossy(&body.to_bytes()).into_owned())

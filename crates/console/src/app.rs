@@ -8,7 +8,7 @@ use tokio::sync::Semaphore;
 use crate::Options;
 use crate::cluster::checkup::Checkup;
 use crate::cluster::connection::Connection;
-use crate::cluster::monitor::Monitor;
+use crate::cluster::feed::Feed;
 use crate::cluster::past::Recordings;
 use crate::error::Error;
 use crate::params::{Aliases, Link, Params};
@@ -21,7 +21,8 @@ const STREAMS_MAX: usize = 4;
 pub(crate) struct App {
     pub(crate) options: Options,
     pub(crate) connection: Connection,
-    pub(crate) monitor: Monitor,
+    pub(crate) monitor: doctor::Monitor,
+    pub(crate) feed: Feed,
     pub(crate) checkup: Checkup,
     pub(crate) recordings: Recordings,
     pub(crate) aliases: Aliases,
@@ -30,10 +31,17 @@ pub(crate) struct App {
 
 impl App {
     pub(crate) async fn new(options: Options) -> Result<App, client::Error> {
+        let monitor = doctor::Monitor::new(doctor::Options {
+            config: &options.config,
+            http_endpoints: &options.http_endpoints,
+            hash_timeout: options.command_timeout,
+            flags: &options.flags,
+        });
         Ok(App {
             connection: Connection::new(&options.config).await?,
+            monitor: monitor.map_err(|error| client::Error::Config(error.to_string()))?,
             options,
-            monitor: Monitor::default(),
+            feed: Feed::default(),
             checkup: Checkup::default(),
             recordings: Recordings::default(),
             aliases: Aliases::default(),
@@ -43,7 +51,7 @@ impl App {
 
     /// The keys, as the most current member has them.
     pub(crate) fn store(&self) -> Result<Store, Error> {
-        let cluster = self.monitor.cluster();
+        let cluster = self.feed.cluster();
         let client = match cluster.most_current() {
             Some((member, _)) => self.connection.to(&member.endpoint)?,
             None => self.connection.any(),

@@ -32,6 +32,8 @@ pub use server::{Server, StartError};
 pub struct Options {
     /// The endpoints, TLS settings and credentials.
     pub config: client::Config,
+    /// Further URLs at which members serve HTTP.
+    pub http_endpoints: Vec<String>,
     /// Determines the flags of the `etcdctl` commands that the console shows.
     pub flags: doctor::GlobalFlags,
     /// A loopback address. Port 0 selects a free port.

@@ -69,7 +69,7 @@ async fn guarded(access: &Access, app: &Rc<App>, request: Request<Incoming>) -> 
         return Ok(([(header::SET_COOKIE, session.cookie)], page).into_response());
     }
     let mut visit = Visit { app, route: access.route(&head.method, path, &head.headers)?, params };
-    app.monitor.started().await;
+    app.feed.started().await;
     let result = match head.method {
         Method::GET => get(&visit).await,
         Method::POST => post(&mut visit, body).await,

@@ -16,7 +16,7 @@ use tokio::task::{LocalSet, spawn_local};
 
 use crate::access::Access;
 use crate::app::App;
-use crate::cluster::{checkup, monitor};
+use crate::cluster::{checkup, feed};
 use crate::{Options, routes};
 
 /// Further connections wait in the listen queue.
@@ -93,7 +93,11 @@ impl Server {
         let tasks = LocalSet::new();
         let app = self.app.clone();
         tasks.spawn_local(async move {
-            tokio::join!(app.connection.log_in(app.options.warn), monitor::run(&app), checkup::run(&app));
+            tokio::join!(
+                app.connection.log_in(&app.monitor, app.options.warn),
+                feed::run(&app),
+                checkup::run(&app)
+            );
         });
         tasks.run_until(self.accept()).await
     }

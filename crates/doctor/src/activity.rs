@@ -1,68 +1,87 @@
-//! The usage and the recent events of a member.
-//!
-//! They need the root role, and upstream etcd does not have them. Whatever cannot be read is left out without a finding:
-//! the other checks report a member that does not respond.
+//! The usage and the recent events of a member. They need the root role, and upstream etcd does not have them.
 
-use std::time::Duration;
+use std::fmt;
+use std::rc::Rc;
 
-use client::{Client, page};
-use serde::de::DeserializeOwned;
-use tokio::time::Instant;
-use usage::history::{self, Event, History};
-use usage::report::{self, Report};
+use usage::history::Event;
+use usage::report::Report;
 
-use super::facts::MemberId;
+use crate::samples::Samples;
 
 /// A watcher that is this many revisions behind lags.
 pub(crate) const WATCHER_LAG_MIN: u64 = 1_000;
-/// The time between two reports, which shows whether a problem persists.
-const PAUSE: Duration = Duration::from_secs(1);
-/// How far back events are read.
-const EVENTS_SECONDS: u64 = 24 * 3_600;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Activity {
-    pub(crate) usage: Option<Report>,
-    /// The report a moment earlier. There is one only if it showed a lagging watcher or an exceeded limit.
-    pub(crate) before: Option<Report>,
+    /// All are from the same process.
+    pub(crate) reports: Samples<Rc<Report>>,
+    /// Why there are no reports.
+    pub(crate) missing: Option<Unavailable>,
     /// The oldest first.
     pub(crate) events: Vec<Event>,
 }
 
-/// Where the reports are requested.
-#[derive(Clone, Copy)]
-pub(super) struct Source<'a> {
-    pub(super) client: &'a Client,
-    pub(super) endpoint: &'a str,
-    pub(super) timeout: Duration,
-}
-
 impl Activity {
-    pub(super) async fn fetch(source: Source<'_>, id: MemberId) -> Activity {
-        // Behind a load balancer, a request may reach another member.
-        let usage =
-            async || source.json::<Report>(report::PATH).await.filter(|one| one.member_id == id.to_string());
-        let Some(first) = usage().await else { return Activity::default() };
-        let history: Option<History> =
-            source.json(&format!("{}?seconds={EVENTS_SECONDS}", history::PATH)).await;
-        let events = history.unwrap_or_default().events;
-        let is_suspect = first.watchers.iter().any(|watcher| watcher.lag >= WATCHER_LAG_MIN)
-            || first.limits.iter().any(|limit| limit.exceeded > 0);
-        if is_suspect {
-            tokio::time::sleep(PAUSE).await;
-            if let Some(second) = usage().await {
-                return Activity { usage: Some(second), before: Some(first), events };
-            }
-        }
-        Activity { usage: Some(first), before: None, events }
+    pub(crate) fn usage(&self) -> Option<&Report> {
+        self.reports.latest().map(|sample| &*sample.value)
+    }
+
+    /// The report a moment earlier.
+    pub(crate) fn before(&self) -> Option<&Report> {
+        self.reports.baseline().map(|sample| &*sample.value)
+    }
+
+    /// Whether it takes two reports to tell if there is a problem.
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.usage().is_some_and(|usage| {
+            usage.watchers.iter().any(|watcher| watcher.lag >= WATCHER_LAG_MIN)
+                || usage.limits.iter().any(|limit| limit.exceeded > 0)
+        })
+    }
+
+    pub(crate) fn process_start(&self) -> Option<u64> {
+        self.usage().map(|usage| usage.started_unix_ms)
     }
 }
 
-impl Source<'_> {
-    async fn json<T: DeserializeOwned>(self, path: &str) -> Option<T> {
-        let until = Instant::now() + self.timeout;
-        let response = page::get_as(self.client, self.endpoint, path, until).await.ok()?.response;
-        let response = Some(response).filter(|response| response.status().is_success())?;
-        serde_json::from_str(&page::text(response, until).await.ok()?).ok()
+/// Why a member did not provide something.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Unavailable {
+    /// The member is upstream etcd, a proxy or an older Mainstay.
+    Unsupported,
+    /// Authentication is enabled, and no user was given.
+    NoCredentials,
+    /// The credentials were rejected, or there is no quorum to log in.
+    LoginFailed,
+    /// The user lacks the root role.
+    Forbidden,
+    /// The member has published no client URL.
+    NotStarted,
+    /// The member list, which has its client URL, cannot be read.
+    AddressUnknown,
+    /// Another member responds at its address.
+    OtherMember,
+    /// It does not serve clients, for this reason.
+    Unreachable(String),
+    /// It serves clients, but the request failed with this error.
+    Failed(String),
+}
+
+impl fmt::Display for Unavailable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Unavailable::Unsupported => {
+                "upstream etcd, proxies and older versions of Mainstay do not report usage"
+            }
+            Unavailable::NoCredentials => "authentication is enabled; use --user with the root role",
+            Unavailable::LoginFailed => "the credentials were rejected, or there is no quorum to log in",
+            Unavailable::Forbidden => "permission denied; usage needs the root role",
+            Unavailable::NotStarted => "added to the cluster, but never started",
+            Unavailable::AddressUnknown => "its client URL is not known",
+            Unavailable::OtherMember => {
+                "another member responds at its client URL; add its own address to --endpoints"
+            }
+            Unavailable::Unreachable(reason) | Unavailable::Failed(reason) => reason,
+        })
     }
 }

@@ -36,6 +36,7 @@ pub(crate) struct CommandLine {
     /// Flags whose variables must not take effect.
     unset: BTreeSet<&'static str>,
     endpoints: Vec<String>,
+    http_endpoints: Vec<String>,
     user: Option<String>,
     /// Whether a token was given as a flag, and so is missing from the commands.
     pub(crate) omits_token: bool,
@@ -60,6 +61,18 @@ impl CommandLine {
         }
         line.omits_token = given.contains_key("auth-jwt-token");
         line
+    }
+
+    pub(crate) fn with_http_endpoints(self, urls: &[String]) -> CommandLine {
+        CommandLine { http_endpoints: urls.to_vec(), ..self }
+    }
+
+    /// The command that runs `doctor`.
+    pub(crate) fn doctor(&self) -> String {
+        match self.http_endpoints.join(",").as_str() {
+            "" => self.command("doctor"),
+            urls => self.command(&format!("doctor --http-endpoints={}", for_shell(urls))),
+        }
     }
 
     pub(crate) fn endpoints(&self) -> &[String] {

@@ -5,14 +5,21 @@ use std::time::Duration;
 
 use api::etcdserverpb::{AlarmMember, StatusResponse};
 use client::probe::Failure;
+use tokio::time::Instant;
 
 use super::activity::Activity;
 use super::command_line::CommandLine;
 use super::metrics::Metrics;
-use super::pages::{Pages, WaitingStatus};
+use super::pages::{DiskStatus, Divergence, Pages, WaitingStatus};
+use super::samples::Samples;
 
+pub(crate) const SLOW_READ: Duration = Duration::from_millis(200);
+/// A disk write that has taken this many seconds may turn out to hang.
+const STALL_SECONDS: f64 = 0.8;
+
+/// The ID of a member, which is shown in hex.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize)]
-pub(crate) struct MemberId(pub(crate) u64);
+pub struct MemberId(pub u64);
 
 impl fmt::Display for MemberId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -77,11 +84,16 @@ pub(crate) enum Denial {
 pub(crate) struct Observation {
     /// From the Status RPC, or assembled from the HTTP pages if that is denied.
     pub(crate) status: StatusResponse,
-    /// Its status a moment earlier.
-    pub(crate) before: Option<StatusResponse>,
+    /// The recent values of `status`.
+    pub(crate) statuses: Samples<StatusResponse>,
+    pub(crate) is_status_denied: bool,
+    /// Whether the member has not responded since this was observed, although it should have.
+    pub(crate) is_overdue: bool,
     pub(crate) denial: Option<Denial>,
     /// How long a linearizable read took. `None` if none could be tried.
     pub(crate) read: Option<Result<Duration, String>>,
+    /// Whether a raft entry that it proposed was applied. `None` if none could be tried.
+    pub(crate) write: Option<Result<(), WriteError>>,
     /// Seconds until its certificate expires.
     pub(crate) certificate_left: Option<i64>,
     pub(crate) pages: Pages,
@@ -98,12 +110,28 @@ pub(crate) struct KvHash {
     pub(crate) hash: u32,
 }
 
+impl KvHash {
+    /// The revisions that it covers.
+    pub(crate) fn range(self) -> std::ops::RangeInclusive<i64> {
+        self.compact_revision..=self.revision
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum WriteError {
+    NotCommitted(String),
+    /// It was never proposed, so it shows nothing.
+    Rejected(String),
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum HashError {
     Denied,
     TimedOut,
-    /// A compaction ran during the comparison.
+    /// The member does not have the revisions that the others have hashed.
     Compacted,
+    /// Another member responded.
+    Forwarded,
     Failed(String),
 }
 
@@ -123,6 +151,8 @@ pub(crate) struct Cluster {
     pub(crate) members: Vec<Member>,
     /// Whether `members` has every member and its role.
     pub(crate) is_membership_known: bool,
+    /// Whether it also has their names and URLs.
+    pub(crate) has_member_list: bool,
     pub(crate) alarms: Vec<AlarmMember>,
     pub(crate) command_line: CommandLine,
     /// What remedies append to the name of a directory that they move aside.
@@ -130,6 +160,48 @@ pub(crate) struct Cluster {
 }
 
 impl Observation {
+    pub(crate) fn record(&mut self, status: StatusResponse, at: Instant) {
+        self.statuses.push(status.clone(), at);
+        self.status = status;
+    }
+
+    /// Its status a moment earlier.
+    pub(crate) fn before(&self) -> Option<&StatusResponse> {
+        self.statuses.baseline().map(|sample| &sample.value)
+    }
+
+    pub(crate) fn disk(&self) -> Option<DiskStatus> {
+        self.pages.mainstay.as_ref()?.disk
+    }
+
+    pub(crate) fn is_disk_stalled(&self) -> bool {
+        self.disk().is_some_and(|disk| disk.stalled_seconds >= STALL_SECONDS)
+    }
+
+    pub(crate) fn is_disk_hung(&self) -> bool {
+        self.disk().is_some_and(|disk| disk.hung)
+    }
+
+    pub(crate) fn is_corrupt(&self) -> bool {
+        self.pages.mainstay.as_ref().is_some_and(|own| own.repair.corrupt)
+    }
+
+    pub(crate) fn divergence(&self) -> Option<Divergence> {
+        self.pages.mainstay.as_ref()?.repair.divergence
+    }
+
+    /// Whether it has stopped serving keys, because its data differs from a majority's.
+    pub(crate) fn is_outvoted(&self) -> bool {
+        self.divergence().is_some_and(|divergence| !divergence.serving)
+    }
+
+    /// Whether nothing shows that it cannot acknowledge raft entries.
+    pub(crate) fn replicates(&self) -> bool {
+        self.has_leader()
+            && !self.is_disk_hung()
+            && !matches!(self.write, Some(Err(WriteError::NotCommitted(_))))
+    }
+
     pub(crate) fn member_id(&self) -> MemberId {
         MemberId(self.status.header.unwrap_or_default().member_id)
     }
@@ -219,6 +291,13 @@ impl Cluster {
         })
     }
 
+    /// Whether a voter that could take part in a comparison of data has not.
+    pub(crate) fn lacks_hashes(&self) -> bool {
+        let current =
+            || self.responders().filter(|one| one.member.is_voter() && matches!(one.seen.read, Some(Ok(_))));
+        current().count() > 1 && current().any(|one| one.seen.hash.is_none())
+    }
+
     /// Whether a responding member has a peer connection to this one. `None` if none of them reports connections.
     pub(crate) fn is_connected(&self, member: &Member) -> Option<bool> {
         let id = member.id?;
@@ -232,7 +311,10 @@ impl Cluster {
         let usable = self.responders().filter(|Responder { member, seen }| {
             member.is_voter() && seen.has_leader() && except.is_none_or(|except| except.id != member.id)
         });
-        let usable: Vec<String> = usable.map(|responder| responder.member.endpoint.clone()).collect();
+        let (sound, impaired): (Vec<_>, Vec<_>) =
+            usable.partition(|one| one.seen.replicates() && !one.seen.is_outvoted());
+        let usable = if sound.is_empty() { impaired } else { sound };
+        let usable: Vec<String> = usable.iter().map(|responder| responder.member.endpoint.clone()).collect();
         let mut given = self.command_line.endpoints().to_vec();
         given.retain(|endpoint| usable.contains(endpoint));
         self.command_line.at(if given.is_empty() { &usable } else { &given }).command(arguments)

@@ -69,11 +69,13 @@ kinds! {
     OtherCluster = "other-cluster", "An endpoint belongs to another cluster";
     Corrupt = "corrupt", "The CORRUPT alarm is active";
     DatabaseCorrupt = "database-corrupt", "A member has found corruption in its database";
-    DataDiffers = "data-differs", "Members store different data at the same revision";
+    DataDiffers = "data-differs", "Members store different data, or have different histories";
+    DiskHung = "disk-hung", "A member's disk does not complete writes";
     DiskFull = "disk-full", "A member's disk is full";
     NoSpace = "no-space", "The NOSPACE alarm is active";
     NoLeader = "no-leader", "A member has no leader";
     Read = "read", "A linearizable read fails";
+    Write = "write", "A write does not commit";
     Lag = "lag", "A member is far behind the others";
     Quota = "quota", "A database is close to its quota";
     History = "history", "Old revisions are not being compacted";
@@ -99,6 +101,57 @@ kinds! {
     Alone = "alone", "The cluster has a single voting member";
 }
 
+/// A group of checks that need the same facts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Check {
+    /// Whether each member responds.
+    Members,
+    /// Whether reads and writes succeed.
+    Requests,
+    /// Whether the members store the same data.
+    Data,
+    /// Whether a member has found corruption.
+    Corruption,
+    /// Whether a disk is slow or has hung.
+    Disk,
+    /// Whether members and watchers keep up.
+    Lag,
+    /// Whether the settings are safe and the same on all members.
+    Settings,
+    /// Whether old revisions are compacted.
+    History,
+    /// The clock, the file descriptors and the frequency of elections.
+    Host,
+    /// Limits, watchers and the audit log.
+    Clients,
+}
+
+impl Check {
+    /// The name for scripts, which never changes, and the one for people.
+    fn names(self) -> [&'static str; 2] {
+        match self {
+            Check::Members => ["members", "member availability"],
+            Check::Requests => ["requests", "reads and writes"],
+            Check::Data => ["data", "data consistency"],
+            Check::Corruption => ["corruption", "database corruption"],
+            Check::Disk => ["disk", "disk latency"],
+            Check::Lag => ["lag", "lag"],
+            Check::Settings => ["settings", "settings"],
+            Check::History => ["history", "history growth"],
+            Check::Host => ["host", "clock, file descriptors, elections"],
+            Check::Clients => ["clients", "limits, watchers, audit log"],
+        }
+    }
+
+    pub(crate) fn id(self) -> &'static str {
+        self.names()[0]
+    }
+
+    pub(crate) fn list<'a>(checks: impl IntoIterator<Item = &'a Check>) -> String {
+        checks.into_iter().map(|check| check.names()[1]).collect::<Vec<_>>().join(", ")
+    }
+}
+
 /// A problem or a remark, and what to do about it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
@@ -114,6 +167,8 @@ pub struct Finding {
     pub details: Vec<String>,
     /// Alternatives, the preferred one first.
     pub remedies: Vec<Remedy>,
+    /// The checks that did not run because of it.
+    pub skipped: Vec<Check>,
 }
 
 /// One way to fix a finding.
@@ -171,7 +226,12 @@ impl Finding {
             what: what.into(),
             details: Vec::new(),
             remedies: Vec::new(),
+            skipped: Vec::new(),
         }
+    }
+
+    pub(crate) fn skipping(self, checks: &[Check]) -> Finding {
+        Finding { skipped: checks.to_vec(), ..self }
     }
 
     pub(crate) fn about(self, member: &Member) -> Finding {

@@ -1,37 +1,46 @@
-//! Collects facts about a running cluster, and derives findings and remedies from them. It changes nothing.
+//! The one view of a cluster's health, for `doctor`, `top` and the console: a monitor that collects facts, and rules that
+//! derive findings and remedies from them. It changes no data.
 //!
 //! Must not know: argument parsing, exit codes, the terminal, the files of a member.
 //!
-//! Reading order: `facts.rs` and `finding.rs` (input and output of the rules), `collect.rs` (finds the members),
-//! `connection.rs` (queries one endpoint), `pages.rs` and `metrics.rs` (what a member reports without a login),
-//! `activity.rs` (what it reports to root), `settings.rs`, `command_line.rs` (the commands in remedies), `rules/` (no
-//! clock, no sockets), `report.rs`.
+//! Reading order: `facts.rs` and `finding.rs` (input and output of the rules), `pages.rs` and `metrics.rs` (what a member
+//! reports without a login), `activity.rs` (what it reports to root), `samples.rs`, `monitor/` (all requests),
+//! `settings.rs`, `command_line.rs` (the commands in remedies), `rules/` (no clock, no sockets), `report.rs` (the output
+//! of `doctor`), `overview.rs` (the facts that live views show).
 
 #![allow(clippy::disallowed_methods, reason = "deadlines and the comparison of clocks")]
 
 mod activity;
-mod collect;
 mod command_line;
-mod connection;
 mod facts;
 mod finding;
 mod metrics;
+mod monitor;
+pub mod overview;
 mod pages;
 mod report;
 mod rules;
+mod samples;
 mod settings;
 
 use std::fmt;
 use std::time::Duration;
 
+pub use activity::Unavailable;
 pub use command_line::GlobalFlags;
-pub use finding::{Action, Finding, Kind, Remedy, Severity, Step};
+pub use facts::MemberId;
+pub use finding::{Action, Check, Finding, Kind, Remedy, Severity, Step};
+pub use monitor::Monitor;
+pub use rules::health::{Health, State};
+pub use samples::Sample;
 
 /// How to reach the cluster.
 #[derive(Clone, Copy)]
 pub struct Options<'a> {
     /// The endpoints to start from, TLS settings and credentials.
     pub config: &'a client::Config,
+    /// Further URLs at which members serve HTTP, in any order.
+    pub http_endpoints: &'a [String],
     /// How long a member may take to hash its keys.
     pub hash_timeout: Duration,
     /// Determines the flags of the `etcdctl` commands in remedies.
@@ -64,6 +73,15 @@ pub struct Report {
 }
 
 impl Report {
+    fn of(cluster: facts::Cluster) -> Report {
+        Report { findings: rules::diagnose(&cluster), cluster }
+    }
+
+    /// What a live view shows.
+    pub fn into_overview(self) -> overview::Overview {
+        overview::Overview::of(&self.cluster, self.findings)
+    }
+
     /// The severity of the worst finding, if there is one.
     pub fn severity(&self) -> Option<Severity> {
         self.findings.iter().map(|finding| finding.severity).max()
@@ -83,13 +101,4 @@ impl Report {
     pub fn json(&self) -> String {
         report::json(&self.cluster, &self.findings)
     }
-}
-
-/// Checks the given endpoints and every member of their cluster.
-///
-/// # Errors
-/// There is no endpoint to check.
-pub async fn examine(options: Options<'_>) -> Result<Report, Error> {
-    let cluster = collect::collect(options).await?;
-    Ok(Report { findings: rules::diagnose(&cluster), cluster })
 }

@@ -1,13 +1,18 @@
-//! The metrics that `doctor` uses. Upstream etcd and Mainstay serve them without a login.
+//! The metrics that the rules and the live views use. Upstream etcd and Mainstay serve them without a login.
 
 use client::page;
 
 use super::facts::MemberId;
+use super::overview::Figures;
 
 /// Values from `/metrics`. Counters start at zero when the process starts.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Metrics {
     pub(crate) member_id: Option<MemberId>,
+    pub(crate) is_mainstay: bool,
+    /// In Unix seconds.
+    pub(crate) process_start: Option<i64>,
+    pub(crate) figures: Figures,
     pub(crate) version: Option<String>,
     pub(crate) is_learner: bool,
     /// The members to which it has a peer connection.
@@ -40,12 +45,33 @@ pub(crate) struct Metrics {
 impl Metrics {
     /// Reads the text format. `now` is the Unix time in seconds.
     pub(crate) fn read(text: &str, now: f64) -> Metrics {
+        // Most of the page is comments, histogram buckets and gRPC counters, and each lookup scans all of it.
+        let is_needed = |line: &&str| {
+            line.starts_with("etcd_disk_") || !line.starts_with(['#', 'g']) && !line.contains("_bucket{")
+        };
+        let text = &text.lines().filter(is_needed).collect::<Vec<_>>().join("\n");
         let value = |name: &str| page::value(text, name);
         let integer = |name: &str| value(name).map(|value| value as i64);
+        let count = |name: &str| value(name).unwrap_or_default() as u64;
         let id = |hex: &str| u64::from_str_radix(hex, 16).ok().map(MemberId);
         let files = value("process_open_fds").zip(value("process_max_fds"));
         Metrics {
             member_id: active_labels(text, "etcd_server_id", "server_id").into_iter().find_map(id),
+            is_mainstay: text.contains("\nmainstay_"),
+            process_start: integer("process_start_time_seconds"),
+            figures: Figures {
+                reads: count("etcd_mvcc_range_total"),
+                writes: count("etcd_mvcc_put_total").saturating_add(count("etcd_mvcc_delete_total")),
+                wal_syncs: count("etcd_disk_wal_fsync_duration_seconds_count"),
+                wal_sync_us: (value("etcd_disk_wal_fsync_duration_seconds_sum").unwrap_or_default() * 1e6)
+                    as u64,
+                keys: count("etcd_debugging_mvcc_keys_total"),
+                watchers: count("etcd_debugging_mvcc_watcher_total"),
+                slow_watchers: count("etcd_debugging_mvcc_slow_watcher_total"),
+                memory_bytes: count("process_resident_memory_bytes"),
+                compact_revision: integer("etcd_debugging_mvcc_compact_revision").unwrap_or_default(),
+                is_disk_full: count("mainstay_disk_full") == 1,
+            },
             version: active_labels(text, "etcd_server_version", "server_version").pop().map(str::to_owned),
             is_learner: integer("etcd_server_is_learner") == Some(1),
             active_peers: active_labels(text, "etcd_network_active_peers", "Remote")

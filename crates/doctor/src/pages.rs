@@ -4,12 +4,10 @@ use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use api::etcdserverpb::{ResponseHeader, StatusResponse};
-use client::page;
-use client::{Endpoint, TlsSettings};
+use client::Endpoint;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use tokio::time::Instant;
 
+use super::activity::Unavailable;
 use super::facts::MemberId;
 use super::metrics::Metrics;
 
@@ -21,6 +19,8 @@ pub(crate) struct Pages {
     pub(crate) clock_ahead: Option<i64>,
     pub(crate) vars: Option<Vars>,
     pub(crate) mainstay: Option<MainstayStatus>,
+    /// Why the request for `/metrics`, or else the one for `/mainstay/status`, failed.
+    pub(crate) error: Option<Unavailable>,
 }
 
 /// `/mainstay/status`.
@@ -41,6 +41,32 @@ pub(crate) struct MainstayStatus {
     pub(crate) is_promotion_pending: bool,
     #[serde(default)]
     pub(crate) repair: RepairStatus,
+    /// Older versions do not report it.
+    pub(crate) disk: Option<DiskStatus>,
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+pub(crate) struct DiskStatus {
+    /// The age of the oldest write that has not returned.
+    pub(crate) stalled_seconds: f64,
+    pub(crate) hung: bool,
+}
+
+/// What a member has found by comparing its data with its peers'.
+#[derive(Clone, Copy, Debug, Deserialize)]
+pub(crate) struct Divergence {
+    pub(crate) kind: DivergenceKind,
+    /// False if it differs from a majority.
+    pub(crate) serving: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum DivergenceKind {
+    /// The revisions differ at the same raft index.
+    History,
+    #[serde(other)]
+    Hash,
 }
 
 /// The state of a member's automatic repairs.
@@ -48,6 +74,7 @@ pub(crate) struct MainstayStatus {
 pub(crate) struct RepairStatus {
     pub(crate) corrupt: bool,
     pub(crate) automatic: bool,
+    pub(crate) divergence: Option<Divergence>,
     pub(crate) postponed: Option<String>,
     pub(crate) archived: Option<Vec<ArchivedFiles>>,
 }
@@ -101,29 +128,27 @@ pub(crate) struct RaftVars {
     applied: u64,
 }
 
-/// Where the pages are requested.
-#[derive(Clone, Copy)]
-pub(super) struct Source<'a> {
-    pub(super) endpoint: &'a str,
-    pub(super) tls: Option<&'a TlsSettings>,
-    pub(super) until: Instant,
-}
-
 impl Pages {
-    pub(super) async fn fetch(source: Source<'_>) -> Pages {
-        let (measured, vars, mainstay) =
-            tokio::join!(source.metrics(), source.json("/debug/vars"), source.json("/mainstay/status"));
-        Pages { vars, mainstay, ..measured.unwrap_or_default() }
+    /// Takes over newer pages, except those of other members. Behind a load balancer, each request may reach another one.
+    pub(super) fn update(&mut self, newer: Pages, id: MemberId) {
+        self.error = newer.error;
+        if newer.metrics.member_id.is_none_or(|other| other == id) {
+            (self.metrics, self.clock_ahead) = (newer.metrics, newer.clock_ahead);
+        }
+        if newer.vars.as_ref().is_none_or(|vars| vars.raft.id == id.to_string()) {
+            self.vars = newer.vars;
+        }
+        if newer.mainstay.as_ref().is_none_or(|own| own.member_id == id) {
+            self.mainstay = newer.mainstay;
+        }
     }
 
-    /// Drops the pages of other members. Behind a load balancer, each request may reach a different one.
-    pub(super) fn of_member(self, id: MemberId) -> Pages {
-        let is_own = self.metrics.member_id == Some(id);
-        Pages {
-            metrics: if is_own { self.metrics } else { Metrics::default() },
-            clock_ahead: self.clock_ahead.filter(|_| is_own),
-            vars: self.vars.filter(|vars| vars.raft.id == id.to_string()),
-            mainstay: self.mainstay.filter(|own| own.member_id == id),
+    /// Why a page is missing.
+    pub(crate) fn failure(&self) -> String {
+        match &self.error {
+            Some(Unavailable::Unsupported) => "not found".to_owned(),
+            Some(error) => error.to_string(),
+            None => "another member responds".to_owned(),
         }
     }
 
@@ -148,47 +173,6 @@ impl Pages {
             is_learner: metrics.is_learner,
             ..StatusResponse::default()
         })
-    }
-}
-
-impl Source<'_> {
-    async fn metrics(self) -> Option<Pages> {
-        let sent = now() as i64;
-        let response = page::ask(self.endpoint, self.tls, self.until).await.ok()?.response;
-        let received = now() as i64;
-        let date = response.headers().get("date").and_then(|date| date.to_str().ok());
-        // The member read its clock between `sent` and `received`, so a time in that range is no difference.
-        let clock_ahead = date
-            .and_then(cli::text::http_date)
-            .map(|theirs| if theirs < sent { theirs - sent } else { (theirs - received).max(0) });
-        let metrics = Metrics::read(&page::text(response, self.until).await.ok()?, now());
-        Some(Pages { metrics, clock_ahead, ..Pages::default() })
-    }
-
-    async fn json<T: DeserializeOwned>(self, path: &str) -> Option<T> {
-        let response = page::get(self.endpoint, path, self.tls, self.until).await.ok()?.response;
-        serde_json::from_str(&page::text(response, self.until).await.ok()?).ok()
-    }
-
-    pub(super) async fn waiting_status(self) -> Option<WaitingStatus> {
-        self.json("/mainstay/status").await
-    }
-
-    /// If the endpoint is a peer port, the client URLs of its member; of all members if it has another address.
-    pub(super) async fn client_urls_of_peer(self) -> Option<Vec<String>> {
-        #[derive(Deserialize)]
-        struct Peer {
-            #[serde(rename = "peerURLs")]
-            peer_urls: Vec<String>,
-            #[serde(rename = "clientURLs", default)]
-            client_urls: Vec<String>,
-        }
-        let mut peers: Vec<Peer> = self.json("/members").await?;
-        let is_here = |peer: &Peer| peer.peer_urls.iter().any(|url| is_same_address(url, self.endpoint));
-        if peers.iter().any(is_here) {
-            peers.retain(is_here);
-        }
-        Some(peers.into_iter().filter_map(|peer| peer.client_urls.into_iter().next()).collect())
     }
 }
 

@@ -1,11 +1,15 @@
 //! Renders findings as text, as a table and as JSON.
 
+use std::collections::BTreeSet;
+
 use cli::json::{Writer, quoted};
 use cli::table;
 use gotext::for_shell;
+use serde::{Serialize, Serializer};
 
-use super::facts::{Cluster, Member};
-use super::finding::{Action, Finding, Kind, Remedy, Severity, Step};
+use super::facts::{Cluster, Member, MemberId};
+use super::finding::{Action, Finding, Remedy, Step};
+use super::rules::health::{Health, State, available};
 
 pub(crate) fn text(cluster: &Cluster, findings: &[Finding]) -> String {
     let leader = cluster.leader().map(|id| cluster.member(id).map_or(id.to_string(), |one| one.name.clone()));
@@ -38,7 +42,9 @@ pub(crate) fn text(cluster: &Cluster, findings: &[Finding]) -> String {
             "The commands above omit your token. Export it as ETCDCTL_AUTH_JWT_TOKEN first.".to_owned(),
         );
     }
-    lines.push(summary(findings));
+    let health = Health::of(cluster, findings);
+    lines.extend(health.sentences());
+    lines.push(health.summary());
     lines.iter().map(|line| printable(line) + "\n").collect()
 }
 
@@ -47,17 +53,6 @@ fn printable(line: &str) -> String {
     line.chars()
         .map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() })
         .collect()
-}
-
-fn summary(findings: &[Finding]) -> String {
-    let of = |severity| findings.iter().filter(|finding| finding.severity == severity).count();
-    match (of(Severity::Error), of(Severity::Warning)) {
-        (0, 0) if findings.iter().any(|finding| finding.kind == Kind::Unchecked) => {
-            "no problems found, but some checks could not be made".to_owned()
-        }
-        (0, 0) => "all is well".to_owned(),
-        (errors, warnings) => format!("{}, {}", count(errors, "error"), count(warnings, "warning")),
-    }
 }
 
 pub(super) fn count(number: usize, noun: &str) -> String {
@@ -119,16 +114,41 @@ pub(crate) fn table(findings: &[Finding]) -> String {
 pub(crate) fn json(cluster: &Cluster, findings: &[Finding]) -> String {
     let mut object = Writer::object();
     object.field("cluster_id", cluster.id);
-    object.field("members", list(&cluster.members, member_json));
+    let available = available(cluster);
+    let member = |member: &Member| member_json(member, &available);
+    object.field("members", list(&cluster.members, member));
     object.field("findings", list(findings, finding_json));
+    object.field("health", health_json(&Health::of(cluster, findings)));
     object.end() + "\n"
+}
+
+fn health_json(health: &Health) -> serde_json::Value {
+    let state = match health.state() {
+        State::Healthy => "healthy",
+        State::Unchecked => "unchecked",
+        State::Warning => "warning",
+        State::Error => "error",
+    };
+    serde_json::json!({
+        "state": state,
+        "voters": health.voters,
+        "available_voters": health.available_voters,
+        "failure_tolerance": health.failure_tolerance(),
+        "unchecked": health.unchecked.iter().map(|check| check.id()).collect::<Vec<_>>(),
+    })
+}
+
+impl Serialize for Health {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        health_json(self).serialize(serializer)
+    }
 }
 
 fn list<T>(items: &[T], to_json: impl Fn(&T) -> String) -> String {
     format!("[{}]", items.iter().map(to_json).collect::<Vec<_>>().join(","))
 }
 
-fn member_json(member: &Member) -> String {
+fn member_json(member: &Member, available: &BTreeSet<MemberId>) -> String {
     let id = member.id.unwrap_or_default().0;
     let mut object = Writer::object();
     object.field("name", quoted(&member.name)).field("endpoint", quoted(&member.endpoint));
@@ -142,7 +162,11 @@ fn member_json(member: &Member) -> String {
         if let Some(last) = seen.last_entry() {
             object.field("last_term", last.term).field("last_index", last.index);
         }
+        if let Some(keys) = seen.metrics().keys {
+            object.field("keys", keys);
+        }
     }
+    object.field("available", available.contains(&MemberId(id)));
     object.end()
 }
 

@@ -67,6 +67,8 @@ impl Default for Settings {
 pub enum Plain {
     /// Answered with 415.
     Refused,
+    /// Passed to `on_plain` if they are for exactly this path, and otherwise refused.
+    Path(&'static str),
     /// Passed to `on_plain`.
     Also,
     /// Every request is passed to `on_plain`: the connection serves no gRPC.

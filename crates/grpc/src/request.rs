@@ -121,6 +121,7 @@ impl Connection {
         }
         let is_plain = match self.settings.plain {
             Plain::Refused => false,
+            Plain::Path(path) => !head.is_grpc() && self.meta.known(Name::Path) == Some(path.as_bytes()),
             Plain::Also => !head.is_grpc(),
             Plain::Only => true,
         };

@@ -1,16 +1,13 @@
 //! `etcdctl top`: who and what uses a cluster, as a live terminal view, as text or as JSON. It changes nothing.
 //!
-//! Must not know: argument parsing, exit codes, how a member counts.
+//! Must not know: argument parsing, exit codes, how a member counts, how members are polled and judged.
 //!
-//! Reading order: `poll.rs` (queries one endpoint), `monitor.rs` (finds and polls all members), `snapshot.rs` (rates and
-//! sums), `views.rs` (the columns), `table.rs` and `text.rs` (layout), `screen.rs` (one frame, and the keys),
-//! `terminal.rs` and `live.rs` (the terminal and the event loop).
+//! Reading order: `snapshot.rs` (rates and sums), `views.rs` (the columns), `table.rs` and `text.rs` (layout),
+//! `screen.rs` (one frame, and the keys), `terminal.rs` and `live.rs` (the terminal and the event loop).
 
 #![allow(clippy::disallowed_methods, reason = "deadlines, rates and the thread that reads keys")]
 
 mod live;
-mod monitor;
-mod poll;
 mod screen;
 mod snapshot;
 mod table;
@@ -69,14 +66,15 @@ impl fmt::Display for Error {
 impl std::error::Error for Error {}
 
 /// Polls the members twice, one interval apart.
-pub async fn once(client: client::Client, timing: Timing) -> Snapshot {
-    let mut monitor = monitor::Monitor::new(client, timing.timeout);
-    monitor.start_polls();
-    monitor.finish_polls().await;
-    if monitor.snapshot().coverage() == Coverage::Usage {
+pub async fn once(monitor: &doctor::Monitor, timing: Timing) -> Snapshot {
+    let poll = async || Snapshot::from(&monitor.poll(timing.timeout).await.into_overview());
+    let measure = async {
+        let first = poll().await;
+        if first.coverage() != Coverage::Usage {
+            return first;
+        }
         tokio::time::sleep(timing.interval).await;
-        monitor.start_polls_for_rates();
-        monitor.finish_polls().await;
-    }
-    monitor.snapshot()
+        poll().await
+    };
+    tokio::task::LocalSet::new().run_until(measure).await
 }

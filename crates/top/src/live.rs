@@ -4,16 +4,17 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
+use doctor::Monitor;
 use signal_hook::consts::{
     SIGALRM, SIGCONT, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2, SIGWINCH,
 };
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::task::LocalSet;
+use tokio::time::{Instant, sleep_until};
 
-use crate::monitor::Monitor;
 use crate::screen::{Action, Screen};
 use crate::views::Selection;
-use crate::{Error, Timing, terminal};
+use crate::{Error, Snapshot, Timing, terminal};
 
 const SIGNALS: [i32; 10] =
     [SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGALRM, SIGUSR1, SIGUSR2, SIGTSTP, SIGCONT, SIGWINCH];
@@ -30,11 +31,11 @@ pub enum Quit {
 }
 
 /// Shows the live view until the user or a signal ends it, and restores the terminal.
-pub async fn live(client: client::Client, timing: Timing, selection: Selection) -> Result<Quit, Error> {
+pub async fn live(monitor: &Monitor, timing: Timing, selection: Selection) -> Result<Quit, Error> {
     let listen = |number| Ok((number, signal(SignalKind::from_raw(number)).map_err(Error::Signals)?));
     let signals = SIGNALS.into_iter().map(listen).collect::<Result<Vec<_>, Error>>()?;
     let result =
-        run(Monitor::new(client, timing.timeout), timing.interval, Screen::new(selection), signals).await;
+        LocalSet::new().run_until(run(monitor, timing.interval, Screen::new(selection), signals)).await;
     let restored = terminal::restore_terminal();
     match result? {
         // There is no terminal left to restore.
@@ -44,17 +45,19 @@ pub async fn live(client: client::Client, timing: Timing, selection: Selection) 
 }
 
 async fn run(
-    mut monitor: Monitor,
+    monitor: &Monitor,
     interval: Duration,
     mut screen: Screen,
     mut signals: Vec<(i32, Signal)>,
 ) -> Result<Quit, Error> {
     terminal::enter().map_err(Error::Terminal)?;
     let mut keys = terminal::read_keys().map_err(Error::Terminal)?;
-    let mut ticks = tokio::time::interval(interval);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut snapshot = monitor.snapshot();
-    let mut refresh_at: Option<Instant> = None;
+    let poll_at = async |due: Instant| {
+        sleep_until(due).await;
+        (Instant::now() + interval, monitor.poll(ROUND_WAIT).await)
+    };
+    let mut poll = Box::pin(poll_at(Instant::now()));
+    let mut snapshot = Snapshot::default();
     let mut needs_drawing = true;
     loop {
         if std::mem::replace(&mut needs_drawing, true) {
@@ -62,21 +65,12 @@ async fn run(
             terminal::draw(&screen.frame(&snapshot, size), size).map_err(Error::Terminal)?;
         }
         tokio::select! {
-            _ = ticks.tick() => {
-                monitor.start_polls();
-                needs_drawing = false;
-            }
-            () = monitor.finish_poll(), if monitor.is_polling() => {
-                let now = Instant::now();
-                refresh_at = Some(if monitor.is_polling() { refresh_at.unwrap_or(now + ROUND_WAIT) } else { now });
-                needs_drawing = false;
-            }
-            () = tokio::time::sleep_until(refresh_at.unwrap_or_else(Instant::now)), if refresh_at.is_some() => {
-                refresh_at = None;
+            (next, report) = &mut poll => {
+                poll.set(poll_at(next));
                 // While paused, nothing is drawn, so that text can be selected.
                 needs_drawing = !screen.is_paused;
                 if needs_drawing {
-                    snapshot = monitor.snapshot();
+                    snapshot = Snapshot::from(&report.into_overview());
                 }
             }
             key = keys.recv() => match key {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use doctor::State;
 use gotext::quantity;
 
 use crate::snapshot::{Coverage, Snapshot, plus};
@@ -193,6 +194,9 @@ impl Snapshot {
     }
 
     fn headline(&self) -> String {
+        if self.members.is_empty() {
+            return "Connecting to the cluster".to_owned();
+        }
         let reporting = self.members.iter().filter(|member| member.problem.is_none()).count();
         let members = format!("{reporting} of {} members", self.members.len());
         if reporting == 0 {
@@ -212,17 +216,21 @@ impl Snapshot {
         )
     }
 
-    /// What is missing or wrong, each once with the members that it concerns.
+    /// The health of the cluster. Then what is wrong or missing, each once with the members that it concerns.
     fn notes(&self) -> Vec<String> {
         let mut notes: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        let mut add = |note: &str, member: &str| {
+            // Quotation marks are harmless here, and common in error messages.
+            let names = notes.entry(escaped(note.trim()).replace("\\\"", "\"")).or_default();
+            names.push(if member.is_empty() { "cluster".to_owned() } else { escaped(member) });
+        };
         for member in &self.members {
-            for note in member.problem.iter().chain(&member.errors) {
-                // Quotation marks are harmless here, and common in error messages.
-                notes
-                    .entry(escaped(note.trim()).replace("\\\"", "\""))
-                    .or_default()
-                    .push(escaped(&member.name));
-            }
+            member.problem.iter().for_each(|problem| add(problem, &member.name));
+        }
+        let is_unreachable =
+            |name: &str| self.members.iter().any(|one| one.name == name && one.coverage.is_none());
+        for finding in self.findings.iter().filter(|one| one.is_problem && !is_unreachable(&one.member)) {
+            add(&format!("{}: {} [{}]", finding.severity, finding.what, finding.kind), &finding.member);
         }
         for limit in self.limits.iter().filter(|limit| limit.row.exceeded > 0) {
             let name = escaped(&limit.row.name).replace("\\\"", "\"");
@@ -234,6 +242,10 @@ impl Snapshot {
             names.sort();
             format!("{}: {note}", names.join(", "))
         };
-        notes.into_iter().map(line).collect()
+        let health = self.health.iter().map(|health| {
+            let advice = if health.state() == State::Healthy { "" } else { " Run etcdctl doctor." };
+            format!("Health: {}. {}{advice}", health.summary(), health.sentences().join(" "))
+        });
+        health.chain(notes.into_iter().map(line)).collect()
     }
 }

@@ -5,21 +5,23 @@
 //! - A rate needs two reports of the same process. Until there are two, it is unknown and not zero.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
-use api::etcdserverpb::StatusResponse;
+use doctor::overview::{Member, Overview, Status};
+use doctor::{Finding, Health, Sample, Severity, Unavailable};
 use serde::Serialize;
 use usage::Key;
 use usage::report::{Client, ClientId, Limit, Prefix, Report, SlowRequest, Watcher};
 
-use crate::poll::{Problem, Reading};
+pub(crate) type Reading = Sample<Rc<Report>>;
 
 /// What is known about one member.
 pub(crate) struct MemberData<'a> {
     pub(crate) name: String,
-    pub(crate) id: Option<u64>,
     pub(crate) endpoint: &'a str,
-    pub(crate) status: Option<&'a StatusResponse>,
-    pub(crate) usage: Result<&'a Reading, Problem>,
+    /// `None` for a given endpoint that leads to no member.
+    pub(crate) member: Option<&'a Member>,
+    pub(crate) usage: Result<&'a Reading, Unavailable>,
     pub(crate) previous: Option<&'a Reading>,
 }
 
@@ -35,6 +37,20 @@ pub struct Snapshot {
     pub(crate) watchers: Vec<OnMember<Watcher>>,
     pub(crate) slow_requests: Vec<OnMember<SlowRequest>>,
     pub(crate) limits: Vec<OnMember<Limit>>,
+    /// `None` before the first poll.
+    pub(crate) health: Option<Health>,
+    pub(crate) findings: Vec<FindingRow>,
+}
+
+/// A finding without its remedies, which `doctor` prints.
+#[derive(Debug, Serialize)]
+pub(crate) struct FindingRow {
+    pub(crate) severity: &'static str,
+    pub(crate) kind: &'static str,
+    pub(crate) member: String,
+    pub(crate) what: String,
+    #[serde(skip)]
+    pub(crate) is_problem: bool,
 }
 
 /// The most that any member has revealed.
@@ -54,6 +70,7 @@ pub(crate) struct MemberRow {
     pub(crate) id: Option<String>,
     pub(crate) endpoint: String,
     pub(crate) state: &'static str,
+    available: bool,
     pub(crate) problem: Option<String>,
     pub(crate) role: Option<&'static str>,
     pub(crate) version: Option<String>,
@@ -66,7 +83,7 @@ pub(crate) struct MemberRow {
     pub(crate) received_bytes_per_second: Rate,
     pub(crate) sent_bytes_per_second: Rate,
     #[serde(skip)]
-    coverage: Option<Coverage>,
+    pub(crate) coverage: Option<Coverage>,
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -121,14 +138,14 @@ struct Interval<'a> {
 
 impl<'a> Interval<'a> {
     fn of(data: &MemberData<'a>) -> Option<Interval<'a>> {
-        let Reading { report, at } = *data.usage.as_ref().ok()?;
+        let Reading { value: report, at } = *data.usage.as_ref().ok()?;
         let previous = data.previous.filter(|previous| {
-            let earlier = &previous.report;
+            let earlier = &previous.value;
             previous.at < *at
                 && (&earlier.member_id, earlier.started_unix_ms)
                     == (&report.member_id, report.started_unix_ms)
         });
-        let earlier = || previous.into_iter().map(|previous| &previous.report);
+        let earlier = || previous.into_iter().map(|previous| &previous.value);
         Some(Interval {
             report,
             seconds: previous.map(|previous| (*at - previous.at).as_secs_f64()),
@@ -162,6 +179,42 @@ fn add(total: &mut u64, more: u64) {
     *total = total.saturating_add(more);
 }
 
+impl From<&Overview> for Snapshot {
+    fn from(overview: &Overview) -> Snapshot {
+        let members = overview.members.iter().map(|member| {
+            let readings = member.usage.as_deref().map_err(Unavailable::clone);
+            MemberData {
+                name: member.name.clone(),
+                endpoint: &member.endpoint,
+                member: Some(member),
+                previous: readings.as_ref().ok().and_then(|all| all.iter().nth_back(1)),
+                usage: readings.and_then(|all| all.last().ok_or(Unavailable::Unsupported)),
+            }
+        });
+        let members =
+            members.filter(|data| !(data.endpoint.is_empty() && overview.strays_cover_unknown_members()));
+        let strays = overview.strays.iter().map(|(endpoint, reason)| MemberData {
+            name: endpoint.clone(),
+            endpoint,
+            member: None,
+            usage: Err(reason.clone()),
+            previous: None,
+        });
+        let row = |finding: &Finding| FindingRow {
+            severity: finding.severity.name(),
+            kind: finding.kind.id(),
+            member: finding.member.clone(),
+            what: finding.what.clone(),
+            is_problem: finding.severity > Severity::Note,
+        };
+        Snapshot {
+            health: overview.health.clone(),
+            findings: overview.findings.iter().map(row).collect(),
+            ..Snapshot::of(&members.chain(strays).collect::<Vec<_>>())
+        }
+    }
+}
+
 impl Snapshot {
     pub(crate) fn of(members: &[MemberData<'_>]) -> Snapshot {
         let intervals: Vec<Interval<'_>> = members.iter().filter_map(Interval::of).collect();
@@ -172,6 +225,7 @@ impl Snapshot {
             watchers: on_members(&intervals, |report| &report.watchers),
             slow_requests: on_members(&intervals, |report| &report.slow_requests),
             limits: on_members(&intervals, |report| &report.limits),
+            ..Snapshot::default()
         }
     }
 
@@ -190,12 +244,27 @@ fn member_row(data: &MemberData<'_>) -> MemberRow {
     let interval = Interval::of(data);
     let rate = |counter| interval.as_ref()?.rate_of_all_clients(counter);
     let report = interval.as_ref().map(|interval| interval.report);
-    let role = |status: &StatusResponse| match status.header {
-        Some(header) if header.member_id == status.leader => "leader",
-        _ if status.is_learner => "learner",
+    let status = data.member.and_then(|member| member.status.as_ref().ok());
+    let role = |status: &Status| match data.member {
+        Some(member) if status.leader == Some(member.id) => "leader",
+        Some(member) if member.is_learner => "learner",
         _ => "follower",
     };
-    let mut errors = data.status.map(|status| status.errors.clone()).unwrap_or_default();
+    let (state, coverage) = match &data.usage {
+        Ok(_) => ("ok", Some(Coverage::Usage)),
+        Err(Unavailable::Unsupported) => ("unsupported", Some(Coverage::Status)),
+        Err(Unavailable::NoCredentials | Unavailable::LoginFailed | Unavailable::Forbidden) => {
+            ("denied", Some(Coverage::Status))
+        }
+        Err(Unavailable::Failed(_)) => ("failed", Some(Coverage::Status)),
+        Err(_) => ("unreachable", status.map(|_| Coverage::Status)),
+    };
+    let describe = |reason: &Unavailable| match reason {
+        Unavailable::Unreachable(why) => format!("unreachable ({why}); run etcdctl doctor"),
+        Unavailable::Failed(why) => format!("cannot read its usage ({why})"),
+        other => other.to_string(),
+    };
+    let mut errors = status.map(|status| status.errors.clone()).unwrap_or_default();
     if report.is_some_and(|report| report.limits_file_invalid) {
         errors.push("--limits-file cannot be used, so the previous limits stay in force".to_owned());
     }
@@ -204,13 +273,14 @@ fn member_row(data: &MemberData<'_>) -> MemberRow {
     }
     MemberRow {
         name: data.name.clone(),
-        id: data.id.map(|id| format!("{id:x}")),
+        id: data.member.map(|member| member.id.to_string()),
         endpoint: data.endpoint.to_owned(),
-        state: data.usage.as_ref().map_or_else(Problem::state, |_| "ok"),
-        problem: data.usage.as_ref().err().map(Problem::to_string),
-        role: data.status.map(role),
-        version: data.status.map(|status| status.version.clone()),
-        db_bytes: data.status.map(|status| status.db_size.unsigned_abs()),
+        state,
+        available: data.member.is_some_and(|member| member.is_available),
+        problem: data.usage.as_ref().err().map(describe),
+        role: status.map(role),
+        version: status.map(|status| status.version.clone()),
+        db_bytes: status.map(|status| status.db_bytes),
         errors,
         connections: report
             .map(|report| report.clients.iter().map(|row| row.connections).fold(0, u64::saturating_add)),
@@ -218,13 +288,7 @@ fn member_row(data: &MemberData<'_>) -> MemberRow {
         requests_per_second: rate(|client| client.requests),
         received_bytes_per_second: rate(|client| client.received_bytes),
         sent_bytes_per_second: rate(|client| client.sent_bytes),
-        coverage: match data.usage {
-            Ok(_) => Some(Coverage::Usage),
-            Err(Problem::Connecting | Problem::Unreachable(_) | Problem::NotStarted | Problem::SharedUrl) => {
-                None
-            }
-            Err(_) => Some(Coverage::Status),
-        },
+        coverage,
     }
 }
 

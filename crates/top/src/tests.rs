@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use doctor::Unavailable;
 use tokio::time::Instant;
 use usage::Key;
 use usage::report::{Client, ClientId, Limit, Prefix, Report, SlowRequest, Watcher};
 
-use crate::poll::{Problem, Reading};
 use crate::screen::{Action, Screen, Size};
-use crate::snapshot::{MemberData, Snapshot};
+use crate::snapshot::{MemberData, Reading, Snapshot};
 use crate::terminal::Decoder;
 use crate::{Selection, View, text};
 
@@ -37,20 +37,26 @@ fn report(count: u64, prefixes: &[&[u8]]) -> Report {
 fn snapshot(members: Vec<[Report; 2]>) -> Snapshot {
     let start = Instant::now();
     let read = |[before, after]: [Report; 2]| {
-        [Reading { report: before, at: start }, Reading { report: after, at: start + Duration::from_secs(2) }]
+        [
+            Reading { value: before.into(), at: start },
+            Reading { value: after.into(), at: start + Duration::from_secs(2) },
+        ]
     };
     let readings: Vec<[Reading; 2]> = members.into_iter().map(read).collect();
     let blank = |name: &str, problem| MemberData {
         name: name.into(),
-        id: None,
         endpoint: HOSTILE,
-        status: None,
+        member: None,
         usage: Err(problem),
         previous: None,
     };
-    let mut data = vec![blank(HOSTILE, Problem::Failed(HOSTILE.into()))];
+    let mut data = vec![blank(HOSTILE, Unavailable::Failed(HOSTILE.into()))];
     for [before, after] in &readings {
-        data.push(MemberData { usage: Ok(after), previous: Some(before), ..blank("m", Problem::Connecting) });
+        data.push(MemberData {
+            usage: Ok(after),
+            previous: Some(before),
+            ..blank("m", Unavailable::Unsupported)
+        });
     }
     Snapshot::of(&data)
 }

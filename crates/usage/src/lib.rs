@@ -6,6 +6,7 @@
 
 pub mod history;
 mod key;
+pub mod listeners;
 pub mod report;
 
 pub use key::Key;

@@ -10,8 +10,7 @@ use usage::Key;
 
 pub(crate) use self::run::run;
 use crate::app::Visit;
-use crate::cluster::probe::Alarm;
-use crate::cluster::{Member, MemberId};
+use crate::cluster::{Alarm, Member, MemberId};
 use crate::error::Error;
 use crate::store::secret::is_secret;
 
@@ -41,7 +40,7 @@ pub(crate) enum Change {
 
 impl Action {
     pub(crate) async fn read(visit: &Visit<'_>) -> Result<Action, Error> {
-        let (params, cluster) = (&visit.params, visit.app.monitor.cluster());
+        let (params, cluster) = (&visit.params, visit.app.feed.cluster());
         let responding = |id: Option<MemberId>| {
             let found = cluster.responding().find(|(member, _)| Some(member.id) == id);
             found.map(|(member, _)| member.clone()).ok_or(Error::MemberUnavailable)
@@ -51,7 +50,7 @@ impl Action {
             "put" | "restore" | "delete" => Action::Write(Write::read(visit).await?),
             "compact" => Action::Compact { revision: existing_revision(visit).await? },
             "defragment" => Action::Defragment(member()?),
-            "move-leader" => Action::MoveLeader { leader: responding(cluster.leader())?, to: member()? },
+            "move-leader" => Action::MoveLeader { leader: responding(cluster.leader)?, to: member()? },
             "snapshot" => Action::Snapshot(member()?),
             "disarm" => Action::Disarm(Alarm {
                 kind: AlarmType::from_str_name(params.text("alarm")).ok_or(Error::Parameter("alarm"))?,
@@ -108,10 +107,10 @@ fn positive(visit: &Visit<'_>, name: &'static str) -> Result<i64, Error> {
 }
 
 async fn existing_revision(visit: &Visit<'_>) -> Result<i64, Error> {
-    let (monitor, revision) = (&visit.app.monitor, positive(visit, "revision")?);
-    let is_future = || monitor.cluster().most_current().is_some_and(|(_, status)| status.revision < revision);
+    let (feed, revision) = (&visit.app.feed, positive(visit, "revision")?);
+    let is_future = || feed.cluster().most_current().is_some_and(|(_, status)| status.revision < revision);
     if is_future() {
-        monitor.refresh().await;
+        feed.refresh().await;
     }
     if is_future() { Err(Error::Cluster(ErrorCode::FutureRev.into())) } else { Ok(revision) }
 }

@@ -50,7 +50,7 @@ pub(crate) async fn run(visit: &Visit<'_>, action: Action) -> Result<Response, E
             "disarm"
         }
     };
-    app.monitor.refresh().await;
+    app.feed.refresh().await;
     app.checkup.request();
     Ok(Redirect::to(&Link::to("maintenance").with("done", done).to_string()).into_response())
 }

@@ -26,7 +26,7 @@ impl Reports<'_> {
 pub(crate) fn reports(cluster: &Cluster) -> impl Iterator<Item = Reports<'_>> {
     cluster.members.iter().filter_map(|member| {
         let kept = member.usage.as_ref().ok()?;
-        Some(Reports { member, earlier: kept.first()?, latest: kept.last()? })
+        Some(Reports { member, earlier: &kept.first()?.value, latest: &kept.last()?.value })
     })
 }
 

@@ -1,71 +1,63 @@
-//! Runs `doctor` in the background.
+//! Schedules the comparison of the members' data.
 //!
-//! `doctor` makes every member hash its database, so it does not run on a timer. It runs at the start, on request, and
-//! when the overview is open and the state of the cluster differs from the one that was checked.
+//! Every member hashes its database for it, so it does not run on a timer. It runs at the start, on request, and when
+//! the overview is open and the state of the cluster differs from the one that was checked.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use api::etcdserverpb as pb;
-use doctor::Finding;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::accounting::reports;
-use super::probe::Alarm;
-use super::{Cluster, MemberId, unix_ms};
+use super::{Alarm, Cluster, MemberId, unix_ms};
 use crate::app::App;
 
 /// An automatic check waits this many times as long as the last one took, which limits the load on a flapping cluster.
 const REST_FACTOR: u32 = 2;
+/// It waits this many times longer if hashes are missing although nothing has changed, because it may fail again.
+const RETRY_FACTOR: u32 = 10;
 
-/// The facts whose change makes findings obsolete.
+/// The facts whose change calls for another examination.
 #[derive(Debug, PartialEq, Eq)]
 struct Fingerprint {
     leader: Option<MemberId>,
     responding: BTreeSet<MemberId>,
     alarms: BTreeSet<Alarm>,
-    /// The members whose limits file is invalid, or whose audit log has dropped records.
-    impaired: BTreeSet<MemberId>,
 }
 
 impl Fingerprint {
     fn of(cluster: &Cluster) -> Fingerprint {
         let responding = cluster.responding().map(|(member, _)| member.id).collect();
-        let impaired = reports(cluster)
-            .filter(|one| one.latest.limits_file_invalid || one.latest.audit_dropped.unwrap_or(0) > 0)
-            .map(|one| one.member.id)
-            .collect();
-        Fingerprint { leader: cluster.leader(), responding, alarms: cluster.alarms(), impaired }
+        Fingerprint { leader: cluster.leader, responding, alarms: cluster.alarms.clone() }
     }
 }
 
-pub(crate) struct Diagnosis {
-    pub(crate) findings: Result<Vec<Finding>, doctor::Error>,
+pub(crate) struct Examination {
     pub(crate) unix_ms: u64,
-    /// `doctor` finds members even without a login.
-    pub(super) members: Vec<pb::Member>,
     fingerprint: Fingerprint,
-    rest_until: Instant,
+    finished: Instant,
+    rest: Duration,
 }
 
-impl Diagnosis {
-    pub(crate) fn is_current(&self, cluster: &Cluster) -> bool {
-        self.fingerprint == Fingerprint::of(cluster)
+impl Examination {
+    fn is_obsolete(&self, cluster: &Cluster) -> bool {
+        let age = self.finished.elapsed();
+        age >= self.rest && self.fingerprint != Fingerprint::of(cluster)
+            || age >= self.rest * RETRY_FACTOR && cluster.needs_examination
     }
 }
 
 #[derive(Default)]
 pub(crate) struct Checkup {
-    latest: RefCell<Option<Rc<Diagnosis>>>,
+    latest: RefCell<Option<Rc<Examination>>>,
     is_requested: Cell<bool>,
     wake: Notify,
 }
 
 impl Checkup {
-    pub(crate) fn latest(&self) -> Option<Rc<Diagnosis>> {
+    pub(crate) fn latest(&self) -> Option<Rc<Examination>> {
         self.latest.borrow().clone()
     }
 
@@ -82,48 +74,29 @@ impl Checkup {
     }
 
     pub(crate) fn request_if_obsolete(&self, cluster: &Cluster) {
-        if self.latest().is_some_and(|last| !last.is_current(cluster) && Instant::now() >= last.rest_until) {
+        if self.latest().is_some_and(|last| last.is_obsolete(cluster)) {
             self.request();
         }
     }
 }
 
 pub(crate) async fn run(app: &App) {
-    while !app.monitor.cluster().is_polled {
-        app.monitor.started().await;
+    while !app.feed.cluster().is_polled() {
+        app.feed.started().await;
     }
-    let options = &app.options;
-    let options = doctor::Options {
-        config: &options.config,
-        hash_timeout: options.command_timeout,
-        flags: &options.flags,
-    };
     loop {
-        let (started, fingerprint) = (Instant::now(), Fingerprint::of(&app.monitor.cluster()));
-        let report = doctor::examine(options).await;
+        let (started, fingerprint) = (Instant::now(), Fingerprint::of(&app.feed.cluster()));
+        // Later polls include the results.
+        app.monitor.examine().await;
+        app.feed.refresh().await;
         let rest = (started.elapsed() * REST_FACTOR).max(Duration::from_secs(2));
-        app.checkup.latest.replace(Some(Rc::new(Diagnosis {
-            members: report.as_ref().map(members).unwrap_or_default(),
-            findings: report.map(|report| report.findings),
+        app.checkup.latest.replace(Some(Rc::new(Examination {
             unix_ms: unix_ms(),
             fingerprint,
-            rest_until: Instant::now() + rest,
+            finished: Instant::now(),
+            rest,
         })));
         app.checkup.is_requested.set(false);
         app.checkup.wake.notified().await;
     }
-}
-
-fn members(report: &doctor::Report) -> Vec<pb::Member> {
-    let json: serde_json::Value = serde_json::from_str(&report.json()).expect("doctor writes valid JSON");
-    let member = |member: &serde_json::Value| {
-        let endpoint = member["endpoint"].as_str().filter(|endpoint| !endpoint.is_empty());
-        Some(pb::Member {
-            id: member["id"].as_u64().filter(|id| *id != 0)?,
-            name: member["name"].as_str()?.to_owned(),
-            client_ur_ls: endpoint.map(str::to_owned).into_iter().collect(),
-            ..pb::Member::default()
-        })
-    };
-    json["members"].as_array().into_iter().flatten().filter_map(member).collect()
 }

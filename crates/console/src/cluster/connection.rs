@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use client::{Client, Config, Credentials};
-use tokio::time::Instant;
 
-use super::probe::Unavailable;
 use crate::error::Error;
 
 /// Larger responses fail, which bounds the memory of a view.
@@ -17,25 +15,12 @@ const CLIENTS_MAX: usize = 256;
 const LOGIN_RETRY: Duration = Duration::from_secs(1);
 /// A rejected password is rarely fixed on the server, and each attempt costs the server a password hash.
 const REJECTED_LOGIN_RETRY: Duration = Duration::from_secs(60);
-/// Members record every denied request in their audit logs, so a denied poll is not repeated for this long.
-const DENIED_RETRY: Duration = Duration::from_secs(60);
-
-/// A request that is repeated in every round of polling.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Poll {
-    MemberList,
-    /// Each with its endpoint.
-    Status(String),
-    Usage(String),
-}
 
 pub(crate) struct Connection {
     config: Config,
     any: RefCell<Client>,
     by_endpoint: RefCell<BTreeMap<String, Client>>,
     login_error: RefCell<Option<client::Error>>,
-    /// Why each poll was denied, and when it may be sent again.
-    denials: RefCell<BTreeMap<Poll, (Unavailable, Instant)>>,
 }
 
 impl Connection {
@@ -45,13 +30,7 @@ impl Connection {
             Config { log: None, max_answer_bytes: given.max_answer_bytes.min(RESPONSE_MAX), ..given.clone() };
         let token = config.credentials.clone().filter(|given| matches!(given, Credentials::Token(_)));
         let any = Client::connect(Config { credentials: token, ..config.clone() }).await?;
-        Ok(Connection {
-            config,
-            any: any.into(),
-            by_endpoint: RefCell::default(),
-            login_error: None.into(),
-            denials: RefCell::default(),
-        })
+        Ok(Connection { config, any: any.into(), by_endpoint: RefCell::default(), login_error: None.into() })
     }
 
     pub(crate) fn user(&self) -> Option<&str> {
@@ -62,14 +41,14 @@ impl Connection {
     }
 
     /// Tries until it has logged in. From then on, the clients renew their tokens themselves.
-    pub(crate) async fn log_in(&self, warn: fn(&str)) {
+    pub(crate) async fn log_in(&self, monitor: &doctor::Monitor, warn: fn(&str)) {
         while self.user().is_some() {
             match Client::connect(self.config.clone()).await {
                 Ok(client) => {
+                    monitor.use_login(client.clone());
                     self.any.replace(client);
                     self.by_endpoint.take();
                     self.login_error.take();
-                    self.denials.take();
                     return;
                 }
                 Err(error) => {
@@ -93,26 +72,6 @@ impl Connection {
         self.any.borrow().config().credentials.is_some()
     }
 
-    /// Sends a poll, unless it was denied recently.
-    pub(super) async fn unless_denied<T>(
-        &self,
-        poll: Poll,
-        request: impl Future<Output = Result<T, Unavailable>>,
-    ) -> Result<T, Unavailable> {
-        self.denials.borrow_mut().retain(|_, (_, retry_at)| *retry_at > Instant::now());
-        if let Some((reason, _)) = self.denials.borrow().get(&poll) {
-            return Err(reason.clone());
-        }
-        request.await.inspect_err(|reason| {
-            // With credentials, a missing login is temporary.
-            if *reason == Unavailable::Forbidden
-                || (*reason == Unavailable::Unauthenticated && !self.has_credentials())
-            {
-                self.denials.borrow_mut().insert(poll, (reason.clone(), Instant::now() + DENIED_RETRY));
-            }
-        })
-    }
-
     pub(crate) fn check_login(&self) -> Result<(), Error> {
         self.login_error.borrow().clone().map_or(Ok(()), |error| Err(Error::Login(error)))
     }
@@ -133,10 +92,5 @@ impl Connection {
         let client = self.any.borrow().only(endpoint)?;
         clients.insert(endpoint.to_owned(), client.clone());
         Ok(client)
-    }
-
-    /// How long a member may take to respond to a poll.
-    pub(crate) fn poll_timeout(&self) -> Duration {
-        self.config.dial_timeout.max(Duration::from_secs(1))
     }
 }

@@ -1,89 +1,81 @@
-//! The state of the cluster in one sentence.
+//! Words the verdict of `doctor`'s rules as one sentence.
 
 use api::etcdserverpb::AlarmType;
-use doctor::Severity;
+use doctor::{Health, Kind, State};
 
-use super::Cluster;
-use super::checkup::Diagnosis;
-use super::probe::Unavailable;
+use super::{Cluster, Member, Unavailable};
 use crate::ui::Tone;
 use crate::ui::units::plural;
 
-pub(crate) struct Health {
+pub(crate) struct Headline {
     pub(crate) tone: Tone,
     /// One or two words.
     pub(crate) label: &'static str,
     pub(crate) sentence: String,
 }
 
-pub(crate) fn assess(cluster: &Cluster, diagnosis: Option<&Diagnosis>) -> Health {
-    let health = |tone, label, sentence: &str| Health { tone, label, sentence: sentence.to_owned() };
-    if !cluster.is_polled {
-        return health(Tone::Neutral, "Connecting", "Connecting to the cluster…");
-    }
-    if cluster.responding().next().is_none() {
-        return health(Tone::Bad, "Unreachable", "No member responds at the given endpoints.");
-    }
-    if !cluster.has_leader() {
-        return without_leader(cluster);
-    }
-    if let Some(alarm) = cluster.alarms().last() {
-        let effect = if alarm.kind == AlarmType::Nospace { "rejects writes" } else { "rejects requests" };
-        let (kind, member) = (alarm.kind.as_str_name(), cluster.name_of(alarm.member));
-        return health(
-            Tone::Bad,
-            "Alarm",
-            &format!("The cluster {effect}, because {member} has raised the {kind} alarm."),
-        );
-    }
-    let led = cluster
-        .leader()
-        .map_or("a leader is elected".to_owned(), |id| format!("{} is the leader", cluster.name_of(id)));
-    let is_down = |member: &&super::Member| match &member.status {
-        Ok(status) => !status.has_leader,
-        // Without the member list, an unknown address says nothing about the member.
-        Err(reason) => cluster.has_member_list || *reason != Unavailable::AddressUnknown,
+pub(crate) fn headline(cluster: &Cluster) -> Headline {
+    let Some(health) = &cluster.health else {
+        return Headline {
+            tone: Tone::Neutral,
+            label: "Connecting",
+            sentence: "Connecting to the cluster…".to_owned(),
+        };
     };
-    let down: Vec<&str> = cluster.members.iter().filter(is_down).map(|member| member.name.as_str()).collect();
-    if !down.is_empty() {
-        let verb = if down.len() == 1 { "is" } else { "are" };
-        let sentence =
-            format!("The cluster has quorum and {led}, but {} {verb} unavailable.", down.join(", "));
-        return health(Tone::Warning, "Degraded", &sentence);
-    }
-    let findings =
-        diagnosis.filter(|one| one.is_current(cluster)).and_then(|one| one.findings.as_deref().ok());
-    let problems =
-        findings.unwrap_or_default().iter().filter(|finding| finding.severity > Severity::Note).count();
-    if problems > 0 {
-        let sentence = format!(
-            "The cluster has quorum and {led}, but doctor found {}.",
-            plural(problems as u64, "problem")
-        );
-        return health(Tone::Warning, "Needs attention", &sentence);
-    }
-    if !cluster.has_member_list {
-        let sentence = format!("The cluster has quorum and {led}, but its member list cannot be read.");
-        return health(Tone::Warning, "Partly known", &sentence);
-    }
-    let members = match cluster.members.len() {
-        1 => "its member responds".to_owned(),
-        count => format!("all {count} members respond"),
+    let leader =
+        cluster.leader.map(|id| format!("{} is the leader", cluster.name_of(id))).unwrap_or_default();
+    let (tone, (label, sentence)) = match health.state() {
+        State::Healthy => {
+            (Tone::Good, ("Healthy", format!("The cluster is healthy: every check passed, and {leader}.")))
+        }
+        State::Unchecked => (
+            Tone::Neutral,
+            ("Partly checked", format!("No problem was found and {leader}, but some checks did not run.")),
+        ),
+        State::Warning => (Tone::Warning, problems(cluster, health, &leader)),
+        State::Error => {
+            (Tone::Bad, outage(cluster, health).unwrap_or_else(|| problems(cluster, health, &leader)))
+        }
     };
-    health(Tone::Good, "Healthy", &format!("The cluster is healthy: {members}, and {led}."))
+    Headline { tone, label, sentence }
 }
 
-fn without_leader(cluster: &Cluster) -> Health {
-    let voters = cluster.members.iter().filter(|member| !member.is_learner).count();
-    let responding = cluster.responding().filter(|(member, _)| !member.is_learner).count();
-    if responding > voters / 2 {
-        let sentence = "The cluster has no leader, so it cannot accept writes.".to_owned();
-        return Health { tone: Tone::Bad, label: "No leader", sentence };
+/// The label and the sentence for a cluster that accepts no writes.
+fn outage(cluster: &Cluster, health: &Health) -> Option<(&'static str, String)> {
+    if cluster.responding().next().is_none() {
+        return Some(("Unreachable", "No member responds at the given endpoints.".to_owned()));
     }
-    let sentence = format!(
-        "The cluster has lost quorum and cannot accept writes: {responding} of {voters} voting members {}, and {} are needed.",
-        if responding == 1 { "responds" } else { "respond" },
-        voters / 2 + 1
-    );
-    Health { tone: Tone::Bad, label: "No quorum", sentence }
+    if cluster.findings.iter().any(|finding| finding.kind == Kind::NoQuorum) {
+        let responding = cluster.responding().filter(|(member, _)| !member.is_learner).count();
+        let verb = if responding == 1 { "responds" } else { "respond" };
+        let counts = health.voters.map(|voters| format!(": {responding} of {voters} voting members {verb}"));
+        let sentence =
+            format!("The cluster has lost quorum and cannot accept writes{}.", counts.unwrap_or_default());
+        return Some(("No quorum", sentence));
+    }
+    if !cluster.has_leader() {
+        return Some(("No leader", "The cluster has no leader, so it cannot accept writes.".to_owned()));
+    }
+    let alarm = cluster.alarms.last()?;
+    let effect = if alarm.kind == AlarmType::Nospace { "rejects writes" } else { "rejects requests" };
+    let (kind, member) = (alarm.kind.as_str_name(), cluster.name_of(alarm.member));
+    Some(("Alarm", format!("The cluster {effect}, because {member} has raised the {kind} alarm.")))
+}
+
+fn problems(cluster: &Cluster, health: &Health, leader: &str) -> (&'static str, String) {
+    // Without an address of its own, nothing is known about a member.
+    let is_down = |member: &&Member| {
+        !member.is_available
+            && !matches!(member.status, Err(Unavailable::AddressUnknown | Unavailable::OtherMember))
+    };
+    let down: Vec<&str> = cluster.members.iter().filter(is_down).map(|member| member.name.as_str()).collect();
+    if down.is_empty() {
+        let problems = plural((health.errors + health.warnings) as u64, "problem");
+        return (
+            "Needs attention",
+            format!("The cluster needs attention: {leader}, but the checks found {problems}."),
+        );
+    }
+    let verb = if down.len() == 1 { "is" } else { "are" };
+    ("Degraded", format!("The cluster is degraded: {leader}, but {} {verb} unavailable.", down.join(", ")))
 }

@@ -30,7 +30,7 @@ impl Journal {
             samples.extend(counts.map(|counts| Sample { unix_seconds, seconds, ..counts }));
             samples.drain(..samples.len().saturating_sub(SAMPLES_MAX));
         }
-        if before.is_polled {
+        if before.is_polled() {
             let changes =
                 [member_changes(before, now), self.leader_change(before, now), alarm_changes(before, now)];
             let kinds = [EventKind::Peer, EventKind::Election, EventKind::Alarm];
@@ -40,7 +40,7 @@ impl Journal {
             self.events.drain(..self.events.len().saturating_sub(EVENTS_MAX));
         }
         // Followers name a dead leader until their election timeout, so it is kept until it has a successor.
-        self.last_leader = now.leader().or(self.last_leader);
+        self.last_leader = now.leader.or(self.last_leader);
     }
 
     fn leader_change(&self, before: &Cluster, now: &Cluster) -> Vec<String> {
@@ -48,7 +48,7 @@ impl Journal {
             return vec!["The cluster has no leader.".to_owned()];
         }
         let is_new = |id: &MemberId| Some(*id) != self.last_leader || !before.has_leader();
-        let Some(leader) = now.leader().filter(is_new) else { return Vec::new() };
+        let Some(leader) = now.leader.filter(is_new) else { return Vec::new() };
         let term = now.term().map(|term| format!(" in term {term}")).unwrap_or_default();
         let cause = match self.last_leader.filter(|id| *id != leader).and_then(|id| now.member(id)) {
             Some(old) if old.status.is_err() => {
@@ -97,8 +97,8 @@ fn alarm_changes(before: &Cluster, now: &Cluster) -> Vec<String> {
     if before.term().is_none() || now.term().is_none() {
         return Vec::new();
     }
-    let (earlier, current) = (before.alarms(), now.alarms());
-    let changed = earlier.symmetric_difference(&current).map(|alarm| {
+    let (earlier, current) = (&before.alarms, &now.alarms);
+    let changed = earlier.symmetric_difference(current).map(|alarm| {
         let verb = if current.contains(alarm) { "raised" } else { "disarmed" };
         format!("The {} alarm of {} was {verb}.", alarm.kind.as_str_name(), now.name_of(alarm.member))
     });

@@ -8,10 +8,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, timeout};
-use usage::history::{Event, History, PATH, Sample};
+use usage::history::{Event, History, Sample};
 
-use super::probe::{Unavailable, fetch};
-use super::{MemberId, unix_ms};
+use super::{MemberId, Unavailable, unix_ms};
 use crate::app::App;
 
 /// How long a view waits for the recorders. After that it uses their previous responses.
@@ -74,7 +73,7 @@ pub(crate) async fn load(app: &Rc<App>, period: Period) -> Past {
         let _or_previous = timeout(WAIT, spawn_local(refetch(app.clone(), period))).await;
     }
     let responses = app.recordings.0.borrow().get(&period).and_then(|one| one.responses.clone());
-    let (cluster, journal, now) = (app.monitor.cluster(), app.monitor.journal(), unix_ms());
+    let (cluster, journal, now) = (app.feed.cluster(), app.feed.journal(), unix_ms());
     let mut events: Vec<_> =
         journal.events.iter().map(|event| ("console".to_owned(), event.clone())).collect();
     let mut tracks = Vec::new();
@@ -130,12 +129,12 @@ fn begin_fetch(app: &App, period: Period) -> bool {
 }
 
 async fn refetch(app: Rc<App>, period: Period) {
-    let (cluster, client) = (app.monitor.cluster(), app.connection.any());
-    let (path, until) =
-        (format!("{PATH}?seconds={}", period.seconds), Instant::now() + app.options.command_timeout);
+    let cluster = app.feed.cluster();
     let responses = join_all(cluster.members.iter().map(|member| async {
         let response = match &member.usage {
-            Ok(_) => fetch(&client, &member.endpoint, &path, until).await.map(Rc::new),
+            Ok(_) => {
+                app.monitor.history(&member.endpoint, Duration::from_secs(period.seconds)).await.map(Rc::new)
+            }
             Err(reason) => Err(reason.clone()),
         };
         (member.id, response)

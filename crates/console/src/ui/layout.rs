@@ -118,7 +118,7 @@ fn completed(action: &str) -> Markup {
 
 fn sidebar(visit: &Visit<'_>) -> Markup {
     let app = visit.app;
-    let health = health::assess(&app.monitor.cluster(), app.checkup.latest().as_deref());
+    let health = health::headline(&app.feed.cluster());
     let endpoints = app.options.config.endpoints.join(", ");
     html! {
         aside.sidebar {

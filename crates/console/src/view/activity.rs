@@ -17,7 +17,7 @@ use crate::ui::{Tone, badge, card, empty, fact, text, units};
 const LAG_TOLERATED: u64 = 10;
 
 fn page(visit: &Visit<'_>, title: &str, content: impl FnOnce(&Cluster) -> Markup) -> Page {
-    let cluster = visit.app.monitor.cluster();
+    let cluster = visit.app.feed.cluster();
     match no_accounting(&cluster) {
         Some(explanation) => Page::live(title, explanation),
         None => Page::live(title, html! { (accounting_gaps(&cluster)) (content(&cluster)) })
@@ -100,7 +100,7 @@ fn range_cell(app: &App, Watcher { key, range_end, .. }: &Watcher) -> Cell {
 }
 
 pub(crate) fn watchers(visit: &Visit<'_>) -> Page {
-    let cluster = visit.app.monitor.cluster();
+    let cluster = visit.app.feed.cluster();
     if let Some(explanation) = no_accounting(&cluster) {
         return Page::live("Watchers", html! { (explanation) (watcher_counts(&cluster)) });
     }

@@ -31,7 +31,7 @@ const BATCH_ROWS: usize = 50;
 pub(crate) async fn page(visit: &Visit<'_>) -> Result<Page, Error> {
     let (app, prefix) = (visit.app, visit.bytes("prefix")?);
     let revision = app.store()?.revision(&client::prefix_range(&prefix).0).await?;
-    let metrics = app.monitor.cluster().most_current().and_then(|(_, status)| status.metrics);
+    let metrics = app.feed.cluster().most_current().and_then(|(_, status)| status.metrics);
     let start =
         (revision - BACKLOG).max(metrics.map_or(revision, |metrics| metrics.compact_revision)).max(0) + 1;
     let source = Link::to("stream").with("prefix", visit.params.text("prefix")).with("start", start);

@@ -6,13 +6,13 @@ use maud::{Markup, html};
 
 use crate::app::App;
 use crate::cluster::Cluster;
-use crate::ui::{Tone, badge, card, command, loading, text, units};
+use crate::ui::{Tone, badge, card, command, text, units};
 
 pub(super) fn render(app: &App, cluster: &Cluster) -> Markup {
     let (latest, is_running) = (app.checkup.latest(), app.checkup.is_running());
     let aside = html! {
         span { @if let Some(latest) = &latest {
-            @if !latest.is_current(cluster) { "The cluster has changed since " } @else { "Checked at " }
+            "Live. Last full check at "
             (units::time(latest.unix_ms / 1000)) " UTC"
         } }
         form method="post" action="check" {
@@ -22,14 +22,10 @@ pub(super) fn render(app: &App, cluster: &Cluster) -> Markup {
         }
     };
     let body = html! {
-        div #findings { @match latest.as_ref().map(|latest| &latest.findings) {
-            None => (loading("Checking every member…")),
-            Some(Err(error)) => p.line { (error.to_string()) },
-            Some(Ok(findings)) => {
-                @if findings.is_empty() { p.line { (badge(Tone::Good, "OK")) "doctor found no problems." } }
-                @for one in findings { (finding(one)) }
-            }
-        } }
+        div #findings {
+            @if cluster.findings.is_empty() { p.line { (badge(Tone::Good, "OK")) "doctor found no problems." } }
+            @for one in &cluster.findings { (finding(one)) }
+        }
     };
     card("Findings", aside, body)
 }

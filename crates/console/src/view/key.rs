@@ -19,7 +19,7 @@ pub(crate) async fn page(visit: &Visit<'_>) -> Result<Page, Error> {
     let current = store.get(&key, 0).await?;
     let revision = visit.params.optional("rev")?.unwrap_or(0);
     let shown = if revision == 0 { current.clone() } else { store.get(&key, revision).await? };
-    let head = html! { (staleness(&app.monitor.cluster())) (breadcrumbs(app, &key)) };
+    let head = html! { (staleness(&app.feed.cluster())) (breadcrumbs(app, &key)) };
     let Some(shown) = shown else { return Ok(Page::fixed("Key", html! { (head) (absent(visit)) })) };
     // The history starts at the current version, unless the key was deleted after the shown one.
     let newest = match visit.params.optional("upto")? {

@@ -43,7 +43,7 @@ pub(crate) async fn page(visit: &Visit<'_>) -> Result<Page, Error> {
         a.button href=(Link::to("changes").with("prefix", &encoded)) { "Watch changes" }
         @if app.options.allow_writes { a.button href=(Link::to("edit").with("prefix", &encoded)) { "New key" } }
     };
-    let body = html! { (staleness(&app.monitor.cluster())) (breadcrumbs(app, &prefix)) (content) };
+    let body = html! { (staleness(&app.feed.cluster())) (breadcrumbs(app, &prefix)) (content) };
     Ok(Page::fixed("Keys", body).with_tools(tools))
 }
 

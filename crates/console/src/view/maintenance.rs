@@ -10,7 +10,7 @@ use crate::ui::layout::Page;
 use crate::ui::{Tone, badge, card, notice, units};
 
 pub(crate) fn page(visit: &Visit<'_>) -> Page {
-    let cluster = visit.app.monitor.cluster();
+    let cluster = visit.app.feed.cluster();
     let body = html! {
         @if !visit.app.options.allow_writes {
             (notice(Tone::Neutral, "The console is read-only, so each action only shows its command. Start it with --allow-writes to run them."))
@@ -37,7 +37,7 @@ fn members(cluster: &Cluster) -> Markup {
                 td.number { (units::bytes(status.db_bytes)) }
                 td.number { (units::bytes(status.db_bytes.saturating_sub(status.db_bytes_in_use))) }
                 td.actions {
-                    @if !member.is_learner && cluster.leader().is_some_and(|leader| leader != member.id) {
+                    @if !member.is_learner && cluster.leader.is_some_and(|leader| leader != member.id) {
                         a.button.small href=(link("move-leader")) { "Make leader…" }
                     }
                     a.button.small href=(link("defragment")) { "Defragment…" }
@@ -49,7 +49,7 @@ fn members(cluster: &Cluster) -> Markup {
 }
 
 fn alarms(cluster: &Cluster) -> Markup {
-    let alarms = cluster.alarms();
+    let alarms = &cluster.alarms;
     html! {
         @if cluster.term().is_none() {
             p.line { "Alarms cannot be read, because status requests fail." }

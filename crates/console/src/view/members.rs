@@ -2,8 +2,7 @@
 
 use maud::{Markup, html};
 
-use crate::cluster::probe::{Status, Unavailable};
-use crate::cluster::{Cluster, Member};
+use crate::cluster::{Cluster, Member, Status, Unavailable};
 use crate::ui::units::{self, share};
 use crate::ui::{Tone, badge, card, meter, text};
 
@@ -47,8 +46,9 @@ pub(super) fn role(cluster: &Cluster, member: &Member) -> Markup {
     match &member.status {
         Err(Unavailable::AddressUnknown) => badge(Tone::Neutral, "Unknown"),
         Err(_) => badge(Tone::Bad, "Unreachable"),
-        Ok(status) if !status.has_leader => badge(Tone::Warning, "No leader"),
-        Ok(_) if cluster.leader() == Some(member.id) => badge(Tone::Accent, "Leader"),
+        Ok(status) if status.leader.is_none() => badge(Tone::Warning, "No leader"),
+        Ok(_) if !member.is_available => badge(Tone::Bad, "Unavailable"),
+        Ok(_) if cluster.leader == Some(member.id) => badge(Tone::Accent, "Leader"),
         Ok(_) if member.is_learner => badge(Tone::Neutral, "Learner"),
         Ok(_) => badge(Tone::Neutral, "Follower"),
     }

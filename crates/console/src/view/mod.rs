@@ -17,9 +17,8 @@ mod value;
 use maud::{Markup, html};
 
 use crate::app::{App, Visit};
-use crate::cluster::Cluster;
 use crate::cluster::past::Period;
-use crate::cluster::probe::Unavailable;
+use crate::cluster::{Cluster, Unavailable};
 use crate::error::Error;
 use crate::ui::layout::Page;
 use crate::ui::{Choice, Tone, choices, empty, loading, notice, text};
@@ -100,7 +99,7 @@ fn no_accounting(cluster: &Cluster) -> Option<Markup> {
     if cluster.members.iter().any(|member| member.usage.is_ok()) {
         return None;
     }
-    if !cluster.is_polled {
+    if !cluster.is_polled() {
         return Some(loading("Connecting to the cluster…"));
     }
     let body = match cluster.responding().find_map(|(member, _)| member.usage.as_ref().err()) {
@@ -112,7 +111,7 @@ fn no_accounting(cluster: &Cluster) -> Option<Markup> {
             "Permission denied",
             "This view needs the root role. Restart etcdctl console with --user root.",
         ),
-        Some(Unavailable::Unauthenticated) => {
+        Some(Unavailable::NoCredentials | Unavailable::LoginFailed) => {
             empty("Not logged in", "This view needs a user with the root role, and logging in needs quorum.")
         }
         Some(other) => empty("The usage report cannot be read", other.to_string()),

@@ -6,8 +6,7 @@ use usage::history::{EventKind, Sample};
 use super::{findings, members, periods};
 use crate::app::{App, Visit};
 use crate::cluster::past::{self, Past, Period};
-use crate::cluster::probe::Unavailable;
-use crate::cluster::{Cluster, health};
+use crate::cluster::{Cluster, Unavailable, health};
 use crate::error::Error;
 use crate::ui::chart::{Axis, Chart, Series};
 use crate::ui::layout::Page;
@@ -20,13 +19,17 @@ const EVENTS_MAX: usize = 100;
 pub(crate) async fn page(visit: &Visit<'_>) -> Result<Page, Error> {
     let (app, period) = (visit.app, Period::named(visit.params.text("period")));
     let past = past::load(app, period).await;
-    let cluster = app.monitor.cluster();
+    let cluster = app.feed.cluster();
     app.checkup.request_if_obsolete(&cluster);
-    let health = health::assess(&cluster, app.checkup.latest().as_deref());
+    let health = health::headline(&cluster);
     let body = html! {
-        section #state .state.(health.tone.class()) { h2 role="status" { (health.sentence) } (figures(&cluster)) }
+        section #state .state.(health.tone.class()) {
+            h2 role="status" { (health.sentence) }
+            p #tolerance { @if let Some(health) = &cluster.health { (health.sentences().join(" ")) } }
+            (figures(&cluster))
+        }
         div #missing { (missing(app, &cluster)) }
-        @if cluster.is_polled {
+        @if cluster.is_polled() {
             (findings::render(app, &cluster))
             (members::render(&cluster))
             (charts(&past))

@@ -99,7 +99,7 @@ fn describe(visit: &Visit<'_>, action: &Action) -> (&'static str, String) {
             format!(
                 "Clears the {} alarm of {}. It is raised again unless its cause has been fixed. The command clears all alarms.",
                 alarm.kind.as_str_name(),
-                visit.app.monitor.cluster().name_of(alarm.member)
+                visit.app.feed.cluster().name_of(alarm.member)
             ),
         ),
         Action::Snapshot(member) => (

@@ -6,10 +6,9 @@ use usage::report::Prefix;
 use super::members::fullness;
 use super::{accounting_gaps, no_accounting, periods, prefix_link};
 use crate::app::Visit;
-use crate::cluster::Cluster;
 use crate::cluster::accounting::{self, PrefixUsage};
 use crate::cluster::past::{self, Period};
-use crate::cluster::probe::Unavailable;
+use crate::cluster::{Cluster, Unavailable};
 use crate::error::Error;
 use crate::params::Link;
 use crate::store::listing::{self, Entry};
@@ -37,7 +36,7 @@ const MEASURES: [Measure; 3] = [
 ];
 
 pub(crate) async fn page(visit: &Visit<'_>) -> Result<Page, Error> {
-    let cluster = visit.app.monitor.cluster();
+    let cluster = visit.app.feed.cluster();
     if let Some(explanation) = no_accounting(&cluster) {
         if cluster.members.iter().any(|member| matches!(member.usage, Err(Unavailable::Unsupported))) {
             return key_counts(visit).await;

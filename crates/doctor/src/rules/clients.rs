@@ -24,7 +24,7 @@ pub(super) fn check_member(responder: Responder<'_>) -> Vec<Finding> {
 }
 
 fn watchers(activity: &Activity) -> Option<Finding> {
-    let before = &activity.before.as_ref()?.watchers;
+    let before = &activity.before()?.watchers;
     // A watcher that starts at an old revision lags too, but catches up.
     let is_stuck = |now: &&Watcher| {
         before.iter().any(|earlier| {
@@ -32,7 +32,7 @@ fn watchers(activity: &Activity) -> Option<Finding> {
                 && (WATCHER_LAG_MIN..=now.lag).contains(&earlier.lag)
         })
     };
-    let mut stuck: Vec<&Watcher> = activity.usage.as_ref()?.watchers.iter().filter(is_stuck).collect();
+    let mut stuck: Vec<&Watcher> = activity.usage()?.watchers.iter().filter(is_stuck).collect();
     stuck.sort_by_key(|watcher| std::cmp::Reverse(watcher.lag));
     let worst = stuck.first()?;
     let what = format!(
@@ -52,7 +52,7 @@ fn watchers(activity: &Activity) -> Option<Finding> {
 }
 
 fn audit(Responder { member, seen }: Responder<'_>) -> Option<Finding> {
-    let dropped = seen.activity.usage.as_ref()?.audit_dropped.filter(|dropped| *dropped > 0)?;
+    let dropped = seen.activity.usage()?.audit_dropped.filter(|dropped| *dropped > 0)?;
     let what =
         format!("its audit log has dropped {} since the member started", count(dropped as usize, "record"));
     let repair = "Find the reason in the member's log message \"audit log dropped records\", and fix it. Usually the disk \
@@ -63,7 +63,7 @@ fn audit(Responder { member, seen }: Responder<'_>) -> Option<Finding> {
 }
 
 fn limits_file(activity: &Activity) -> Option<Finding> {
-    activity.usage.as_ref().filter(|usage| usage.limits_file_invalid)?;
+    activity.usage().filter(|usage| usage.limits_file_invalid)?;
     let what = "its --limits-file cannot be used; the previous limits stay in force, but the member would not start again";
     let advice =
         "Correct the file. The member's log has the reason and the line number. No restart is needed.";
@@ -78,9 +78,9 @@ pub(super) fn check_limits(cluster: &Cluster) -> Vec<Finding> {
         exceeded: u64,
     }
     let mut limits: BTreeMap<(&str, &str), Combined<'_>> = BTreeMap::new();
-    for Activity { usage, before, .. } in cluster.responders().map(|one| &one.seen.activity) {
-        for limit in usage.iter().flat_map(|usage| &usage.limits) {
-            let mut earlier = before.iter().flat_map(|before| &before.limits);
+    for activity in cluster.responders().map(|one| &one.seen.activity) {
+        for limit in activity.usage().into_iter().flat_map(|usage| &usage.limits) {
+            let mut earlier = activity.before().into_iter().flat_map(|before| &before.limits);
             let earlier =
                 earlier.find(|earlier| (&earlier.name, &earlier.unit) == (&limit.name, &limit.unit));
             let combined =

@@ -1,9 +1,10 @@
 //! Versions and settings that should be the same on all members.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::version::{RELEASES, Version};
 use gotext::quantity;
+use usage::report::{Limit, Report};
 
 use super::{names, restart_order};
 use crate::facts::{Cluster, Responder};
@@ -15,7 +16,7 @@ type Groups<'a, T> = BTreeMap<T, Vec<Responder<'a>>>;
 
 pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
     let mut findings: Vec<Finding> = downgrade(cluster).or_else(|| versions(cluster)).into_iter().collect();
-    findings.extend(quotas(cluster));
+    findings.extend([quotas(cluster), limits(cluster), audit_logs(cluster)].into_iter().flatten());
     findings.extend(Setting::ALL.into_iter().filter_map(|one| setting(cluster, one)));
     findings
 }
@@ -117,6 +118,48 @@ fn quotas(cluster: &Cluster) -> Option<Finding> {
         Finding::new(Severity::Warning, Kind::Settings, what)
             .remedy(deviants(&groups, &largest).into_iter().map(restart)),
     )
+}
+
+/// Groups by a part of the usage report. Upstream etcd has no report, and none of the features that it describes.
+fn group_by_feature<T: Ord + Default>(cluster: &Cluster, value: impl Fn(&Report) -> T) -> Groups<'_, T> {
+    group_by(cluster, |Responder { seen, .. }| {
+        let is_upstream = seen.metrics().member_id.is_some() && !seen.metrics().is_mainstay;
+        seen.activity.usage().map(&value).or_else(|| is_upstream.then(T::default))
+    })
+}
+
+fn limits(cluster: &Cluster) -> Option<Finding> {
+    const NAMED_MAX: usize = 3;
+    let text = |Limit { name, unit, limit, warn_only, .. }: &Limit| {
+        format!(
+            "{name:?} ({limit} {}{})",
+            unit.replace('_', " "),
+            if *warn_only { ", warn-only" } else { "" }
+        )
+    };
+    let groups = group_by_feature(cluster, |usage| usage.limits.iter().map(text).collect::<BTreeSet<_>>());
+    let show = |limits: &BTreeSet<String>| {
+        let own = limits.iter().filter(|limit| !groups.keys().all(|other| other.contains(*limit)));
+        match own.take(NAMED_MAX).cloned().collect::<Vec<_>>() {
+            _ if limits.is_empty() => "none".to_owned(),
+            own if own.is_empty() => "only the common ones".to_owned(),
+            own => own.join(", "),
+        }
+    };
+    (groups.len() > 1).then(|| {
+        let what = format!("the members enforce different limits, so clients can bypass them: {}", describe(&groups, show));
+        Finding::new(Severity::Warning, Kind::Settings, what).advice(
+            "Give every member the same --limits-file. Adding the flag needs a restart. Upstream etcd enforces no limits.",
+        )
+    })
+}
+
+fn audit_logs(cluster: &Cluster) -> Option<Finding> {
+    let groups = group_by_feature(cluster, |usage| usage.audit_dropped.is_some());
+    let without = names(groups.get(&false).filter(|_| groups.len() > 1)?.iter().copied());
+    let what = format!("only some members have an audit log, so requests to {without} are not recorded");
+    let advice = "Set --audit-log-path on every member. Upstream etcd has no audit log.";
+    Some(Finding::new(Severity::Warning, Kind::Settings, what).advice(advice))
 }
 
 fn setting(cluster: &Cluster, setting: Setting) -> Option<Finding> {

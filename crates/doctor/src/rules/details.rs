@@ -25,11 +25,27 @@ pub(super) fn of(cluster: &Cluster, finding: &Finding) -> Vec<String> {
         Kind::Quota | Kind::History | Kind::Growth | Kind::DiskFull => largest_prefixes(cluster),
         Kind::Elections | Kind::NoLeader => of_kinds(&[EventKind::Election, EventKind::Stall]),
         Kind::NoQuorum => of_kinds(&[EventKind::Election, EventKind::Peer]),
-        Kind::Slow | Kind::SlowDisk | Kind::Lag | Kind::Read => of_kinds(&[EventKind::Stall]),
+        Kind::Slow | Kind::SlowDisk | Kind::DiskHung | Kind::Lag | Kind::Read | Kind::Write => {
+            of_kinds(&[EventKind::Stall])
+        }
         Kind::DatabaseCorrupt | Kind::Repaired => of_kinds(&[EventKind::Repair]),
-        Kind::Corrupt => of_kinds(&[EventKind::Alarm, EventKind::Repair]),
+        Kind::Corrupt => [contents(cluster), of_kinds(&[EventKind::Alarm, EventKind::Repair])].concat(),
+        Kind::DataDiffers => contents(cluster),
         _ => Vec::new(),
     }
+}
+
+/// What each member stores, from which a person can tell whose data to keep.
+fn contents(cluster: &Cluster) -> Vec<String> {
+    let describe = |Responder { member, seen }: Responder<'_>| {
+        let keys = seen
+            .metrics()
+            .keys
+            .map_or("an unknown number of keys".to_owned(), |keys| count(keys as usize, "key"));
+        let (revision, index) = (seen.revision(), seen.status.raft_applied_index);
+        format!("{} has revision {revision} and {keys} at raft index {index}.", member.name)
+    };
+    cluster.responders().map(describe).collect()
 }
 
 /// The latest events of the member with this name or, for the whole cluster, of the first member that has any.
@@ -53,7 +69,7 @@ fn largest<T>(mut items: Vec<T>, bytes: fn(&T) -> u64) -> Vec<T> {
 }
 
 fn largest_prefixes(cluster: &Cluster) -> Vec<String> {
-    let reports = || cluster.responders().filter_map(|one| one.seen.activity.usage.as_ref());
+    let reports = || cluster.responders().filter_map(|one| one.seen.activity.usage());
     let Some(newest) = reports().max_by_key(|report| report.revision) else { return Vec::new() };
     let total: f64 = newest.prefixes.iter().map(|row| row.history_bytes as f64).sum();
     let describe = |row: &Prefix| {

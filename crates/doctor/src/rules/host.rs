@@ -24,7 +24,13 @@ const ELECTIONS_PER_HOUR_MAX: f64 = 3.0;
 const ELECTION_TIMEOUT_MAX_MS: i64 = 50_000;
 
 pub(super) fn check(cluster: &Cluster, Responder { member, seen }: Responder<'_>) -> Vec<Finding> {
-    let findings = [clock(seen), certificate(seen), disk(seen), files(seen), elections(cluster, seen)];
+    let findings = [
+        clock(seen),
+        certificate(seen),
+        hung_disk(seen).or_else(|| disk(seen)),
+        files(seen),
+        elections(cluster, seen),
+    ];
     findings.into_iter().flatten().map(|finding| finding.about(member)).collect()
 }
 
@@ -48,6 +54,17 @@ fn certificate(seen: &Observation) -> Option<Finding> {
         Ok(days) => format!("its certificate expires in {}", count(days, "day")),
     };
     Some(warning(Kind::Certificate, what).advice(RENEW_SERVER_CERTIFICATE))
+}
+
+fn hung_disk(seen: &Observation) -> Option<Finding> {
+    let disk = seen.disk().filter(|disk| disk.hung)?;
+    let what = format!(
+        "its disk has hung: a write has not returned for {:.0} s, so it does not count towards quorum",
+        disk.stalled_seconds
+    );
+    let advice = "Check the kernel log and the storage behind its data and WAL directories. The member continues by itself \
+                  once the disk responds. Until then, do not restart or drain other members.";
+    Some(Finding::new(Severity::Error, Kind::DiskHung, what).advice(advice))
 }
 
 fn disk(seen: &Observation) -> Option<Finding> {

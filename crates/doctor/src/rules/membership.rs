@@ -1,21 +1,19 @@
 //! Whether each member takes part in the cluster, and whether the cluster has a sensible size.
 
-use std::time::Duration;
-
 use gotext::quantity;
 
 use super::replace::{remove, replace};
-use super::{quorum, restart_order};
-use crate::facts::{Cluster, Denial, Responder};
-use crate::finding::{Finding, Kind, Severity, Step};
+use super::{health, quorum, restart_order, space};
+use crate::facts::{Cluster, Denial, Responder, SLOW_READ, WriteError};
+use crate::finding::{Check, Finding, Kind, Severity, Step};
 use crate::report::count;
 
 /// How many entries a member may be behind the others.
 const LAG_MAX: u64 = 1_000;
-const SLOW_READ: Duration = Duration::from_millis(200);
 
 pub(super) fn check_member(cluster: &Cluster, responder: Responder<'_>) -> Vec<Finding> {
-    let findings = [service(cluster, responder), lag(cluster, responder), learner(cluster, responder)];
+    let findings =
+        [service(cluster, responder), write(responder), lag(cluster, responder), learner(cluster, responder)];
     findings.into_iter().flatten().map(|finding| finding.about(responder.member)).collect()
 }
 
@@ -34,8 +32,8 @@ fn service(cluster: &Cluster, Responder { seen, .. }: Responder<'_>) -> Option<F
         _ if seen.denial == Some(Denial::LoginUnavailable) && !seen.status.is_learner => {
             error(Kind::Read, "logging in fails, because the member cannot commit requests".into())
         }
-        // A full disk has its own finding.
-        Some(Err(_)) if seen.metrics().is_disk_full => None,
+        // These causes have their own findings.
+        Some(Err(_)) if space::is_disk_full(seen) || seen.is_disk_hung() || seen.is_outvoted() => None,
         Some(Err(why)) => error(Kind::Read, format!("a linearizable read fails: {why}")),
         Some(Ok(took)) if *took > SLOW_READ => {
             let what = format!("a read took {}", quantity::duration(*took));
@@ -46,10 +44,26 @@ fn service(cluster: &Cluster, Responder { seen, .. }: Responder<'_>) -> Option<F
     }
 }
 
+fn write(Responder { seen, .. }: Responder<'_>) -> Option<Finding> {
+    let Some(Err(WriteError::NotCommitted(why))) = &seen.write else { return None };
+    let what = format!("it has a leader, but a write through it does not complete: {why}");
+    let advice = "Its disk, the leader's, or those of a majority have probably hung. Check the kernel log and the storage \
+                  of the members. Until writes succeed, do not restart or drain any of them.";
+    let is_explained =
+        !seen.has_leader() || space::is_disk_full(seen) || seen.is_disk_hung() || seen.is_outvoted();
+    (!is_explained).then(|| Finding::new(Severity::Error, Kind::Write, what).advice(advice))
+}
+
+pub(super) fn is_lagging(cluster: &Cluster, responder: Responder<'_>) -> bool {
+    entries_behind(cluster, responder) > LAG_MAX
+}
+
 /// How many of the entries that were committed a moment ago the member has still not applied.
 fn entries_behind(cluster: &Cluster, responder: Responder<'_>) -> u64 {
-    let committed =
-        cluster.responders().filter_map(|other| other.seen.before.as_ref()).map(|one| one.raft_index);
+    // In a live view, the latest sample of a slow member may be older than the others' earlier ones.
+    let sampled = responder.seen.statuses.latest().map(|sample| sample.at);
+    let earlier = cluster.responders().filter_map(|other| other.seen.statuses.baseline());
+    let committed = earlier.filter(|sample| Some(sample.at) <= sampled).map(|sample| sample.value.raft_index);
     committed.max().unwrap_or_default().saturating_sub(responder.seen.status.raft_applied_index)
 }
 
@@ -68,14 +82,18 @@ fn lag(cluster: &Cluster, responder: Responder<'_>) -> Option<Finding> {
 
 fn learner(cluster: &Cluster, responder: Responder<'_>) -> Option<Finding> {
     let id = responder.member.id.filter(|_| responder.seen.status.is_learner)?;
-    let finding =
-        Finding::new(Severity::Note, Kind::Learner, "it is a learner, which does not count towards quorum");
+    let finding = Finding::new(
+        Severity::Note,
+        Kind::Learner,
+        "it is a learner, which does not count towards quorum, and whose data cannot be hashed",
+    )
+    .skipping(&[Check::Data]);
     if responder.seen.pages.mainstay.as_ref().is_some_and(|own| own.is_promotion_pending) {
         return Some(
             finding.advice("Autopilot promotes it once it has kept up for --autopilot-promote-after."),
         );
     }
-    if !cluster.has_quorum() || entries_behind(cluster, responder) > LAG_MAX {
+    if !cluster.has_quorum() || is_lagging(cluster, responder) {
         return Some(finding.advice("Promote it once the cluster has quorum and the learner has caught up."));
     }
     let command = cluster.etcdctl(None, &format!("member promote {id}"));
@@ -84,15 +102,8 @@ fn learner(cluster: &Cluster, responder: Responder<'_>) -> Option<Finding> {
 
 pub(super) fn check_size(cluster: &Cluster) -> Option<Finding> {
     let voters = cluster.voters();
-    if !cluster.has_quorum() {
+    if !cluster.has_quorum() || !cluster.is_membership_known {
         return None;
-    }
-    if !cluster.is_membership_known {
-        // If access is denied, that has its own finding.
-        let what = "the member list is not available at these endpoints, so other members were not checked";
-        let finding = Finding::new(Severity::Note, Kind::Unchecked, what)
-            .advice("Use the members' own client URLs instead of a proxy's.");
-        return cluster.responders().all(|one| one.seen.denial.is_none()).then_some(finding);
     }
     if voters == 1 {
         let what = "the cluster has a single voting member, so it tolerates no failure";
@@ -108,9 +119,12 @@ pub(super) fn check_size(cluster: &Cluster) -> Option<Finding> {
         voters - 1
     );
     // Removing a healthy member is no advice for a cluster with a broken one, or with only two copies of its data.
+    let available = health::available(cluster);
     let healthy: Vec<Responder<'_>> = restart_order(cluster)
         .into_iter()
-        .filter(|one| one.member.is_voter() && matches!(one.seen.read, Some(Ok(_))))
+        .filter(|one| {
+            one.member.is_voter() && one.seen.read.is_some() && available.contains(&one.seen.member_id())
+        })
         .collect();
     let spare = healthy.first().filter(|_| voters > 2 && healthy.len() == voters);
     let finding = Finding::new(Severity::Note, Kind::Even, what)

@@ -3,18 +3,23 @@
 //! Invariants:
 //! - A command in a remedy is complete: it has no placeholders. What is not known becomes a manual step.
 //! - A remedy that needs quorum is offered only while there is quorum.
+//! - A rule that lacks its facts stays silent, and `coverage.rs` names the check that is missing.
 //! - No remedy deletes files. A remedy that discards history or may lose writes says so.
 
 mod clients;
 mod configuration;
 mod consistency;
+mod coverage;
 mod details;
+mod divergence;
+pub(crate) mod health;
 mod host;
 mod membership;
 mod quorum;
 mod reach;
 mod repair;
 mod replace;
+mod resolve;
 mod space;
 #[cfg(test)]
 mod tests;
@@ -40,6 +45,7 @@ pub(crate) fn diagnose(cluster: &Cluster) -> Vec<Finding> {
     findings.extend(consistency::check(cluster));
     findings.extend(configuration::check(cluster));
     findings.extend(clients::check_limits(cluster));
+    findings.extend(coverage::check(cluster));
     for finding in &mut findings {
         finding.details.extend(details::of(cluster, finding));
     }

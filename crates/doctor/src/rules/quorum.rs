@@ -181,7 +181,10 @@ fn rebuild(cluster: &Cluster, survivors: &[Responder<'_>]) -> Vec<Step> {
         best.name
     )));
     steps.push(repair(best));
-    let text = format!("Start {} with its usual settings. It is now a single-member cluster.", best.name);
+    let text = format!(
+        "Start {} with its usual settings, and wait until it responds. It is now a single-member cluster.",
+        best.name
+    );
     steps.push(Step::start(best, text, Vec::new()));
     let command_line = cluster.command_line.at(std::slice::from_ref(&best.endpoint));
     let mut members = vec![best];

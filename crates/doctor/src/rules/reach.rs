@@ -5,7 +5,7 @@ use client::{Endpoint, Scheme};
 
 use super::replace::{join_flags, remove, replace};
 use crate::facts::{Cluster, Contact, Denial, Member, Observation, Problem};
-use crate::finding::{Finding, Kind, Severity, Step};
+use crate::finding::{Check, Finding, Kind, Severity, Step};
 use crate::pages::WaitingStatus;
 
 pub(super) const RENEW_SERVER_CERTIFICATE: &str = "Replace the files that the member's --cert-file and --key-file name with \
@@ -25,7 +25,7 @@ pub(super) fn check(cluster: &Cluster, member: &Member) -> Option<Finding> {
         Contact::Failed(Problem::Request(why)) => not_etcd(member, why),
         Contact::NeverStarted => never_started(cluster, member),
         Contact::SharedUrl => hidden(cluster, member),
-        // The cause is reported as `login` or `no-quorum`.
+        // The cause is reported as `login`, `no-quorum` or `unchecked`.
         Contact::AddressUnknown => return None,
     };
     Some(finding.about(member))
@@ -50,7 +50,7 @@ fn connection(cluster: &Cluster, member: &Member, failure: &Failure) -> Finding 
         Failure::Refused | Failure::Unreachable(_) | Failure::Address(_)
             if cluster.is_connected(member) == Some(true) =>
         {
-            error(Kind::Unreachable, format!("it is running, but {at} cannot be reached from here: {failure}")).advice(
+            error(Kind::Unreachable, format!("it is running, but {at} cannot be reached from here: {failure}")).skipping(&[Check::Members]).advice(
                 "Add an address at which this machine reaches it to --endpoints. If clients need the address above, \
                  check the member's --listen-client-urls and --advertise-client-urls, and the firewall.",
             )
@@ -148,7 +148,8 @@ fn waiting(cluster: &Cluster, status: &WaitingStatus) -> Finding {
 fn not_etcd(member: &Member, why: &str) -> Finding {
     error(Kind::Unreachable, format!("{} does not serve the etcd client API: {why}", member.endpoint)).advice(
         "Use one of the member's --listen-client-urls, not a peer, metrics or HTTP-only port. If a proxy or load \
-         balancer listens there, check that it has a healthy backend and forwards gRPC.",
+         balancer listens there, check that it has a healthy backend and forwards gRPC. A member with \
+         --listen-client-http-urls also closes this port while it waits for a repair; see its log.",
     )
 }
 
@@ -179,7 +180,7 @@ fn scheme(cluster: &Cluster, member: &Member, failure: &Failure) -> Finding {
     } else {
         "Use https://, and add --cacert if a private CA signed the server certificate:"
     };
-    let command = cluster.command_line.at(&corrected_endpoints(cluster)).command("doctor");
+    let command = cluster.command_line.at(&corrected_endpoints(cluster)).doctor();
     error(Kind::Scheme, format!("{} has the wrong scheme: {failure}", member.endpoint))
         .remedy([Step::run(text, command)])
 }
@@ -190,7 +191,7 @@ fn peer_port(cluster: &Cluster, member: &Member, client_urls: &[String]) -> Find
     if client_urls.is_empty() {
         return finding.advice("Use one of the member's --listen-client-urls. The default port is 2379.");
     }
-    let command = cluster.command_line.at(&corrected_endpoints(cluster)).command("doctor");
+    let command = cluster.command_line.at(&corrected_endpoints(cluster)).doctor();
     finding.remedy([Step::run("Use the client URL instead:", command)])
 }
 
@@ -202,9 +203,14 @@ fn login(cluster: &Cluster, member: &Member, denial: Denial) -> Option<Finding> 
         Denial::Permission => ("this user lacks the root role", None),
         Denial::LoginUnavailable => return None,
     };
-    let command = cluster.command_line.as_user(user.unwrap_or("root")).command("doctor");
+    let command = cluster.command_line.as_user(user.unwrap_or("root")).doctor();
     let step = Step::run("Log in with --user, and enter the password when prompted:", command);
-    Some(error(Kind::Login, format!("{} denies access: {why}", member.endpoint)).remedy([step]))
+    let skipped = [Check::Members, Check::Requests, Check::Data, Check::Clients];
+    Some(
+        error(Kind::Login, format!("{} denies access: {why}", member.endpoint))
+            .skipping(&skipped)
+            .remedy([step]),
+    )
 }
 
 /// Starts a member that was added and has no name yet.
@@ -240,9 +246,10 @@ fn hidden(cluster: &Cluster, member: &Member) -> Finding {
         }
         Some(true) => {
             let what = format!("it is connected to its peers, but was not checked: {shared}");
-            Finding::new(Severity::Note, Kind::Unchecked, what).advice(advice)
+            Finding::new(Severity::Note, Kind::Unchecked, what).skipping(&[Check::Members]).advice(advice)
         }
         None => Finding::new(Severity::Warning, Kind::Unchecked, format!("it may be down: {shared}"))
+            .skipping(&[Check::Members])
             .advice(advice),
     }
 }

@@ -14,8 +14,8 @@ const RETRY_HINT: &str = "on \"unhealthy cluster\", retry once the other members
 pub(super) fn replace(cluster: &Cluster, member: &Member) -> Vec<Step> {
     let working = cluster.responders().filter(|one| one.member.is_voter() && one.seen.has_leader());
     let (own, others): (Vec<_>, Vec<_>) = working.partition(|one| one.member.id == member.id);
-    let is_needed_for_quorum =
-        !own.is_empty() && cluster.voters() > 2 && others.len() <= cluster.voters() / 2;
+    let others = others.iter().filter(|one| one.seen.replicates()).count();
+    let is_needed_for_quorum = !own.is_empty() && cluster.voters() > 2 && others <= cluster.voters() / 2;
     let Some(removal) = remove(cluster, member).filter(|_| !is_needed_for_quorum) else { return Vec::new() };
     let mut steps: Vec<Step> = member.observation().map(|_| Step::stop(member)).into_iter().collect();
     // A cluster of two loses quorum when one of them stops, so there the removal comes first.
@@ -28,7 +28,7 @@ pub(super) fn replace(cluster: &Cluster, member: &Member) -> Vec<Step> {
 /// `None` unless another voter can take the request.
 pub(super) fn remove(cluster: &Cluster, member: &Member) -> Option<Step> {
     let mut others = cluster.responders().filter(|other| other.member.id != member.id);
-    if !cluster.has_quorum() || !others.any(|other| other.member.is_voter() && other.seen.has_leader()) {
+    if !cluster.has_quorum() || !others.any(|other| other.member.is_voter() && other.seen.replicates()) {
         return None;
     }
     let command = cluster.etcdctl(Some(member), &format!("member remove {}", member.id?));
@@ -61,12 +61,18 @@ pub(super) fn rejoin(
 
 /// The flags with which a member joins. `members` is the membership including it.
 pub(super) fn join_flags(members: &[&Member]) -> Vec<String> {
-    let pairs = members.iter().flat_map(|one| one.peer_urls.iter().map(|url| format!("{}={url}", one.name)));
-    let initial_cluster = pairs.collect::<Vec<_>>().join(",");
-    vec![format!("--initial-cluster={initial_cluster}"), "--initial-cluster-state=existing".to_owned()]
+    vec![
+        format!("--initial-cluster={}", initial_cluster(members)),
+        "--initial-cluster-state=existing".to_owned(),
+    ]
 }
 
-fn set_data_aside(member: &Member, suffix: &str) -> Step {
+pub(super) fn initial_cluster(members: &[&Member]) -> String {
+    let pairs = members.iter().flat_map(|one| one.peer_urls.iter().map(|url| format!("{}={url}", one.name)));
+    pairs.collect::<Vec<_>>().join(",")
+}
+
+pub(super) fn set_data_aside(member: &Member, suffix: &str) -> Step {
     let Some(directories) = directories(member) else {
         return Step::manual(format!(
             "On {}, move the data directory aside, if there still is one.",

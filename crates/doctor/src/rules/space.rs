@@ -55,7 +55,7 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
     findings
 }
 
-fn is_disk_full(seen: &Observation) -> bool {
+pub(super) fn is_disk_full(seen: &Observation) -> bool {
     seen.metrics().is_disk_full || seen.status.errors.iter().any(|error| error == DISK_FULL_STATUS)
 }
 

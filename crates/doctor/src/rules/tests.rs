@@ -4,14 +4,44 @@ use std::time::Duration;
 
 use api::etcdserverpb::{AlarmMember, AlarmType, ResponseHeader, StatusResponse};
 use client::probe::Failure;
+use tokio::time::Instant;
 use usage::report::{Limit, Report, Watcher};
 
 use super::diagnose;
-use crate::activity::Activity;
-use crate::facts::{Cluster, Contact, KvHash, Member, MemberId, Observation, Problem};
-use crate::finding::{Action, Finding, Kind};
-use crate::pages::MainstayStatus;
+use super::health::{Health, State};
+use crate::activity::{Activity, Unavailable};
+use crate::facts::{Cluster, Contact, HashError, KvHash, Member, MemberId, Observation, Problem, WriteError};
+use crate::finding::{Action, Check, Finding, Kind};
+use crate::pages::{Divergence, DivergenceKind, MainstayStatus, Pages};
 use crate::report;
+
+/// Records the status, and the one a second and this many writes later.
+fn sample_twice(seen: &mut Observation, writes: u64) {
+    let (mut status, now) = (seen.status.clone(), Instant::now());
+    seen.statuses = Default::default();
+    seen.record(status.clone(), now);
+    status.header.as_mut().unwrap().revision += writes as i64;
+    status.raft_index += writes;
+    status.raft_applied_index += writes;
+    seen.record(status, now + Duration::from_secs(1));
+}
+
+fn activity(before: Report, usage: Report) -> Activity {
+    let (mut activity, now) = (Activity::default(), Instant::now());
+    activity.reports.push(before.into(), now);
+    activity.reports.push(usage.into(), now + Duration::from_secs(1));
+    activity
+}
+
+fn health(cluster: &Cluster) -> Health {
+    Health::of(cluster, &diagnose(cluster))
+}
+
+fn own(seen: &mut Observation) -> &mut MainstayStatus {
+    seen.pages.mainstay.as_mut().unwrap()
+}
+
+type Change = fn(&mut Observation);
 
 fn healthy(size: u64) -> Cluster {
     let member = |id: u64| {
@@ -27,14 +57,20 @@ fn healthy(size: u64) -> Cluster {
             ..StatusResponse::default()
         };
         let mut seen = Observation {
-            before: Some(status.clone()),
             status,
             read: Some(Ok(Duration::from_millis(2))),
             hash: Some(Ok(KvHash { revision: 5, compact_revision: 0, hash: 1 })),
             ..Observation::default()
         };
-        seen.pages.mainstay =
-            Some(MainstayStatus { data_dir: format!("/data {id}"), ..MainstayStatus::default() });
+        sample_twice(&mut seen, 0);
+        (seen.pages.metrics.member_id, seen.pages.metrics.is_mainstay) = (Some(MemberId(id)), true);
+        let settings = [("unsafe-no-fsync".to_owned(), "false".to_owned())].into();
+        seen.pages.mainstay = Some(MainstayStatus {
+            data_dir: format!("/data {id}"),
+            settings,
+            disk: Some(Default::default()),
+            ..MainstayStatus::default()
+        });
         Member {
             name: format!("m{id}"),
             endpoint: format!("http://10.0.0.{id}:2379"),
@@ -48,6 +84,7 @@ fn healthy(size: u64) -> Cluster {
         id: 7,
         members: (1..=size).map(member).collect(),
         is_membership_known: true,
+        has_member_list: true,
         ..Cluster::default()
     }
 }
@@ -163,7 +200,7 @@ fn a_member_that_lost_its_last_write_differs_although_the_hashes_are_equal() {
     let mut cluster = healthy(3);
     let behind = seen(&mut cluster, 2);
     behind.status.header.as_mut().unwrap().revision = 4;
-    behind.before = Some(behind.status.clone());
+    sample_twice(behind, 0);
     assert_eq!(kinds(&cluster), [Kind::DataDiffers]);
     seen(&mut cluster, 2).status.raft_applied_index -= 1;
     assert_eq!(kinds(&cluster), []);
@@ -178,9 +215,10 @@ fn no_member_is_replaced_unless_a_majority_agrees() {
     cluster.alarms.push(AlarmMember { member_id: 2, alarm: AlarmType::Corrupt as i32 });
     let findings = diagnose(&cluster);
     assert_eq!(
-        commands(&findings),
+        commands(&findings)[..3],
         (1..=3).map(|id| format!("etcdutl check '/data {id}'")).collect::<Vec<_>>()
     );
+    assert!(!commands(&findings).concat().contains("member remove"));
 }
 
 #[test]
@@ -226,10 +264,9 @@ fn only_a_watcher_that_is_not_catching_up_lags() {
         [([5_000, 5_000], &[Kind::WatcherLag][..]), ([5_000, 4_000], &[]), ([0, 5_000], &[])]
     {
         let mut cluster = healthy(3);
-        let [before, usage] = lags.map(|lag| {
-            Some(Report { watchers: vec![Watcher { lag, ..Watcher::default() }], ..Report::default() })
-        });
-        seen(&mut cluster, 2).activity = Activity { usage, before, events: Vec::new() };
+        let [before, usage] = lags
+            .map(|lag| Report { watchers: vec![Watcher { lag, ..Watcher::default() }], ..Report::default() });
+        seen(&mut cluster, 2).activity = activity(before, usage);
         assert_eq!(kinds(&cluster), expected, "{lags:?}");
     }
 }
@@ -248,14 +285,110 @@ fn a_limit_is_reported_once_and_only_while_it_matters() {
     for (used, counts, expected) in cases {
         let mut cluster = healthy(3);
         let limit = Limit { name: "a".into(), unit: "keys".into(), limit: 100, used, ..Limit::default() };
-        let report = |exceeded| {
-            Some(Report { limits: vec![Limit { exceeded, ..limit.clone() }], ..Report::default() })
-        };
+        let report =
+            |exceeded| Report { limits: vec![Limit { exceeded, ..limit.clone() }], ..Report::default() };
         for id in 1..=3 {
             let [before, usage] = counts.map(report);
-            seen(&mut cluster, id).activity = Activity { usage, before, events: Vec::new() };
+            seen(&mut cluster, id).activity = activity(before, usage);
         }
         let found: Vec<String> = diagnose(&cluster).into_iter().map(|finding| finding.what).collect();
         assert_eq!(found, expected.as_slice());
+    }
+}
+
+#[test]
+fn a_member_that_responds_but_does_not_work_reduces_the_failure_tolerance() {
+    const OUTVOTED: Divergence = Divergence { kind: DivergenceKind::Hash, serving: false };
+    let faults: [(Change, Kind); 8] = [
+        (|seen| own(seen).disk.as_mut().unwrap().hung = true, Kind::DiskHung),
+        (|seen| own(seen).repair.corrupt = true, Kind::DatabaseCorrupt),
+        (|seen| own(seen).repair.divergence = Some(OUTVOTED), Kind::DataDiffers),
+        (|seen| seen.pages.metrics.is_disk_full = true, Kind::DiskFull),
+        (|seen| seen.write = Some(Err(WriteError::NotCommitted("timeout".into()))), Kind::Write),
+        (|seen| seen.read = Some(Err("timeout".into())), Kind::Read),
+        (|seen| seen.status.leader = 0, Kind::NoLeader),
+        (|seen| seen.status.raft_applied_index = 10, Kind::Lag),
+    ];
+    for (fault, kind) in faults {
+        let mut cluster = healthy(5);
+        assert_eq!(
+            (health(&cluster).state(), health(&cluster).failure_tolerance()),
+            (State::Healthy, Some(2))
+        );
+        fault(seen(&mut cluster, 2));
+        assert_eq!((kinds(&cluster), health(&cluster).failure_tolerance()), (vec![kind], Some(1)));
+    }
+}
+
+#[test]
+fn a_check_that_did_not_run_is_named_and_is_not_healthy() {
+    let gaps: [(Change, Check); 11] = [
+        (|seen| own(seen).disk = None, Check::Disk),
+        (|seen| seen.pages = Pages::default(), Check::Host),
+        (|seen| seen.pages.mainstay = None, Check::Corruption),
+        (|seen| own(seen).disk.as_mut().unwrap().stalled_seconds = 3.0, Check::Disk),
+        (|seen| seen.activity.missing = Some(Unavailable::Forbidden), Check::Clients),
+        (|seen| seen.hash = None, Check::Data),
+        (|seen| seen.hash = Some(Err(HashError::Compacted)), Check::Data),
+        (|seen| seen.hash = Some(Err(HashError::Failed("I/O error".into()))), Check::Data),
+        (|seen| seen.write = Some(Err(WriteError::Rejected("too many requests".into()))), Check::Requests),
+        (|seen| seen.statuses = Default::default(), Check::Lag),
+        (|seen| seen.is_overdue = true, Check::Members),
+    ];
+    for (gap, check) in gaps {
+        let mut cluster = healthy(3);
+        gap(seen(&mut cluster, 2));
+        let text = report::text(&cluster, &diagnose(&cluster));
+        assert!(health(&cluster).unchecked.contains(&check), "{check:?}: {text}");
+        assert!(text.contains("Not checked: ") && !text.contains("all is well"), "{text}");
+    }
+}
+
+#[test]
+fn another_history_is_found_under_load_and_without_hashes() {
+    for (revision, index, differs) in [(1_000_000, 9_000, true), (55, 9_050, false), (6, 9_000, false)] {
+        let mut cluster = healthy(3);
+        let status = &mut seen(&mut cluster, 1).status;
+        (status.header.as_mut().unwrap().revision, status.raft_applied_index) = (revision, index);
+        for id in 1..=3 {
+            seen(&mut cluster, id).hash = Some(Err(HashError::Compacted));
+            sample_twice(seen(&mut cluster, id), 20);
+        }
+        let first = &diagnose(&cluster)[0];
+        assert_eq!(first.member == "m1" && first.what.contains("different history"), differs, "{first:#?}");
+    }
+}
+
+#[test]
+fn no_member_is_replaced_on_the_strength_of_a_missing_hash_or_beside_a_hung_disk() {
+    let doubts: [Change; 2] = [
+        |seen| seen.hash = Some(Err(HashError::TimedOut)),
+        |seen| own(seen).disk.as_mut().unwrap().hung = true,
+    ];
+    for doubt in doubts {
+        let mut cluster = healthy(3);
+        seen(&mut cluster, 2).hash = Some(Ok(KvHash { revision: 5, compact_revision: 0, hash: 2 }));
+        let replaces = |cluster: &Cluster| commands(&diagnose(cluster)).concat().contains("member remove");
+        assert!(replaces(&cluster));
+        doubt(seen(&mut cluster, 3));
+        assert!(kinds(&cluster)[0] == Kind::DataDiffers && !replaces(&cluster));
+    }
+}
+
+#[test]
+fn limits_and_audit_logs_must_be_the_same_on_all_members() {
+    let limited = |limit| Report { limits: vec![Limit { limit, ..Limit::default() }], ..Report::default() };
+    let audited = Report { audit_dropped: Some(0), ..Report::default() };
+    for (first, second) in
+        [(limited(5), Some(limited(6))), (limited(5), None), (audited, Some(Report::default()))]
+    {
+        let mut cluster = healthy(3);
+        seen(&mut cluster, 1).activity = activity(first.clone(), first);
+        assert_eq!(kinds(&cluster), []);
+        match second {
+            Some(second) => seen(&mut cluster, 2).activity = activity(second.clone(), second),
+            None => seen(&mut cluster, 2).pages.metrics.is_mainstay = false,
+        }
+        assert_eq!(kinds(&cluster), [Kind::Settings]);
     }
 }

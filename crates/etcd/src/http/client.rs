@@ -81,6 +81,7 @@ async fn route(shared: &Arc<Shared>, arrival: &Arrival, request: Request) -> Res
                 None => status::status(shared).await,
             };
         }
+        usage::listeners::PATH => return unless_get(&request).unwrap_or_else(|| listeners(shared)),
         usage::report::PATH | usage::history::PATH => {
             return super::usage::serve(shared, arrival, request).await;
         }
@@ -92,6 +93,12 @@ async fn route(shared: &Arc<Shared>, arrival: &Arrival, request: Request) -> Res
         _ => {}
     }
     measured(shared, request).await.unwrap_or_else(not_found)
+}
+
+fn listeners(shared: &Shared) -> Response {
+    let http_urls = shared.config.listen_client_http.iter().map(ToString::to_string).collect();
+    let body = usage::listeners::Listeners { member_id: shared.member_id, http_urls };
+    super::json(serde_json::to_string(&body).expect("it has no maps") + "\n")
 }
 
 /// A host without its port and brackets.

@@ -78,12 +78,12 @@ const NO_LIMIT: u32 = 0x7fff_ffff;
 /// behind it, which sends no pings and has no rules for them.
 fn settings_for(mut settings: grpc::Settings, is_secure: bool, serves: Serves) -> grpc::Settings {
     settings.plain = match serves {
+        Serves::GrpcOnly => grpc::Plain::Path(usage::listeners::PATH),
         _ if !is_secure => grpc::Plain::Refused,
-        Serves::GrpcOnly => grpc::Plain::Refused,
         Serves::GrpcAndHttp => grpc::Plain::Also,
         Serves::HttpOnly => grpc::Plain::Only,
     };
-    if settings.plain != grpc::Plain::Refused {
+    if matches!(settings.plain, grpc::Plain::Also | grpc::Plain::Only) {
         settings.judges_pings = false;
         settings.keepalive_interval_ms = u64::MAX;
         settings.handshake_ms = HTTP_HANDSHAKE_MS;

@@ -3,7 +3,7 @@
 use cli::{BAD_CONNECTION, Command, Exit, Flag, Invocation, Outcome, out};
 use console::{Options, Server, StartError};
 
-use super::doctor::global_flags;
+use super::doctor::{HTTP_ENDPOINTS, global_flags, http_endpoints};
 use crate::global::{Session, block_on};
 
 pub(super) static COMMAND: Command = Command {
@@ -18,6 +18,7 @@ exits. The console changes nothing unless --allow-writes is given.",
     group: super::MAINTENANCE,
     flags: &[
         Flag::switch("allow-writes", "allow actions, such as editing keys, compacting and saving snapshots"),
+        HTTP_ENDPOINTS,
         Flag::text("listen", "127.0.0.1:0", "loopback address and port to listen on (port 0 selects a free port)"),
     ],
     is_new: true,
@@ -38,6 +39,7 @@ fn run(invocation: &Invocation) -> Outcome {
         command_timeout: session.invocation.duration("command-timeout"),
         config: session.config,
         flags: global_flags(invocation),
+        http_endpoints: http_endpoints(invocation),
         listen,
         allow_writes,
         warn: |text| cli::err(&format!("Warning: {text}\n")),

@@ -3,10 +3,17 @@
 use cli::progress::Busy;
 use cli::text::variable;
 use cli::{BAD_CONNECTION, Command, Exit, Flag, Invocation, Outcome, out};
-use doctor::{Error, GlobalFlags, Kind, Options, Severity, examine};
+use doctor::{GlobalFlags, Kind, Monitor, Options, Severity};
 
 use crate::global::{FLAGS, Session, block_on};
 use crate::print::Format;
+
+pub(super) const HTTP_ENDPOINTS: Flag = Flag::new(
+    cli::Kind::Texts,
+    "http-endpoints",
+    "",
+    "URLs of the members' --listen-client-http-urls, where they are not found automatically",
+);
 
 pub(super) static COMMAND: Command = Command {
     name: "doctor",
@@ -20,7 +27,7 @@ raft log, even if logging in is no longer possible.
 
 The exit code is 0 if there are no warnings or errors, 1 for warnings, and 2 for errors.",
     group: super::MAINTENANCE,
-    flags: &[Flag::switch("list-findings", "list the ID and meaning of every possible finding, and exit")],
+    flags: &[HTTP_ENDPOINTS, Flag::switch("list-findings", "list the ID and meaning of every possible finding, and exit")],
     is_new: true,
     run: Some(run),
     ..Command::EMPTY
@@ -39,14 +46,7 @@ fn run(invocation: &Invocation) -> Outcome {
     }
     block_on(async {
         let busy = Busy::new("checking the members");
-        let (flags, hash_timeout) =
-            (&global_flags(invocation), session.invocation.duration("command-timeout"));
-        let report =
-            examine(Options { config: &session.config, hash_timeout, flags }).await.map_err(|error| {
-                match error {
-                    Error::NoEndpoints => Exit::new(BAD_CONNECTION, error),
-                }
-            })?;
+        let report = monitor(invocation, &session, &session.config)?.examine().await;
         drop(busy);
         out(match session.printer.format {
             Format::Json => report.json(),
@@ -59,6 +59,24 @@ fn run(invocation: &Invocation) -> Outcome {
             Some(Severity::Error) => Err(Exit::silent(2)),
         }
     })
+}
+
+pub(super) fn monitor(
+    invocation: &Invocation,
+    session: &Session,
+    config: &client::Config,
+) -> Result<Monitor, Exit> {
+    let options = Options {
+        config,
+        http_endpoints: &http_endpoints(invocation),
+        hash_timeout: session.invocation.duration("command-timeout"),
+        flags: &global_flags(invocation),
+    };
+    Monitor::new(options).map_err(|error| Exit::new(BAD_CONNECTION, error))
+}
+
+pub(super) fn http_endpoints(invocation: &Invocation) -> Vec<String> {
+    invocation.texts(HTTP_ENDPOINTS.name).iter().map(|url| url.trim().to_owned()).collect()
 }
 
 /// `invocation` is the command line before the environment was merged into it.

@@ -6,6 +6,7 @@ use cli::{BAD_CONNECTION, Command, Exit, Flag, Invocation, Kind, Outcome, out};
 use client::Config;
 use top::{Coverage, Quit, Selection, Timing};
 
+use super::doctor::{HTTP_ENDPOINTS, monitor};
 use crate::global::{Session, block_on};
 use crate::print::Format;
 use crate::signals;
@@ -26,6 +27,7 @@ With --once, with -w json, or without a terminal, top measures for one interval,
 The exit code is then 1 if no member has reported its usage, and 2 if none is reachable or the login fails.",
     group: super::MAINTENANCE,
     flags: &[
+        HTTP_ENDPOINTS,
         Flag::new(Kind::Duration, "interval", "1s", "time between refreshes, over which rates are measured"),
         Flag::switch("once", "print the view once as plain text, and exit"),
         Flag::new(Kind::Uint, "rows", "20", "maximum number of rows per table in plain text (0 prints all)"),
@@ -66,14 +68,21 @@ fn run(invocation: &Invocation) -> Outcome {
         // Failed calls are part of the view, and log messages would be written across it.
         let client =
             session.connect_explaining(Config { log: None, ..session.config.clone() }, explain).await?;
+        // The monitor allows a request twice the time of a connection.
+        let monitor = monitor(
+            invocation,
+            &session,
+            &Config { dial_timeout: timing.timeout / 2, ..session.config.clone() },
+        )?;
+        monitor.use_login(client);
         if !is_json && !invocation.switch("once") && top::is_interactive() {
             signals::leave();
-            return match top::live(client, timing, selection).await.map_err(Exit::error)? {
+            return match top::live(&monitor, timing, selection).await.map_err(Exit::error)? {
                 Quit::Requested => Ok(()),
                 Quit::Signal(number) => Err(Exit::silent(SIGNAL_EXIT_BASE + number)),
             };
         }
-        let snapshot = top::once(client, timing).await;
+        let snapshot = top::once(&monitor, timing).await;
         let rows =
             usize::try_from(invocation.uint("rows")).ok().filter(|rows| *rows > 0).unwrap_or(usize::MAX);
         out(if is_json { snapshot.json() } else { snapshot.text(&selection, rows) })?;

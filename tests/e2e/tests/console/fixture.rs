@@ -37,8 +37,12 @@ impl Console {
 
 impl Fixture {
     pub(super) fn start(releases: &[&Binaries]) -> Fixture {
+        Fixture::with_flags(releases, &["--bcrypt-cost=4"])
+    }
+
+    pub(super) fn with_flags(releases: &[&Binaries], flags: &[&str]) -> Fixture {
         let dir = tempfile::tempdir().unwrap();
-        let cluster = Cluster::start(releases, dir.path(), &["--bcrypt-cost=4"]);
+        let cluster = Cluster::start(releases, dir.path(), flags);
         Fixture { endpoints: cluster.endpoints(), cluster, runtime: Fixture::runtime(), dir }
     }
 

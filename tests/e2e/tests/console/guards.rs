@@ -137,3 +137,17 @@ fn pages_of_the_tree_have_every_entry_once() {
     assert_eq!(names.collect::<Vec<_>>(), expected);
     assert!(all.contains("e050/</bdi></a></td><td class=\"number\">121<"));
 }
+
+/// Findings were only renewed when the leader, the members or the alarms changed.
+#[test]
+fn the_overview_stops_being_healthy_near_the_quota() {
+    let fixture = Fixture::with_flags(&[&ours()], &["--quota-backend-bytes=8388608"]);
+    let console = fixture.console(&[]);
+    let session = Session::open(&console);
+    let shows = |text: &str| session.send("GET", "overview", &[], "").text().contains(text);
+    e2e::secured::until("it is healthy", || shows("cluster is healthy") && shows("Check again"));
+    let client = fixture.client("root");
+    (0..14).for_each(|key| fixture.put(&client, format!("/a/{key}"), vec![0; 490_000]));
+    e2e::secured::until("it warns", || shows("at the quota, all writes are rejected"));
+    assert!(!shows("cluster is healthy"));
+}

@@ -1,4 +1,4 @@
-//! A member with TLS, client certificates and limits.
+//! A member with TLS, client certificates, a separate port for HTTP, and limits.
 
 use std::fs;
 
@@ -24,6 +24,7 @@ fn the_console_uses_a_client_certificate_and_shows_limits() {
         format!("--key-file={}", server.key),
         format!("--trusted-ca-file={}", authority.cert()),
         "--client-cert-auth".to_owned(),
+        format!("--listen-client-http-urls=https://127.0.0.1:{}", harness::free_port()),
         format!("--limits-file={}", limits.display()),
     ];
     member.swap(&ours(), Options { flags, ..Options::default() });

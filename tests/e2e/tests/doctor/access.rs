@@ -98,6 +98,27 @@ pub(crate) fn certificates_of(binaries: &Binaries) {
     fixture.assert_clean();
 }
 
+/// As on Talos and RKE2. The tools skipped every check that needs HTTP, and reported that all was well.
+pub(crate) fn separate_http_port() {
+    let mut fixture = Fixture::place(&ours(), 1, None);
+    let ca = Authority::new(fixture.scratch(), "ca");
+    ca.sign("server", LOOPBACK);
+    ca.sign("client", CLIENT);
+    let port = free_port();
+    fixture.add_flags(0, &[format!("--listen-client-http-urls=https://127.0.0.1:{port}")]);
+    fixture.add_flags(0, &["--unsafe-no-fsync", "--bcrypt-cost=4"]);
+    let mut fixture = start_with_tls(fixture);
+    fixture.ctl(0, &format!("user add root:{PASSWORD}"));
+    fixture.access += &format!(" --user=root:{PASSWORD}");
+    fixture.etcdctl += &format!(" --user=root:{PASSWORD}");
+    fixture.ctl(0, "auth enable");
+    fixture.only(&["no-fsync", "alone"]);
+    fixture.assert_tools_agree("no-fsync", 1);
+
+    fixture.restart(0, &[format!("--listen-client-http-urls=http://127.0.0.1:{port}")]);
+    fixture.only(&["unchecked", "no-fsync", "alone"]).says("credentials are not sent");
+}
+
 /// Starts a single member that requires client certificates.
 fn start_with_tls(mut fixture: Fixture) -> Fixture {
     let url = format!("https://{}", fixture.members[0].endpoint());

@@ -6,6 +6,7 @@ use e2e::rpc::{Link, runtime};
 use harness::{Options, ours};
 
 use super::fixture::{Fixture, NO_FLAGS, PASSWORD};
+use super::report::Finding;
 
 /// Changes a stored value of one member behind its back.
 pub(crate) fn corrupt(fixture: &mut Fixture, i: usize) {
@@ -30,6 +31,52 @@ pub(crate) fn differing_data() {
     // The only given endpoint is the member that must be replaced.
     let finding = fixture.only(&["data-differs"]).about("m0");
     fixture.resolve(&finding, 0);
+    fixture.assert_clean();
+}
+
+/// A snapshot with 40 keys is restored on m0 alone, and the other two members start empty.
+fn restore_on_one_member(restore_flags: &str, flags: &[&str]) -> (Fixture, Finding) {
+    let mut fixture = Fixture::place(&ours(), 3, None);
+    let source = Fixture::start(1, &[]);
+    source.ctl(0, "del --prefix ack/");
+    assert!(source.fill(0, 0..40, 1));
+    source.ctl(0, &format!("snapshot save {}/backup.db", fixture.scratch().display()));
+    let peers: Vec<String> = (0..3).map(|i| format!("m{i}={}", fixture.members[i].peer_url())).collect();
+    let restore = format!(
+        "etcdutl snapshot restore backup.db --name=m0 --data-dir=\"{}\" --initial-advertise-peer-urls={} \
+         --initial-cluster={} {restore_flags}",
+        fixture.members[0].data_dir().display(),
+        fixture.members[0].peer_url(),
+        peers.join(",")
+    );
+    fixture.shell(&restore).ok();
+    fixture.add_flags(1, &[format!("--wal-dir={}", fixture.scratch().join("the wal").display())]);
+    (1..3).for_each(|i| fixture.launch(i, flags));
+    fixture.write(1, 2);
+    fixture.restart(0, flags);
+    let finding = fixture.assert_tools_agree("data-differs", 2).about("m0").says("different history");
+    (fixture, finding.explains("m1 has revision 3 and 2 keys"))
+}
+
+fn restored_keys(fixture: &Fixture, i: usize) -> usize {
+    fixture.ctl(i, "get --prefix bulk/ --keys-only").matches("bulk/").count()
+}
+
+/// No revision exists on all members here, so hashing fails. That was reported as a compaction in progress.
+pub(crate) fn partial_restore_is_undone() {
+    let (mut fixture, finding) = restore_on_one_member("--bump-revision=1000 --mark-compacted", &[]);
+    fixture.resolve(&finding, 0);
+    assert_eq!(restored_keys(&fixture, 0), 0);
+    fixture.shell("grep -q bulk/39 member-*.db && grep -q bulk/39 m0*/member.before-repair-*/snap/db").ok();
+    fixture.assert_clean();
+}
+
+/// The only advice was to replace the one member that had the data.
+pub(crate) fn partial_restore_is_completed() {
+    let (mut fixture, finding) = restore_on_one_member("", &["--hash-check-interval=1s"]);
+    fixture.resolve(&finding.explains("and 42 keys"), 1);
+    assert_eq!([0, 1, 2].map(|i| restored_keys(&fixture, i)), [40; 3]);
+    assert_eq!(fixture.shell("ls m?*/member.before-repair-*/snap/db").ok().lines().count(), 3);
     fixture.assert_clean();
 }
 

@@ -259,6 +259,22 @@ impl Fixture {
         tally(|tally| tally.clean_reports += 1);
     }
 
+    /// Waits until `doctor` and `top` both report this kind of finding, and this many available voters.
+    pub(crate) fn assert_tools_agree(&self, kind: &str, available: usize) -> Finding {
+        let tolerance = available.saturating_sub(self.members.len() / 2 + 1);
+        let holds = |json: &Value| {
+            list(json, "findings").iter().any(|finding| finding["kind"] == kind)
+                && json["health"]["available_voters"] == available
+                && json["health"]["failure_tolerance"] == tolerance
+        };
+        let report = self.report_where(kind, |report| holds(&report.json));
+        eventually(|| {
+            let top = self.shell(&format!("{} top -w json --command-timeout=2s", self.etcdctl));
+            serde_json::from_str(&top.stdout).ok().filter(holds).ok_or_else(|| format!("{kind}: {top:?}"))
+        });
+        report.find(kind).expect("it was found").clone()
+    }
+
     /// Follows a remedy that has no manual steps, and checks the result.
     pub(crate) fn resolve(&mut self, finding: &Finding, remedy: usize) {
         self.resolve_with(finding, remedy, |_| panic!("a step is manual: {finding:#?}"));

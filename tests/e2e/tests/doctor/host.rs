@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use harness::{Options, ours};
+use harness::{Options, Process, ours};
 
-use super::fixture::{Fixture, NO_FLAGS, wrapped};
+use super::fixture::{Fixture, NO_FLAGS, eventually, wrapped};
+use super::skip;
 
 /// A single member whose server is started through `wrapper`.
 fn start_wrapped(wrapper: &str) -> Fixture {
@@ -48,6 +49,36 @@ pub(crate) fn slow_disk() {
     assert!(fixture.fill(0, 0..110, 1));
     let finding = fixture.finding("slow-disk").says("WAL syncs");
     fixture.resolve_with(&finding, 0, restart_unwrapped);
+}
+
+/// No sync of the member returns until the result is dropped. `None` if this user cannot trace it.
+pub(crate) fn hang_disk(fixture: &Fixture, i: usize) -> Option<Process> {
+    let options = "-f -o /dev/null -e trace=fsync,fdatasync -e inject=fsync,fdatasync:delay_enter=600s";
+    let script = format!("exec strace -p {} {options}", fixture.members[i].pid());
+    let log = fixture.scratch().join(format!("strace-{i}"));
+    let strace = Process::start("sh".as_ref(), &["-c".to_owned(), script], &log);
+    let first =
+        eventually(|| Some(strace.log()).filter(|log| log.contains('\n')).ok_or("strace prints".into()));
+    if !first.contains(" attached") {
+        harness::skip(&format!("attaching to a member requires strace and root: {first}"));
+        return None;
+    }
+    Some(strace)
+}
+
+/// An idle cluster whose disks had all hung was reported as "all is well".
+pub(crate) fn hung_disks() {
+    let mut fixture = Fixture::start(3, &[]);
+    fixture.move_leader(0);
+    let mut hung = vec![hang_disk(&fixture, 1)];
+    if hung[0].is_none() {
+        return skip(&["disk-hung"]);
+    }
+    let finding = fixture.assert_tools_agree("disk-hung", 2).about("m1");
+    hung.extend([0, 2].map(|i| hang_disk(&fixture, i)));
+    let first = fixture.doctor().json;
+    assert!(first["health"]["state"] == "error" && first["health"]["available_voters"] == 0, "{first}");
+    fixture.resolve_with(&finding, 0, |_| hung.clear());
 }
 
 /// Forwards connections to `target`, and delays each response by the current number of milliseconds.

@@ -34,6 +34,7 @@ pub(crate) fn dead_and_misplaced_members() {
     fixture.members[1].kill();
     std::fs::remove_dir_all(fixture.members[1].data_dir()).expect("it is ours");
     let finding = fixture.only(&["down"]).about("m1");
+    fixture.assert_tools_agree("down", 2);
     // The manual step moves the data directory aside, which no longer exists.
     fixture.resolve_with(&finding, 1, |_| {});
 

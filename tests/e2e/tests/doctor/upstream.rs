@@ -1,10 +1,12 @@
 //! The same remedies work on upstream etcd, which reports less about itself.
 
-use harness::go_release;
+use harness::{free_port, go_release};
 
 use super::access::{certificates_of, correct};
 use super::data::corrupt;
 use super::fixture::{Fixture, PASSWORD};
+use super::host::hang_disk;
+use super::skip;
 use super::space::{QUOTA, exhaust_quota};
 
 pub(crate) fn etcd_3_5() {
@@ -17,6 +19,29 @@ pub(crate) fn etcd_3_6() {
 
 pub(crate) fn etcd_3_7() {
     scenario("3.7");
+}
+
+/// Upstream etcd reports neither its HTTP port nor a hung disk.
+pub(crate) fn hung_disks_and_separate_http_port() {
+    let Some(binaries) = go_release("3.7") else { return skip(&["write"]) };
+    let url = format!("http://127.0.0.1:{}", free_port());
+    let mut fixture =
+        Fixture::place(&binaries, 1, None).launch_all(&[&format!("--listen-client-http-urls={url}")]);
+    fixture.only(&["unchecked", "alone"]).says("--http-endpoints");
+    let text = fixture.shell(&format!("{} doctor --http-endpoints={url}", fixture.etcdctl)).stdout;
+    assert!(text.contains("leader: m0") && !text.contains("Not checked"), "{text}");
+
+    // Once a sync is pending, reads fail as well. Before that, only a write reveals the fault. The defragmentation
+    // commits the last batch.
+    fixture.ctl(0, "defrag");
+    let mut hung = hang_disk(&fixture, 0);
+    if hung.is_none() {
+        return skip(&["write"]);
+    }
+    let report = fixture.doctor();
+    assert_eq!(report.json["health"]["available_voters"], 0, "{}", report.json);
+    let finding = report.find("write").unwrap_or_else(|| panic!("{}", report.json)).clone().says("hung");
+    fixture.resolve_with(&finding, 0, |_| drop(hung.take()));
 }
 
 fn scenario(version: &str) {

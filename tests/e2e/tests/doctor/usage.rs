@@ -62,6 +62,17 @@ pub(crate) fn limits() {
     fixture.assert_clean();
 }
 
+pub(crate) fn limits_on_some_members() {
+    let mut fixture = Fixture::place(&ours(), 3, None);
+    let file = fixture.scratch().join("limits.yaml");
+    std::fs::write(&file, "prefixes: [{name: a, prefix: /a/, max-keys: 100}]").expect("scratch is writable");
+    let flags = [format!("--limits-file={}", file.display())];
+    (0..2).for_each(|i| fixture.add_flags(i, &flags));
+    let mut fixture = fixture.launch_all(&[]);
+    let finding = fixture.assert_tools_agree("settings", 3).says("none on m2");
+    fixture.resolve_with(&finding, 0, |fixture| fixture.restart(2, &flags));
+}
+
 pub(crate) fn dropped_audit_records() {
     let fixture = Fixture::place(&ours(), 1, None);
     let dir = fixture.scratch().join("audit");

@@ -2,20 +2,14 @@
 //!
 //! A member is identified by the ID in its responses, never by its address: several members may share one.
 
-use std::time::{Duration, SystemTime};
-
 use api::etcdserverpb as pb;
-use cli::remedy::set_aside_suffix;
+use client::Client;
 use futures_util::future::join_all;
 
-use super::command_line::CommandLine;
-use super::connection::{Connection, Connector};
-use super::facts::{Cluster, Contact, Denial, HashError, Member, MemberId, Observation, Problem};
-use super::pages::is_same_address;
-use crate::{Error, Options};
+use super::connection::{Connection, Opened};
+use crate::facts::{Cluster, Contact, Member, MemberId, Observation, Problem};
+use crate::pages::is_same_address;
 
-/// The time between two samples, in which a member that keeps up applies what the others had committed.
-const PAUSE: Duration = Duration::from_secs(1);
 /// The most endpoints, and the most members, that are queried.
 const MEMBERS_MAX: usize = 64;
 /// Connections to a shared client URL per member, in the hope that a load balancer picks that member.
@@ -24,7 +18,7 @@ const SHARED_URL_ATTEMPTS: usize = 5;
 /// A given endpoint and the result of connecting to it.
 struct Visit {
     endpoint: String,
-    result: Result<Connection, Problem>,
+    result: Opened,
 }
 
 /// A member, and the connection to it if it responds.
@@ -33,51 +27,68 @@ struct Located {
     connection: Option<Connection>,
 }
 
-pub(crate) async fn collect(Options { config, hash_timeout, flags }: Options<'_>) -> Result<Cluster, Error> {
-    let connector = &Connector::new(config);
-    let visit = async |endpoint: &String| Visit {
-        endpoint: endpoint.clone(),
-        result: connector.open(endpoint, None).await,
-    };
-    if config.endpoints.is_empty() {
-        return Err(Error::NoEndpoints);
-    }
-    let visits = join_all(config.endpoints.iter().take(MEMBERS_MAX).map(visit)).await;
+/// The members, followed by the given endpoints that lead to none.
+pub(super) struct Discovery {
+    roster: Roster,
+    located: Vec<Located>,
+}
+
+/// `known` is used if no given endpoint returns a member list. `open` connects to an endpoint, with the token of
+/// another client if it gets one.
+pub(super) async fn discover(
+    endpoints: &[String],
+    known: Option<Roster>,
+    open: impl AsyncFn(&str, Option<&Client>) -> Opened,
+) -> Discovery {
+    let visit =
+        async |endpoint: &String| Visit { endpoint: endpoint.clone(), result: open(endpoint, None).await };
+    let visits = join_all(endpoints.iter().take(MEMBERS_MAX).map(visit)).await;
     let id = most_common_cluster(&visits);
     let mut ours: Vec<&Connection> = connections(&visits).filter(|one| one.seen.belongs_to(id)).collect();
-    // The member that has applied the most has the newest membership.
-    ours.sort_by_key(|one| std::cmp::Reverse((one.is_usable(), one.seen.status.raft_applied_index)));
-    let roster = Roster::read(&ours).await;
-    let search = Search { connector, visits: &visits, ours: &ours, cluster_id: id, roster: &roster };
+    ours.sort_by_key(|one| std::cmp::Reverse(freshness(one)));
+    let roster = Roster::listed(ours.iter().copied(), id)
+        .or(known.filter(|known| id == 0 || id == known.cluster_id))
+        .unwrap_or_else(|| Roster::described(&ours, id));
+    let search = Search { open: &open, visits: &visits, ours: &ours, roster: &roster };
     let mut located = join_all(roster.members.iter().map(|listed| search.locate(listed))).await;
     located.extend(search.strays(&located));
+    Discovery { roster, located }
+}
 
-    let mut open: Vec<&mut Connection> = located
-        .iter_mut()
-        .filter(|one| one.member.id.is_some())
-        .filter_map(|one| one.connection.as_mut().filter(|connection| connection.seen.belongs_to(id)))
-        .collect();
-    let pause = if roster.members.len() > 1 { PAUSE } else { Duration::ZERO };
-    join_all(open.iter_mut().map(|connection| connector.examine(connection, pause))).await;
-    let alarms = alarms(&open).await;
-    compare_data(&mut open, hash_timeout).await;
+/// The member that has applied the most has the newest membership.
+fn freshness(connection: &Connection) -> (bool, u64) {
+    (connection.is_usable(), connection.seen.status.raft_applied_index)
+}
 
-    let mut command_line = CommandLine::new(flags, config);
-    if open.iter().any(|connection| connection.seen.denial == Some(Denial::NoCredentials)) {
-        command_line = command_line.as_user("root");
+impl Discovery {
+    /// The connections to the members of the cluster.
+    pub(super) fn connections(&mut self) -> Vec<&mut Connection> {
+        let members = self.located.iter_mut().filter(|one| one.member.id.is_some());
+        let open = members.filter_map(|one| one.connection.as_mut());
+        open.filter(|one| one.seen.belongs_to(self.roster.cluster_id)).collect()
     }
-    let members = located.into_iter().map(|Located { member, connection }| match connection {
-        Some(connection) => Member { contact: Contact::Responded(Box::new(connection.seen)), ..member },
-        None => member,
-    });
-    Ok(Cluster {
-        id,
-        members: members.collect(),
-        is_membership_known: roster.is_complete,
-        alarms,
-        command_line,
-        set_aside_suffix: set_aside_suffix(SystemTime::now()),
-    })
+
+    pub(super) fn newest_roster(&self) -> Option<Roster> {
+        let open = self.located.iter().filter_map(|one| one.connection.as_ref());
+        Roster::listed(open.filter(|one| one.seen.belongs_to(self.roster.cluster_id)), self.roster.cluster_id)
+            .or_else(|| self.roster.has_addresses.then(|| self.roster.clone()))
+    }
+
+    pub(super) fn into_cluster(mut self) -> Cluster {
+        let alarms = alarms(&self.connections());
+        let members = self.located.into_iter().map(|Located { member, connection }| match connection {
+            Some(connection) => Member { contact: Contact::Responded(Box::new(connection.seen)), ..member },
+            None => member,
+        });
+        Cluster {
+            id: self.roster.cluster_id,
+            members: members.collect(),
+            is_membership_known: self.roster.is_complete,
+            has_member_list: self.roster.has_addresses,
+            alarms,
+            ..Cluster::default()
+        }
+    }
 }
 
 fn connections(visits: &[Visit]) -> impl DoubleEndedIterator<Item = &Connection> {
@@ -94,7 +105,10 @@ fn most_common_cluster(visits: &[Visit]) -> u64 {
 }
 
 /// The members of the cluster.
-struct Roster {
+#[derive(Clone)]
+pub(super) struct Roster {
+    /// 0 if it is not known.
+    cluster_id: u64,
     members: Vec<pb::Member>,
     /// Whether this is the member list, which has the addresses of all members.
     has_addresses: bool,
@@ -102,15 +116,16 @@ struct Roster {
 }
 
 impl Roster {
-    async fn read(ours: &[&Connection]) -> Roster {
-        for connection in ours {
-            if let Some(mut members) = connection.member_list().await {
-                members.truncate(MEMBERS_MAX);
-                members.sort_by(|one, other| one.name.cmp(&other.name));
-                return Roster { members, has_addresses: true, is_complete: true };
-            }
-        }
-        // Without a login there is no member list. Each member still describes itself, and Mainstay has all IDs.
+    fn listed<'a>(ours: impl Iterator<Item = &'a Connection>, cluster_id: u64) -> Option<Roster> {
+        let newest = ours.filter(|one| one.members.is_some()).max_by_key(|one| freshness(one))?;
+        let mut members = newest.members.clone()?;
+        members.truncate(MEMBERS_MAX);
+        members.sort_by(|one, other| one.name.cmp(&other.name));
+        Some(Roster { cluster_id, members, has_addresses: true, is_complete: true })
+    }
+
+    /// Without a login there is no member list. Each member still describes itself, and Mainstay has all IDs.
+    fn described(ours: &[&Connection], cluster_id: u64) -> Roster {
         let mut members: Vec<pb::Member> =
             ours.iter().map(|connection| self_description(connection)).collect();
         let mainstay = ours.iter().find_map(|connection| connection.seen.pages.mainstay.as_ref());
@@ -124,7 +139,7 @@ impl Roster {
         // The sort is stable, so descriptions are kept in preference to bare IDs.
         members.sort_by_key(|member| member.id);
         members.dedup_by_key(|member| member.id);
-        Roster { members, has_addresses: false, is_complete: mainstay.is_some() }
+        Roster { cluster_id, members, has_addresses: false, is_complete: mainstay.is_some() }
     }
 }
 
@@ -142,16 +157,15 @@ fn self_description(connection: &Connection) -> pb::Member {
 }
 
 /// What is needed to find each member.
-struct Search<'a> {
-    connector: &'a Connector,
+struct Search<'a, Open> {
+    open: &'a Open,
     visits: &'a [Visit],
     /// The given endpoints that belong to the cluster, usable ones first.
     ours: &'a [&'a Connection],
-    cluster_id: u64,
     roster: &'a Roster,
 }
 
-impl Search<'_> {
+impl<Open: AsyncFn(&str, Option<&Client>) -> Opened> Search<'_, Open> {
     async fn locate(&self, listed: &pb::Member) -> Located {
         let id = MemberId(listed.id);
         let mut member = Member {
@@ -188,7 +202,7 @@ impl Search<'_> {
 
     /// Whether a connection leads to another member of the same cluster.
     fn is_sibling(&self, connection: &Connection, id: MemberId) -> bool {
-        connection.seen.belongs_to(self.cluster_id) && connection.seen.member_id() != id
+        connection.seen.belongs_to(self.roster.cluster_id) && connection.seen.member_id() != id
     }
 
     async fn try_url(&self, url: &str, id: MemberId, voter: Option<&Connection>) -> Visit {
@@ -198,12 +212,13 @@ impl Search<'_> {
         {
             return Visit { endpoint: endpoint.clone(), result: Err(problem.clone()) };
         }
-        let mut result = self.connector.open(url, voter).await;
+        let login = voter.map(|voter| &voter.client);
+        let mut result = (self.open)(url, login).await;
         for _ in 1..SHARED_URL_ATTEMPTS {
             if !result.as_ref().is_ok_and(|connection| self.is_sibling(connection, id)) {
                 break;
             }
-            result = self.connector.open(url, voter).await;
+            result = (self.open)(url, login).await;
         }
         Visit { endpoint: given.map_or(url, |given| &given.endpoint).to_owned(), result }
     }
@@ -211,7 +226,7 @@ impl Search<'_> {
     /// The given endpoints that lead to no member of this cluster.
     fn strays(&self, located: &[Located]) -> Vec<Located> {
         let is_stray = |visit: &&Visit| {
-            let is_ours = visit.result.as_ref().is_ok_and(|one| one.seen.belongs_to(self.cluster_id));
+            let is_ours = visit.result.as_ref().is_ok_and(|one| one.seen.belongs_to(self.roster.cluster_id));
             !is_ours && !located.iter().any(|one| one.member.endpoint == visit.endpoint)
         };
         let stray = |Visit { endpoint, result }: &Visit| {
@@ -226,15 +241,12 @@ impl Search<'_> {
     }
 }
 
-/// The active alarms. A member that can neither read nor list them is reported by other findings.
-async fn alarms(open: &[&mut Connection]) -> Vec<pb::AlarmMember> {
-    for connection in open.iter().filter(|one| one.is_usable() && matches!(one.seen.read, Some(Ok(_)))) {
-        if let Ok(alarms) = connection.alarms().await {
-            return alarms;
-        }
-    }
-    // Listing alarms writes a raft entry, which a full disk can prevent. The status has them as text.
-    let errors = open.iter().flat_map(|connection| &connection.seen.status.errors);
+/// The active alarms. A member that is cut off may still have some that were cleared, so it counts only if all are.
+fn alarms(open: &[&mut Connection]) -> Vec<pb::AlarmMember> {
+    let is_current = |one: &Connection| one.is_usable() && matches!(one.seen.read, Some(Ok(_)));
+    let has_current = open.iter().any(|one| is_current(one));
+    let errors =
+        open.iter().filter(|one| !has_current || is_current(one)).flat_map(|one| &one.seen.status.errors);
     let mut alarms: Vec<pb::AlarmMember> = errors.filter_map(|error| parse_alarm(error)).collect();
     alarms.sort_by_key(|alarm| (alarm.alarm, alarm.member_id));
     alarms.dedup();
@@ -246,32 +258,6 @@ fn parse_alarm(text: &str) -> Option<pb::AlarmMember> {
     let field = |name: &str| text.split_whitespace().find_map(|field| field.strip_prefix(name));
     let alarm = pb::AlarmType::from_str_name(field("alarm:")?)? as i32;
     Some(pb::AlarmMember { member_id: field("memberID:").map_or(Ok(0), str::parse).ok()?, alarm })
-}
-
-/// Has the voters that are up to date hash their keys at a revision that all of them have.
-async fn compare_data(open: &mut [&mut Connection], timeout: Duration) {
-    let mut current: Vec<&mut &mut Connection> =
-        open.iter_mut().filter(|one| one.is_usable() && matches!(one.seen.read, Some(Ok(_)))).collect();
-    let Some(common) = current.iter().map(|one| one.seen.revision()).min().filter(|_| current.len() > 1)
-    else {
-        return;
-    };
-    // If the common revision has just been compacted, the current ones may be equal instead.
-    for revision in [common, 0] {
-        let mut hashes = join_all(current.iter().map(|one| one.hash(revision, timeout))).await;
-        let mut ranges = hashes.iter().flatten().map(|hash| (hash.revision, hash.compact_revision));
-        let first = ranges.next();
-        if ranges.any(|range| Some(range) != first) {
-            hashes.fill(Err(HashError::Compacted));
-        }
-        let is_final = !hashes.contains(&Err(HashError::Compacted));
-        for (connection, hash) in current.iter_mut().zip(hashes) {
-            connection.seen.hash = Some(hash);
-        }
-        if is_final {
-            return;
-        }
-    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,173 @@
+//! Polls a cluster for `doctor`, `top` and the console.
+//!
+//! `discover.rs` finds the members, `connection.rs` queries one endpoint, and `http.rs` finds and reads its HTTP routes.
+//! `polls.rs` repeats that for live views, and `compare.rs` collects the hashes of the members' data.
+
+mod compare;
+mod connection;
+mod discover;
+mod http;
+mod polls;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::{Duration, SystemTime};
+
+use cli::remedy::set_aside_suffix;
+use client::Client;
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
+use usage::history::{Event, History};
+
+use crate::activity::Unavailable;
+use crate::command_line::CommandLine;
+use crate::facts::{Cluster, Denial, HashError, KvHash, MemberId, Observation};
+use crate::{Error, Options, Report};
+use connection::{Connection, Connector, ReadProbe};
+use discover::{Discovery, Roster, discover};
+use polls::Polls;
+
+/// The time between two samples, in which a member that keeps up applies what the others had committed.
+const PAUSE: Duration = Duration::from_secs(1);
+/// The most pauses for which an examination waits until a stalled disk recovers or counts as hung.
+const PAUSES_MAX: usize = 12;
+/// How far back events are read.
+const EVENTS_PERIOD: Duration = Duration::from_secs(24 * 3_600);
+
+/// The results that are too expensive for each poll. They hold until the member fails or restarts.
+struct Examined {
+    process_start: Option<i64>,
+    hash: Option<Result<KvHash, HashError>>,
+    events: Vec<Event>,
+}
+
+/// Observes one cluster.
+pub struct Monitor {
+    connector: Rc<Connector>,
+    polls: Polls,
+    command_line: CommandLine,
+    hash_timeout: Duration,
+    /// The last member list, which is used while none can be read.
+    roster: RefCell<Option<Roster>>,
+    examined: RefCell<BTreeMap<MemberId, Examined>>,
+    /// Names the files in remedies, whose commands must not change with each poll while somebody follows them.
+    examined_at: Cell<SystemTime>,
+}
+
+impl Monitor {
+    /// Sends no request yet.
+    ///
+    /// # Errors
+    /// There is no endpoint to check.
+    pub fn new(options: Options<'_>) -> Result<Monitor, Error> {
+        if options.config.endpoints.is_empty() {
+            return Err(Error::NoEndpoints);
+        }
+        let connector = Rc::new(Connector::new(options.config, options.http_endpoints));
+        Ok(Monitor {
+            polls: Polls::new(connector.clone()),
+            connector,
+            command_line: CommandLine::new(options.flags, options.config)
+                .with_http_endpoints(options.http_endpoints),
+            hash_timeout: options.hash_timeout,
+            roster: RefCell::default(),
+            examined: RefCell::default(),
+            examined_at: Cell::new(SystemTime::now()),
+        })
+    }
+
+    /// Lets polls use the token of this client instead of logging in.
+    pub fn use_login(&self, client: Client) {
+        self.polls.use_login(client);
+    }
+
+    /// Runs every check on new connections. Each member reads its whole database.
+    pub async fn examine(&self) -> Report {
+        let connector = &*self.connector;
+        let mut found = self.discover(async |url, login| connector.open(url, login).await).await;
+        let mut open = found.connections();
+        join_all(open.iter_mut().map(|one| async {
+            one.probe_read(ReadProbe::Key).await;
+            one.probe_write().await;
+        }))
+        .await;
+        let needs_pause = open.len() > 1 || open.iter().any(|one| one.seen.activity.is_suspect());
+        // The first of these samples follows the test writes, so that an idle cluster applies nothing between two.
+        for round in 0..=PAUSES_MAX {
+            if round > 0 {
+                sleep(PAUSE).await;
+            }
+            join_all(open.iter_mut().filter(|one| !one.seen.is_overdue).map(|one| async {
+                one.seen.is_overdue = connector.refresh(one).await.is_err();
+            }))
+            .await;
+            let is_undecided = open.iter().any(|one| one.seen.is_disk_stalled() && !one.seen.is_disk_hung());
+            if !is_undecided && (round > 0 || !needs_pause) {
+                break;
+            }
+        }
+        // Events only explain findings, so no check is missing without them.
+        join_all(open.iter_mut().map(|one| async {
+            one.seen.activity.events = one.history(EVENTS_PERIOD).await.unwrap_or_default().events;
+        }))
+        .await;
+        compare::collect_hashes(&mut open, self.hash_timeout).await;
+        self.examined_at.set(SystemTime::now());
+        self.examined
+            .replace(open.iter().map(|one| (one.seen.member_id(), Examined::of(&one.seen))).collect());
+        self.report(found)
+    }
+
+    /// Runs the checks that are cheap enough for a live view, and takes the others from the last examination. A member
+    /// that needs longer than `patience` appears with its previous result. This must run in a `LocalSet`.
+    pub async fn poll(&self, patience: Duration) -> Report {
+        let round = Instant::now();
+        let mut found = self.discover(async |url, _| self.polls.latest(url, round, patience).await).await;
+        self.polls.forget_unused(round);
+        let mut previous = self.examined.take();
+        for Connection { seen, .. } in found.connections() {
+            let examined = previous.remove(&seen.member_id());
+            if let Some(examined) = examined.filter(|one| one.process_start == seen.metrics().process_start) {
+                (seen.hash, seen.activity.events) = (examined.hash.clone(), examined.events.clone());
+                self.examined.borrow_mut().insert(seen.member_id(), examined);
+            }
+        }
+        self.report(found)
+    }
+
+    /// Reads the flight recorder of the member that was polled at this endpoint.
+    ///
+    /// # Errors
+    /// The member does not respond, has no recorder, or denies access.
+    pub async fn history(&self, endpoint: &str, period: Duration) -> Result<History, Unavailable> {
+        self.polls.connection(endpoint).ok_or(Unavailable::AddressUnknown)?.history(period).await
+    }
+
+    async fn discover(&self, open: impl AsyncFn(&str, Option<&Client>) -> connection::Opened) -> Discovery {
+        let known = self.roster.borrow().clone();
+        let found = discover(self.command_line.endpoints(), known, open).await;
+        self.roster.replace(found.newest_roster());
+        found
+    }
+
+    fn report(&self, found: Discovery) -> Report {
+        let cluster = found.into_cluster();
+        let mut command_line = self.command_line.clone();
+        if cluster.responders().any(|one| one.seen.denial == Some(Denial::NoCredentials)) {
+            command_line = command_line.as_user("root");
+        }
+        Report::of(Cluster {
+            command_line,
+            set_aside_suffix: set_aside_suffix(self.examined_at.get()),
+            ..cluster
+        })
+    }
+}
+
+impl Examined {
+    fn of(seen: &Observation) -> Examined {
+        let process_start = seen.metrics().process_start;
+        Examined { process_start, hash: seen.hash.clone(), events: seen.activity.events.clone() }
+    }
+}

@@ -1,0 +1,149 @@
+//! Names the checks that could not run on a member that responds. A check of a feature that the member lacks, such as
+//! limits on upstream etcd, does not apply and is not missing.
+
+use crate::activity::Unavailable;
+use crate::facts::{Cluster, Contact, HashError, Observation, Responder, WriteError};
+use crate::finding::{Check, Finding, Kind, Severity, Step};
+use crate::settings::Setting;
+
+/// Enough to hash the largest supported database.
+const HASH_TIMEOUT: &str = "10m";
+
+pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
+    let mut findings: Vec<Finding> =
+        [members(cluster), data(cluster), progress(cluster)].into_iter().flatten().collect();
+    for Responder { member, seen } in cluster.responders() {
+        let own = [
+            routes(cluster, seen),
+            usage(cluster, seen),
+            requests(cluster, seen),
+            failed_hash(cluster, seen),
+        ];
+        findings.extend(own.into_iter().flatten().map(|finding| finding.about(member)));
+    }
+    findings
+}
+
+fn gap(checks: &[Check], why: &str) -> Finding {
+    let what = format!("could not check {}: {why}", Check::list(checks));
+    Finding::new(Severity::Note, Kind::Unchecked, what).skipping(checks)
+}
+
+fn run_again(cluster: &Cluster) -> [Step; 1] {
+    [Step::run("Check the member's log, then run doctor again:", cluster.command_line.doctor())]
+}
+
+fn members(cluster: &Cluster) -> Option<Finding> {
+    let lacks_address =
+        cluster.members.iter().any(|member| matches!(member.contact, Contact::AddressUnknown));
+    // Lost quorum and denied access have their own findings.
+    let is_explained = !cluster.has_quorum() || cluster.responders().any(|one| one.seen.denial.is_some());
+    let what = "the member list is not available at these endpoints, so other members were not checked";
+    ((lacks_address || !cluster.is_membership_known) && !is_explained).then(|| {
+        Finding::new(Severity::Note, Kind::Unchecked, what)
+            .skipping(&[Check::Members])
+            .advice("Use the voting members' own client URLs instead of a proxy's or a learner's.")
+    })
+}
+
+fn routes(cluster: &Cluster, seen: &Observation) -> Option<Finding> {
+    let advice = "If the member has --listen-client-http-urls, pass a URL at which this machine reaches that port with \
+                  --http-endpoints. Otherwise, use the member's own TCP address in --endpoints.";
+    let (pages, why) = (&seen.pages, seen.pages.failure());
+    if pages.metrics.member_id.is_none() {
+        let checks =
+            [Check::Corruption, Check::Disk, Check::Settings, Check::History, Check::Host, Check::Clients];
+        return Some(gap(&checks, &format!("its HTTP routes cannot be read ({why})")).advice(advice));
+    }
+    if pages.metrics.is_mainstay && pages.mainstay.is_none() {
+        let checks = [Check::Corruption, Check::Disk, Check::Settings, Check::Clients];
+        return Some(gap(&checks, &format!("/mainstay/status cannot be read ({why})")).advice(advice));
+    }
+    // Such a member completes the test write as soon as the other members have stored it.
+    if pages.mainstay.is_some() && seen.disk().is_none() && cluster.voters() > 1 {
+        let why = "this version of Mainstay does not report a hung disk";
+        return Some(gap(&[Check::Disk], why).advice("Upgrade the member."));
+    }
+    pages.assumed_setting(Setting::NoFsync).is_none().then(|| {
+        let compare =
+            if cluster.members.len() > 1 { "Compare its settings with the other members'. " } else { "" };
+        gap(&[Check::Settings], "upstream etcd shows only the settings on its command line, in /debug/vars")
+            .advice(format!("{compare}Make sure that it does not run with --unsafe-no-fsync."))
+    })
+}
+
+fn usage(cluster: &Cluster, seen: &Observation) -> Option<Finding> {
+    // A missing route or login has its own finding.
+    let why =
+        seen.activity.missing.as_ref().filter(|_| seen.pages.mainstay.is_some() && seen.denial.is_none())?;
+    let finding = gap(&[Check::Clients], &why.to_string());
+    match why {
+        Unavailable::Unsupported => None,
+        Unavailable::NoCredentials | Unavailable::LoginFailed | Unavailable::Forbidden => Some(
+            finding.remedy([Step::run("Run doctor as root:", cluster.command_line.as_user("root").doctor())]),
+        ),
+        _ => Some(finding.remedy(run_again(cluster))),
+    }
+}
+
+fn requests(cluster: &Cluster, seen: &Observation) -> Option<Finding> {
+    let finding = match &seen.write {
+        _ if seen.is_overdue => gap(&[Check::Members], "it has not responded to the latest poll"),
+        _ if seen.is_disk_stalled() && !seen.is_disk_hung() => {
+            gap(&[Check::Disk], "a disk write has not returned yet")
+        }
+        Some(Err(WriteError::Rejected(why))) => {
+            gap(&[Check::Requests], &format!("the test write was rejected ({why})"))
+        }
+        _ => return None,
+    };
+    Some(finding.remedy(run_again(cluster)))
+}
+
+fn progress(cluster: &Cluster) -> Option<Finding> {
+    let has_peers = cluster.responders().count() > 1;
+    let lacks_sample = cluster.responders().any(|Responder { seen, .. }| {
+        has_peers && seen.before().is_none() || seen.activity.is_suspect() && seen.activity.before().is_none()
+    });
+    lacks_sample.then(|| {
+        gap(&[Check::Lag], "that takes two samples, one second apart")
+            .remedy([Step::run("Wait for the next poll, or run doctor:", cluster.command_line.doctor())])
+    })
+}
+
+/// A member that cannot hash its data may be unable to read it, so this is more than a gap.
+fn failed_hash(cluster: &Cluster, seen: &Observation) -> Option<Finding> {
+    let Some(Err(HashError::Failed(why))) = &seen.hash else { return None };
+    let what = format!("its data was not compared, because hashing it fails: {why}");
+    let finding = Finding::new(Severity::Warning, Kind::Unchecked, what).skipping(&[Check::Data]);
+    (!seen.is_corrupt()).then(|| finding.remedy(run_again(cluster)))
+}
+
+fn data(cluster: &Cluster) -> Option<Finding> {
+    let line = &cluster.command_line;
+    let explain = |one: Responder<'_>| match one.seen.hash.as_ref()?.as_ref().err()? {
+        HashError::Denied => {
+            Some(("hashing requires the root role", "Run doctor as root:", line.as_user("root")))
+        }
+        HashError::TimedOut => {
+            Some(("hashing timed out", "Allow more time:", line.with("command-timeout", HASH_TIMEOUT)))
+        }
+        HashError::Compacted => Some((
+            "they are compacted to different revisions",
+            "A compaction may have been in progress. Run doctor again:",
+            line.clone(),
+        )),
+        HashError::Forwarded => Some((
+            "an endpoint forwards requests to several members",
+            "Run doctor again, if possible with the members' own addresses:",
+            line.clone(),
+        )),
+        HashError::Failed(_) => None,
+    };
+    let not_tried = || ("that reads each database, which polling does not do", "Run doctor:", line.clone());
+    let (why, text, line) =
+        cluster.responders().find_map(explain).or_else(|| cluster.lacks_hashes().then(not_tried))?;
+    let what = format!("the members' data was not compared: {why}");
+    let finding = Finding::new(Severity::Note, Kind::Unchecked, what).skipping(&[Check::Data]);
+    Some(finding.remedy([Step::run(text, line.doctor())]))
+}
