@@ -64,8 +64,10 @@ fn dead_part(slab: &Slab, slot: u32, at: i64) -> Option<Dead> {
     let mut keeper = newest;
     let before = slab.previous(keeper);
     if !slab.is_cut(keeper) && before != NONE {
-        let revision = slab.revision(before);
-        if revision.main == at && slab.is_tombstone(before) {
+        // Being next in the chain is not enough: an interrupted compaction may have dropped the puts in between,
+        // and must give the same result when it is resumed.
+        let recreates_key = || slab.state(newest).is_some_and(|state| state.version == 1);
+        if slab.revision(before).main == at && slab.is_tombstone(before) && recreates_key() {
             keeper = before;
         }
     }
