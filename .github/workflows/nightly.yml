@@ -22,6 +22,15 @@ jobs:
       - name: Check that every planted fault is still found
         run: cargo xtask sim --mutants
 
+  properties:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup default 1.95
+      - name: Run the property tests with a seed that no earlier night has used
+        run: PROPERTY_SEED="$GITHUB_RUN_NUMBER" PROPERTY_SCALE=5 cargo xtask test
+
   fuzz:
     runs-on: ubuntu-24.04
     timeout-minutes: 180

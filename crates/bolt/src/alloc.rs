@@ -212,7 +212,7 @@ mod tests {
     /// unless the run begins in a group that has too few free pages of its own.
     #[test]
     fn free_pages_equal_a_set_of_page_numbers() {
-        for seed in 0..20 {
+        for seed in property::seeds(0..20) {
             let mut rng = rng(seed);
             let mut pages = FreePages::default();
             let mut set = BTreeSet::new();

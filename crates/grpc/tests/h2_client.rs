@@ -258,13 +258,8 @@ async fn converse(setup: Setup, calls: Vec<Call>) {
     server.await.unwrap();
 }
 
-/// Number of cases: `PROPTEST_CASES`, or 60 if that is not set.
-fn cases() -> u32 {
-    std::env::var("PROPTEST_CASES").ok().and_then(|n| n.parse().ok()).unwrap_or(60)
-}
-
 proptest! {
-    #![proptest_config(ProptestConfig { cases: cases(), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(property::config(60))]
 
     #[test]
     fn every_call_gets_its_answer(setup in setups(), calls in calls()) {

@@ -240,6 +240,7 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(property::config(256))]
         #[test]
         fn encoding_equals_the_generated_one(
             key in prop::collection::vec(any::<u8>(), 0..200),

@@ -142,7 +142,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(64))]
+        #![proptest_config(property::config(64))]
         #[test]
         fn equals_a_tree_map_and_old_states_stay(
             changes in prop::collection::vec((0u16..400, prop::option::weighted(0.7, any::<u8>())), 0..600),

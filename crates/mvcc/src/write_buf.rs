@@ -434,6 +434,7 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(property::config(256))]
         /// Of two buffers the first is taken back. The result is written in one batch, or in several if
         /// deletes wait. The file must then be as if both buffers had been written one after the other.
         #[test]

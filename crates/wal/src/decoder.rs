@@ -213,6 +213,7 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(property::config(256))]
         #[test]
         fn what_was_encoded_is_decoded(records in records(), zeros in 0_usize..2000) {
             let mut bytes = encode_all(&records);

@@ -41,6 +41,7 @@ pub(super) fn check(sources: &[Source]) -> Vec<Finding> {
         if source.is_rust() {
             findings.extend(names(source));
             findings.extend(rooms(source));
+            findings.extend(unseeded_properties(source));
         }
     }
     findings
@@ -69,6 +70,16 @@ fn anywhere(source: &Source) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// Without the workspace's configuration, `proptest` draws a new seed for each run.
+fn unseeded_properties(source: &Source) -> Vec<Finding> {
+    let pairs = source.text.lines().zip(source.text.lines().skip(1)).enumerate();
+    let advice = "begin the block with `#![proptest_config(property::config(CASES))]`";
+    pairs
+        .filter(|(_, (line, next))| line.ends_with("proptest! {") && !next.contains("property::config("))
+        .map(|(at, _)| Finding::new(place(source, at), advice))
+        .collect()
 }
 
 /// File, module and type names that say nothing about their content.
@@ -129,6 +140,12 @@ mod tests {
 
     fn found(path: &str, text: &str) -> usize {
         check(&[source(path, text)]).len()
+    }
+
+    #[test]
+    fn a_property_test_needs_the_fixed_seed() {
+        assert_eq!(found("crates/a/src/b.rs", "proptest! {\n#[test]\n"), 1);
+        assert_eq!(found("crates/a/src/b.rs", "proptest! {\n#![proptest_config(property::config(9))]\n"), 0);
     }
 
     #[test]

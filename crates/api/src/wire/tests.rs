@@ -222,6 +222,7 @@ mod random {
     }
 
     proptest! {
+        #![proptest_config(property::config(256))]
         #[test]
         fn any_message_passes_and_is_the_sum_of_its_fields(txn in request()) {
             let bytes = txn.encode_to_vec();

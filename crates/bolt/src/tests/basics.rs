@@ -350,7 +350,7 @@ fn the_newest_meta_of_a_copy_is_not_overwritten() {
 #[test]
 fn a_file_emptied_in_any_order_shrinks_at_once() {
     use rand::Rng;
-    for seed in 0..200 {
+    for seed in property::seeds(0..200) {
         let mut rng = crate::tests::support::rng(seed);
         let disk = MemDisk::new();
         let mut db = open(&disk, &Options { sync: crate::SyncMode::Lazy, ..small() }).unwrap();

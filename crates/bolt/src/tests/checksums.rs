@@ -99,7 +99,7 @@ fn every_flipped_bit_of_a_live_page_is_found_at_opening() {
 
 #[test]
 fn random_corruption_is_found_after_a_kill_and_again_at_the_next_opening() {
-    for seed in 0..12 {
+    for seed in property::seeds(0..12) {
         let (disk, mut changes) = (MemDisk::new(), Changes::new(seed));
         let mut db = open(&disk, &checked()).unwrap();
         commit_random(&mut db, &mut changes, 12);

@@ -179,7 +179,7 @@ fn use_file(bytes: &[u8], rng: &mut SmallRng) -> bool {
 fn spoilt_pages_are_errors_and_not_panics() {
     let originals = originals();
     let mut opened = 0;
-    for seed in 0..3000 {
+    for seed in property::seeds(0..3000) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut bytes = originals[seed as usize % originals.len()].clone();
         for _ in 0..rng.random_range(1..4) {
@@ -193,7 +193,7 @@ fn spoilt_pages_are_errors_and_not_panics() {
 #[test]
 fn spoilt_metas_and_short_files_are_errors_and_not_panics() {
     let originals = originals();
-    for seed in 0..1500 {
+    for seed in property::seeds(0..1500) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut bytes = originals[seed as usize % originals.len()].clone();
         match seed % 3 {
@@ -210,7 +210,7 @@ fn spoilt_metas_and_short_files_are_errors_and_not_panics() {
 
 #[test]
 fn noise_is_not_a_database() {
-    for seed in 0..300 {
+    for seed in property::seeds(0..300) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut bytes = vec![0; rng.random_range(1..40_000)];
         rng.fill(&mut bytes[..]);

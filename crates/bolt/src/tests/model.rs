@@ -99,7 +99,7 @@ fn sync_mode(seed: u64) -> SyncMode {
 
 #[test]
 fn equals_a_map_with_leaves_of_any_size() {
-    for seed in 0..12 {
+    for seed in property::seeds(0..12) {
         let leaf_pages = [1, 2, 4, 16][seed as usize % 4];
         let options = Options { leaf_pages, sync: sync_mode(seed / 4), ..checked() };
         run(seed, 110, &options, |_| {});
@@ -116,7 +116,7 @@ fn equals_a_map_with_any_page_size() {
 
 #[test]
 fn equals_a_map_when_leaves_have_equal_heads() {
-    for seed in 150..154 {
+    for seed in property::seeds(150..154) {
         let options = Options { leaf_pages: 1, ..checked() };
         run(seed, 80, &options, |changes| changes.has_equal_heads = true);
     }
@@ -125,7 +125,7 @@ fn equals_a_map_when_leaves_have_equal_heads() {
 /// Long keys in small pages make trees of four and more levels, where branches split, empty and join.
 #[test]
 fn equals_a_map_in_deep_trees() {
-    for seed in 200..208 {
+    for seed in property::seeds(200..208) {
         let options = Options { page_size: 1 << 10, leaf_pages: 1 + seed as u32 % 2, ..checked() };
         run(seed, 120, &options, |changes| {
             changes.value_max = 200;

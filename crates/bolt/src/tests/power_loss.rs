@@ -193,7 +193,7 @@ fn options(seed: u64) -> Options {
 #[test]
 fn any_power_cut_leaves_a_whole_transaction() {
     let mut cuts = 0;
-    for seed in 0..8 {
+    for seed in property::seeds(0..8) {
         let done = survive(seed, None, 6, true);
         cuts += done.unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
@@ -204,7 +204,7 @@ fn any_power_cut_leaves_a_whole_transaction() {
 #[test]
 fn a_power_cut_while_a_file_is_created_leaves_nothing_or_an_empty_database() {
     let failures = Arc::new(Mutex::new(Vec::new()));
-    for seed in 0..40 {
+    for seed in property::seeds(0..40) {
         let disk = MemDisk::new();
         let found = failures.clone();
         let hook = Arc::new(move |disk: &MemDisk| {

@@ -322,6 +322,7 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(property::config(256))]
         #[test]
         fn no_bytes_do_harm(body in proptest::collection::vec(any::<u8>(), 0..600), flags in any::<u16>(), count in any::<u16>()) {
             // The bytes are tested alone, and after a valid header.

@@ -326,6 +326,7 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(property::config(256))]
         #[test]
         fn answers_as_a_list_of_intervals_does(
             intervals in prop::collection::vec((bound(), bound()), 0..40),

@@ -275,7 +275,7 @@ impl Model {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(property::config(200))]
 
     #[test]
     fn huffman_round_trip(s in proptest::collection::vec(any::<u8>(), 0..300)) {

@@ -184,13 +184,8 @@ fn frames() -> impl Strategy<Value = Vec<u8>> {
     ]
 }
 
-/// Number of cases: `PROPTEST_CASES`, or 400 if that is not set.
-fn cases() -> u32 {
-    std::env::var("PROPTEST_CASES").ok().and_then(|n| n.parse().ok()).unwrap_or(400)
-}
-
 proptest! {
-    #![proptest_config(ProptestConfig { cases: cases(), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(property::config(400))]
 
     #[test]
     fn any_frames_in_any_pieces(

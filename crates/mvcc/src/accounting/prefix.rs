@@ -98,6 +98,7 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(property::config(256))]
         #[test]
         fn a_slash_is_found_at_any_position(mut bytes: Vec<u8>, at: usize) {
             prop_assert_eq!(has_slash(&bytes), bytes.contains(&b'/'));

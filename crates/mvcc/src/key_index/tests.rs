@@ -284,7 +284,7 @@ impl Bench {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
+    #![proptest_config(property::config(32))]
 
     #[test]
     fn answers_as_a_list_of_writes(ops in prop::collection::vec(op(), 1..80)) {

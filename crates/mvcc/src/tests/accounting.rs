@@ -57,7 +57,7 @@ fn check(member: &mut Member) -> BTreeMap<Vec<u8>, u64> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(property::config(64))]
     #[test]
     fn rows_and_tracked_prefixes_are_exact(steps in prop::collection::vec((0..12, "[a./]{1,6}", 0..50_usize), 0..80)) {
         let mut member = Member::fresh();

@@ -7,7 +7,7 @@ use disk::mem::MemDisk;
 use disk::{Disk, OpenMode};
 use planted::Fault;
 use proptest::prelude::*;
-use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
+use proptest::test_runner::{Config, TestRunner};
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
@@ -196,10 +196,9 @@ fn histories() -> impl Strategy<Value = Vec<Op>> {
     prop::collection::vec(op, 20..60)
 }
 
-/// Runs the same histories each time, and returns how many of them ended with a start from a checkpoint.
+/// Runs random histories, and returns how many of them ended with a start from a checkpoint.
 fn run_histories(max_shrink_iters: u32) -> Result<u32, String> {
-    let config = Config { cases: 100, max_shrink_iters, failure_persistence: None, ..Config::default() };
-    let mut runner = TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha));
+    let mut runner = TestRunner::new(Config { max_shrink_iters, ..property::config(100) });
     let used = std::cell::Cell::new(0);
     let result = runner.run(&histories(), |ops| {
         let machine = ops.iter().fold(Machine::fresh(), Machine::apply).kill();

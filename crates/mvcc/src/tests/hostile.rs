@@ -79,7 +79,7 @@ fn record() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(300))]
+    #![proptest_config(property::config(300))]
     #[test]
     fn whatever_the_buckets_hold_nothing_panics(
         key in prop::collection::vec(record(), 0..12),

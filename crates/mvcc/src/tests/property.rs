@@ -482,14 +482,36 @@ impl Run {
     }
 }
 
+fn check(ops: impl IntoIterator<Item = Op>) {
+    let mut run = Run::new();
+    for op in ops {
+        run.apply(op);
+    }
+    run.end();
+}
+
+/// On a full disk, a compaction dropped a put and left the tombstone before it for later. After a restart, that
+/// tombstone was next to the key's newest record, and stayed in the file.
+#[test]
+fn a_resumed_compaction_removes_the_same_tombstones() {
+    let put = || Change::Put { key: 1, value: 0, lease: 0 };
+    let delete = || Change::Delete { key: 4, end: Some(5) };
+    for changes in [vec![delete(), put(), put()], vec![delete(), put(), delete()], vec![delete(), put()]] {
+        check([
+            Op::Write(vec![put()]),
+            Op::Bit(0),
+            Op::Write(changes),
+            Op::Sweep(0),
+            Op::Bit(0),
+            Op::Restart,
+        ]);
+    }
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(500))]
+    #![proptest_config(property::config(500))]
     #[test]
     fn the_store_equals_the_model(ops in prop::collection::vec(op(), 1..90)) {
-        let mut run = Run::new();
-        for op in ops {
-            run.apply(op);
-        }
-        run.end();
+        check(ops);
     }
 }

@@ -69,6 +69,7 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(property::config(256))]
         /// The rule spelled out on whole messages: a part takes events until one more would reach the limit.
         #[test]
         fn parts_are_as_large_as_they_may_be(lens in prop::collection::vec(0_usize..300, 0..12), limit in 1_usize..900) {

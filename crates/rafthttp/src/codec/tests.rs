@@ -260,6 +260,7 @@ fn the_head_of_a_snapshot_is_checked() {
 }
 
 proptest::proptest! {
+    #![proptest_config(property::config(256))]
     #[test]
     fn nothing_from_the_network_panics(bytes in proptest::collection::vec(0u8.., 0..300)) {
         for mut decoder in [Decoder::message(), Decoder::append(1, 2)] {

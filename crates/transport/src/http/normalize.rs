@@ -363,6 +363,7 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(property::config(256))]
         #[test]
         fn bodies_pass_unchanged(parts in prop::collection::vec("[ \t\r\n#a0:]{1,30}", 1..5), step in 1..200usize) {
             let body = format!("{}{FOLDED}", parts.concat());

@@ -45,6 +45,7 @@ fn look(disk: &MemDisk) {
 }
 
 proptest! {
+    #![proptest_config(property::config(256))]
     #[test]
     fn any_bytes_in_a_segment(
         at in any::<prop::sample::Index>(), junk in prop::collection::vec(any::<u8>(), 1..100),

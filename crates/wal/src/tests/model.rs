@@ -139,7 +139,7 @@ impl Run {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
+    #![proptest_config(property::config(300))]
     #[test]
     fn what_was_synced_is_found_again(steps in steps()) {
         let disk = MemDisk::new();

@@ -114,7 +114,7 @@ fn run(requests: &[Asked], chores: &[u8]) -> (Lane, Vec<Answer>) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(property::config(96))]
     #[test]
     fn members_with_another_rhythm_end_alike(
         requests in prop::collection::vec(asked(), 1..70),

@@ -348,7 +348,7 @@ fn entries_that_cannot_be_understood_are_fatal_and_named_by_index() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(300))]
+    #![proptest_config(property::config(300))]
     /// Entries come from other members. Whatever they contain, they are applied, refused, or cause an error
     /// that names their index.
     #[test]

@@ -541,7 +541,7 @@ fn answer_bytes(answer: Answer) -> Result<Vec<u8>, String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(256))]
+    #![proptest_config(property::config(256))]
     #[test]
     fn the_lane_answers_as_the_model_does(
         requests in prop::collection::vec((request(), 0u8..12), 1..40),

@@ -154,6 +154,7 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
 }
 
 proptest! {
+    #![proptest_config(property::config(256))]
     #[test]
     fn key_sets_answer_as_a_list_of_operations_does(
         ops in prop::collection::vec((key(), prop::option::of(key()), any::<bool>()), 0..30),

@@ -261,7 +261,7 @@ fn a_snapshot_replaces_all_leases() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(128))]
+    #![proptest_config(property::config(128))]
     /// Compares the queue with a plain table that is searched from end to end.
     #[test]
     fn equals_a_plain_table(steps in prop::collection::vec((0u8..5, 1i64..12, 1i64..40, 0u64..6), 1..200)) {

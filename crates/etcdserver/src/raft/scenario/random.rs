@@ -249,10 +249,10 @@ fn heal(sim: &mut Sim, checker: &mut Checker) {
 
 #[test]
 fn random_clusters_keep_every_promise() {
-    let seeds = std::env::var("RAFT_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(60u64);
+    let range = property::seeds(0..60);
+    let seeds = range.end - range.start;
     let (mut replies, mut reads, mut elections, mut changes, mut snapshots) = (0, 0, 0, 0, 0);
-    let first = std::env::var("RAFT_FIRST_SEED").ok().and_then(|n| n.parse().ok()).unwrap_or(0u64);
-    for seed in first..first + seeds {
+    for seed in range {
         println!("seed {seed}");
         let checker = run(seed);
         replies += checker.replies;

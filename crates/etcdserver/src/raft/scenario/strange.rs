@@ -153,7 +153,7 @@ fn give(sim: &mut Sim, message: Message) {
 #[test]
 fn no_message_makes_a_member_panic() {
     let mut roles = std::collections::BTreeMap::new();
-    for seed in 0..300 {
+    for seed in property::seeds(0..300) {
         println!("seed {seed}");
         let mut sim = Sim::new(Config { seed, ..Config::default() }, 3);
         sim.crash(2, 0);

@@ -338,7 +338,7 @@ impl Run {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
+    #![proptest_config(property::config(200))]
 
     #[test]
     fn everyone_is_sent_everything_once_and_in_order(ops in prop::collection::vec(op(), 1..120)) {
