@@ -44,7 +44,6 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
     .env("CARGO_PROFILE_RELEASE_OVERFLOW_CHECKS", "true")
     .env("CARGO_PROFILE_RELEASE_PANIC", "unwind")
     .env("CARGO_PROFILE_RELEASE_LTO", "off")
-    .env("CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "16")
     .run()?;
     let program = folder.join("release/fuzz");
     let written = Cmd::new(&program).args(["--seeds".as_ref(), folder.join("seeds").as_os_str()]).output()?;
