@@ -96,6 +96,16 @@ impl Db {
         }
     }
 
+    /// Builds the pages of `batch`, to see where they would go. Nothing is written or changed.
+    pub(crate) fn build_only(&self, batch: &Batch) -> Result<Finished> {
+        batch.check()?;
+        let state = &self.state;
+        let mut new =
+            NewPages::new(self.free.clone(), Vec::new(), state.meta.high_water, state.pages.page_size);
+        self.plan(state, batch, &mut new)?;
+        Ok(new.finish(false))
+    }
+
     /// Makes the last commit durable, if it is not yet.
     pub fn force(&mut self) -> Result<()> {
         if self.options.read_only {

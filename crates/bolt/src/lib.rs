@@ -9,7 +9,7 @@
 //!
 //! Reading order: `page.rs`, `meta.rs`, `read.rs`, `view.rs` (how a file is read); `batch.rs`, `rebuild.rs`,
 //! `new_pages.rs`, `alloc.rs`, `commit.rs`, `db.rs` (how it is changed); `directory.rs` (gets without branch pages);
-//! `moves.rs`, `join.rs` (defragmentation); `walk.rs`, `check.rs` (what a valid file is); `bulk.rs` (whole files at
+//! `moves.rs`, `join.rs`, `pack.rs` (defragmentation); `walk.rs`, `check.rs` (what a valid file is); `bulk.rs` (whole files at
 //! once); `checksums/` (detecting corruption); `scan.rs`, `checkpoint/` (opening without reading every leaf);
 //! `salvage.rs` (corrupt files). The bytes are in `docs/formats/bolt.md`.
 
@@ -27,6 +27,7 @@ mod join;
 mod meta;
 mod moves;
 mod new_pages;
+mod pack;
 mod page;
 mod read;
 mod rebuild;

@@ -12,6 +12,8 @@
 //! file is cleared window by window: all leaves of a window move to wherever there is room, and leaves from
 //! the end of the file then fill the window without gaps.
 //!
+//! A small file is then packed more tightly (`pack.rs`).
+//!
 //! The file is cut only where no durable meta and no pinned view reaches (`Db::cut_excess`).
 
 use bytes::Bytes;
@@ -36,6 +38,8 @@ const JOINED_MAX: u64 = 128;
 const SEARCH_PER_STEP: usize = 16 << 10;
 /// Passes over the file; one is enough unless other commits undo much of it.
 const ROUNDS_MAX: u32 = 4;
+/// Commits that pack a small file.
+const PACKS_MAX: u32 = 8;
 /// Empty commits after a pass: the first frees what the last step left, two make both metas point below the new
 /// end, and in lazy mode freeing takes one more.
 const SETTLE_COMMITS: u32 = 4;
@@ -69,12 +73,23 @@ pub(crate) struct Moves {
     /// Whether some leaves could not be moved in this round for want of room. There may be room in the next
     /// one, once the freed pages can be reused.
     left: bool,
+    /// Commits that have packed the file. No round follows them.
+    packs: u32,
 }
 
 impl Moves {
     fn round(round: u32, target: u64, cleared: u64) -> Moves {
         let pages = target..u64::MAX;
-        Moves { phase: Phase::Move(None), pages, is_window: false, cleared, round, moved: 0, left: false }
+        Moves {
+            phase: Phase::Move(None),
+            pages,
+            is_window: false,
+            cleared,
+            round,
+            moved: 0,
+            left: false,
+            packs: 0,
+        }
     }
 
     /// What comes before the first round, in a bucket of so many leaves.
@@ -95,6 +110,8 @@ enum Phase {
     Move(Option<(Bytes, Bytes)>),
     /// Making empty commits, so that freed pages can be reused and the lower high-water mark becomes durable.
     Settle(u32),
+    /// Packing a small file.
+    Pack,
     /// Cutting the file.
     Cut,
 }
@@ -174,6 +191,10 @@ impl Db {
     /// Whether more of the file is unused than a defragmentation needs for its own work. Pages that only older views
     /// reach count as unused.
     pub fn has_gaps(&self) -> bool {
+        self.is_above_target() || self.is_worth_packing()
+    }
+
+    fn is_above_target(&self) -> bool {
         self.state.meta.high_water > self.move_target()
     }
 
@@ -190,7 +211,7 @@ impl Db {
         }
     }
 
-    fn live_pages(&self) -> u64 {
+    pub(crate) fn live_pages(&self) -> u64 {
         self.state.meta.high_water - self.free.count() - self.pending_pages
     }
 
@@ -218,6 +239,7 @@ impl Db {
                     *moves = self.after_round(moves, size_limit)?;
                 }
             }
+            Phase::Pack => self.pack_some(moves)?,
             Phase::Cut => progress.done = !self.cut_excess()?,
         }
         Ok(progress)
@@ -293,7 +315,7 @@ impl Db {
     /// Says what follows once the pages that a round has freed can be reused: another round, the next window,
     /// or the end.
     fn after_round(&mut self, moves: &Moves, size_limit: u64) -> Result<Moves> {
-        let (target, is_long) = (self.move_target(), self.has_gaps());
+        let (target, is_long) = (self.move_target(), self.is_above_target() && moves.packs == 0);
         if is_long && (moves.moved > 0 || moves.left) && moves.round < ROUNDS_MAX {
             return Ok(Moves::round(moves.round + 1, target, moves.cleared));
         }
@@ -303,8 +325,33 @@ impl Db {
         let fits = (self.state.meta.high_water + WINDOW_PAGES) * u64::from(self.page_size()) < size_limit;
         match self.next_window(moves.cleared) {
             Some(pages) if is_long && !is_held && fits => Ok(Moves::window(pages)),
+            _ if self.is_worth_packing() && moves.packs < PACKS_MAX => Ok(Moves {
+                phase: Phase::Pack,
+                packs: moves.packs,
+                ..Moves::round(moves.round, 0, moves.cleared)
+            }),
             _ => self.last_phase(moves),
         }
+    }
+
+    /// Makes the commit that packs the file best. The end follows when none improves it.
+    fn pack_some(&mut self, moves: &mut Moves) -> Result<()> {
+        self.release_pending();
+        // While an older view is held, a move takes free pages and gives none back.
+        let batch = if self.is_held_back() && self.pending_pages > 0 { None } else { self.best_packing()? };
+        if let Some(batch) = batch {
+            self.commit(&batch)?;
+            moves.packs += 1;
+            moves.phase = Phase::Settle(SETTLE_COMMITS);
+        } else {
+            *moves = self.last_phase(moves)?;
+        }
+        Ok(())
+    }
+
+    /// A batch that rewrites all leaves that begin on these pages.
+    pub(crate) fn rewrite_of(&self, pages: Range<u64>) -> Result<Batch> {
+        Ok(self.next_group(None, &Moves::window(pages))?.batch)
     }
 
     fn last_phase(&mut self, moves: &Moves) -> Result<Moves> {
