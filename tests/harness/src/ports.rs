@@ -4,7 +4,8 @@
 //! the system may give it to an outgoing connection. So ports come from below the range that the system gives to
 //! those, and a process takes them in blocks, each guarded by a lock on a file for as long as the process lives.
 
-use std::fs::{File, TryLockError};
+use std::fs::{File, Permissions, TryLockError};
+use std::os::unix::fs::PermissionsExt;
 use std::sync::{Mutex, PoisonError};
 
 /// The first port of the first block. Linux uses ports from 32,768 on for outgoing connections.
@@ -65,10 +66,15 @@ fn is_taken(port: u16) -> bool {
 fn take_block() -> (File, u16) {
     let folder = std::env::temp_dir().join("etcd-test-ports");
     std::fs::create_dir_all(&folder).expect("the folder for temporary files is writable");
+    // All users share the ports, and so the locks. Only the directory's owner can open it to the others.
+    let _not_the_owner = std::fs::set_permissions(&folder, Permissions::from_mode(0o1777));
     // Processes that start together begin at different blocks.
     let start = (std::process::id() % u32::from(BLOCKS)) as u16;
     for number in (start..BLOCKS).chain(0..start) {
-        let lock = File::create(folder.join(number.to_string()))
+        let path = folder.join(number.to_string());
+        // Another user's file cannot be written, but it can be locked.
+        let lock = File::create(&path)
+            .or_else(|_| File::open(&path))
             .expect("the folder for temporary files is writable");
         match lock.try_lock() {
             Ok(()) => return (lock, FIRST + BLOCK * number),

@@ -27,6 +27,8 @@ pub(super) const NOT_QUICK: &[&str] = &[
     "xtask",
     // Need upstream etcd.
     "bolt/unit::ping_pong",
+    // Needs strace, and permission to attach it.
+    "e2e/cluster::the_leader_knows_a_learner",
     // Need namespaces.
     "e2e/start_stop::process_1",
     "e2e/start_stop::a_file_system_of_its_own",
