@@ -276,6 +276,7 @@ fn open(opening: &Opening<'_>, start: Instant) -> Result<(Lanes, Authority), Fai
     let (member_id, cluster_id) = (report.member_id, report.cluster_id);
     let applier =
         Applier::new(Settings::new(core), recovered.store, recovered.attachments, recovered.cluster)
+            .map(|applier| applier.replaying(recovered.learners))
             .map_err(|error| Failure::Data(repair::with_remedy(&error, &**disk, core)))?;
     let mut node = Node::new(core, recovered.start, now_since(start))
         .map_err(|error| repair::raft_failed(&error, &**disk, core))?;

@@ -41,6 +41,7 @@ pub use error::Error;
 pub use founding::{Founding, check_founding};
 pub use joining::{Existing, check_joining};
 
+use crate::apply::learners::{LearnerOutcomes, MembershipReplay};
 use crate::apply::request::Envelope;
 use crate::config::Config;
 use crate::membership::Cluster;
@@ -59,6 +60,8 @@ pub struct Recovered {
     pub attachments: Vec<(i64, Bytes)>,
     /// Membership at the consistent index.
     pub cluster: Cluster,
+    /// The recorded outcomes of the entries after it, for the apply lane.
+    pub learners: LearnerOutcomes,
     /// What the raft lane starts from.
     pub start: Start,
     /// What happened, for log lines.
@@ -176,7 +179,8 @@ pub fn create(disk: &Arc<dyn Disk>, config: &Config, options: &StorageOptions) -
         ..Report::default()
     };
     let cluster = Cluster::new(founding.cluster_id, founding.local_id);
-    Ok(Recovered { wal, db, store, attachments: restored.attachments, cluster, start, report })
+    let learners = LearnerOutcomes::default();
+    Ok(Recovered { wal, db, store, attachments: restored.attachments, cluster, learners, start, report })
 }
 
 /// Restarts a member that has a log.
@@ -241,7 +245,7 @@ fn read_directory(
     {
         reconcile::follow_snapshot(&mut store, &mut cluster, from.index(), state)?;
     }
-    joining::check_learners(config, cluster.members())?;
+    let learners = recorded_learners(config, &cluster, &replay.entries, restored.consistent_index)?;
     if config.force_new_cluster {
         let at = (from.index(), restored.consistent_index);
         report.cut_entries = alone::stand_alone(&mut wal, &mut replay, &cluster, at)?;
@@ -253,7 +257,22 @@ fn read_directory(
     // Only now, so that a start that fails leaves the checksums of the previous database.
     db.save_checksums()?;
     let report = Report::default();
-    Ok(Recovered { wal, db, store, attachments: restored.attachments, cluster, start, report })
+    Ok(Recovered { wal, db, store, attachments: restored.attachments, cluster, learners, start, report })
+}
+
+/// The outcomes of the entries that the database lacks. Like upstream, it rejects more learners than the limit allows,
+/// but not if these entries promote or remove them: a rebuilt database can be far behind.
+fn recorded_learners(
+    config: &Config,
+    cluster: &Cluster,
+    entries: &[raftpb::Entry],
+    applied: u64,
+) -> Result<LearnerOutcomes, Error> {
+    let pending = entries.iter().filter(|entry| entry.index() > applied).map(Into::into);
+    let replay = MembershipReplay::new(cluster, pending, &[], config.max_learners);
+    joining::check_learners(config, cluster.members())
+        .or_else(|_| joining::check_learners(config, replay.cluster.members()))?;
+    Ok(replay.outcomes)
 }
 
 /// Creates missing directories, refuses a directory that is not a member's, and removes files of interrupted
@@ -325,7 +344,7 @@ fn open_database(
     let newest = survey.snapshots.iter().map(walpb::Snapshot::index).max().unwrap_or(0);
     let is_lost = disk.metadata(&path)?.is_none_or(|file| file.len == 0);
     // Decided before the file is created: an empty database would look like a new member's to the next start.
-    if is_lost && newest == 0 && !rebuild::has_intact_end(&**disk, config, survey)? {
+    if is_lost && newest == 0 && rebuild::complete_history(&**disk, config, survey)?.is_none() {
         return Err(Error::DatabaseMissing(path));
     }
     let (db, keys) = open_member_database(disk, config, &options.db)?;

@@ -70,6 +70,8 @@ faults! {
     PromotionNotStored = "promotion-not-stored",
     /// Replaying a log of 3.5 also applies membership changes that were refused.
     ReplayUnchecked = "replay-unchecked",
+    /// A replay of the WAL accepts or rejects learners by the current `--max-learners`.
+    ReplayUsesCurrentLimit = "replay-uses-current-limit",
     /// Apply refuses a put because this member's own database has reached the quota.
     QuotaDecides = "local-state-decides",
     /// Expired leases are not revoked.

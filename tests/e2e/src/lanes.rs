@@ -83,7 +83,8 @@ impl Lanes {
         let recovered = bootstrap::bootstrap(&disk, &config, options)?;
         let now = Now { mono_ns: 1_000 * MILLISECOND, wall_ns: 1_700_000_000_000 * MILLISECOND };
         let applier =
-            Applier::new(Settings::new(&config), recovered.store, recovered.attachments, recovered.cluster)?;
+            Applier::new(Settings::new(&config), recovered.store, recovered.attachments, recovered.cluster)?
+                .replaying(recovered.learners);
         let node = Node::new(&config, recovered.start, now)?;
         let (sizes, newest) = (recovered.db.sizes(), recovered.report.snapshot_index);
         let mut lanes = Lanes {

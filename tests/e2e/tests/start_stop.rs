@@ -322,3 +322,40 @@ fn a_restart_after_a_local_snapshot_logs_no_recovery() {
     assert!(log.contains("Skipping snapshot backend"), "{log}");
     assert!(!log.contains("Recovering from snapshot backend"), "{log}");
 }
+
+/// Replaying the WAL judged old requests to add a learner by the current `--max-learners`.
+#[test]
+fn the_members_survive_a_restart_and_an_offline_repair_with_another_limit_of_learners() {
+    let (dir, client, peer) = (scratch(), url(), url());
+    let data = dir.path().join("data");
+    let start = |limit: u32| {
+        let mut flags = lone_member(&data, &client, &peer);
+        flags.extend([format!("--max-learners={limit}"), "--strict-reconfig-check=false".to_owned()]);
+        let mut member = Process::start(&ours().etcd, &flags, &dir.path().join(limit.to_string()));
+        member.wait_for(READY, LIMIT);
+        member
+    };
+    let ctl = |words: &[&str]| run(&ours().etcdctl, &[&["--endpoints", &client], words].concat());
+    let mut member = start(1);
+    ctl(&["member", "add", "first", "--learner", "--peer-urls", &url()]).ok();
+    let rejected = ctl(&["member", "add", "second", "--learner", "--peer-urls", &url()]);
+    assert!(rejected.stderr.contains("too many learner members"), "{rejected:?}");
+    member.wait_for("saved snapshot to disk", LIMIT);
+    member.end(libc::SIGKILL);
+
+    let mut member = start(2);
+    ctl(&["member", "add", "third", "--learner", "--peer-urls", &url()]).ok();
+    let members = ctl(&["member", "list"]).ok();
+    assert_eq!(members.lines().count(), 3, "{members}");
+    member.wait_for("saved snapshot to disk", LIMIT);
+    member.end(libc::SIGTERM);
+
+    std::fs::write(data.join("member/snap/db"), [1; 8192]).expect("the database is writable");
+    run(
+        &ours().etcdutl.expect("it is built"),
+        &["repair", &data.display().to_string(), "--in-place", "--yes"],
+    )
+    .ok();
+    let _member = start(9);
+    assert_eq!(ctl(&["member", "list"]).ok(), members);
+}

@@ -8,6 +8,7 @@ mod beside;
 mod boot;
 mod commit;
 mod log;
+mod replay;
 mod turn;
 
 use std::collections::VecDeque;

@@ -72,6 +72,8 @@ pub(crate) struct Model {
     entries: Vec<Entry>,
     min_ttl: i64,
     max_learners: usize,
+    /// Whether any entry has asked to add a learner.
+    pub(crate) has_added_learner: bool,
     /// Whether ranges without values show leases, as before 3.7.
     shows_leases: bool,
     /// Hashes that members computed, by revision and compact revision.
@@ -98,6 +100,7 @@ impl Model {
             entries: vec![nothing],
             min_ttl,
             max_learners,
+            has_added_learner: false,
             shows_leases,
             hashes: BTreeMap::new(),
         }
@@ -227,6 +230,7 @@ impl Model {
 
     fn conf_change(&mut self, index: u64, data: &Bytes) -> Answer {
         let change = raftpb::ConfChange::decode(data.clone()).expect("entries are membership changes");
+        self.has_added_learner |= change.r#type() == raftpb::ConfChangeType::ConfChangeAddLearnerNode;
         let max_learners = self.max_learners;
         self.change_cluster(index, |cluster| cluster.apply_conf_change(&change, max_learners))
             .map(|_| Vec::new())

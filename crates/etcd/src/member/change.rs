@@ -28,6 +28,8 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 /// Longest wait until everything committed is applied.
 const APPLY_WAIT: Duration = Duration::from_secs(1);
 const APPLY_POLL: Duration = Duration::from_millis(5);
+/// Longest wait until the database file has the outcome of a request to add a learner.
+const STORE_WAIT: Duration = Duration::from_millis(500);
 /// Pause before a promotion is forwarded again.
 const PROMOTE_RETRY: Duration = Duration::from_millis(50);
 /// From this release on, all members take nothing but the URLs from an update.
@@ -58,7 +60,13 @@ pub(crate) async fn add(shared: &Shared, peer_urls: Vec<String>, is_learner: boo
     if shared.config.special.strict_reconfig_check {
         may_add(shared, &shared.published.load_full().store.cluster, &member)?;
     }
-    change(shared, kind, id, Some(ConfContext { member, is_promote: false })).await
+    let answer = change(shared, kind, id, Some(ConfContext { member, is_promote: false })).await;
+    if is_learner && is_applied(&answer) {
+        // The operator may react by restarting with another `--max-learners`, which must not decide this request
+        // again. The outcome stands even if the disk is full or slow.
+        let _stored = tokio::time::timeout(STORE_WAIT, shared.commit_now()).await;
+    }
+    answer
 }
 
 /// An id that no member has had. It is derived from the URLs and the current second. The id of a removed

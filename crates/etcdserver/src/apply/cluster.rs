@@ -103,7 +103,13 @@ impl Applier {
             reason: format!("is not a valid membership change: {error}"),
         })?;
         let was_removed = self.cluster.is_removed(change.node_id());
-        let applied = Arc::make_mut(&mut self.cluster).apply_conf_change(&change, self.settings.max_learners);
+        let max_learners = self.recorded.limit_for(&change, self.settings.max_learners);
+        let applied = Arc::make_mut(&mut self.cluster).apply_conf_change(&change, max_learners);
+        // Another limit would have decided otherwise, so the WAL must record the outcome for a replay.
+        out.force_snapshot |= match &applied {
+            Ok((ConfEffect::Added(member), _)) => member.is_learner && self.cluster.learners() > 1,
+            other => matches!(other, Err(ErrorCode::TooManyLearners)),
+        };
         let told = match &applied {
             Ok((effect, _)) => Ok(effect.clone()),
             Err(_) if was_removed => Err("membership: ID removed"),

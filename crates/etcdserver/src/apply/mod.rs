@@ -11,7 +11,7 @@
 //!
 //! Reading order: `policy.rs` (a row for each kind of request), `request.rs` (requests parsed in place), this
 //! file, `kv.rs`, `txn.rs`, `deferred.rs`, `lease.rs`, `alarm.rs`, `auth.rs`, `cluster.rs`, `v2.rs`, `quota.rs`; `reply.rs`
-//! (answers); `validate.rs` (checks before a request is proposed).
+//! (answers); `validate.rs` (checks before a request is proposed); `learners.rs` (replay under other flags).
 
 use std::fmt;
 use std::ops::{Deref, DerefMut};
@@ -25,6 +25,7 @@ use mvcc::schema::Bucket;
 use mvcc::{Store, WriteTxn};
 
 use self::alarm::Alarms;
+use self::learners::LearnerOutcomes;
 use self::policy::field;
 use self::quota::Quota;
 use self::reply::{HeaderIds, Reply};
@@ -43,6 +44,7 @@ mod auth;
 pub mod cluster;
 pub mod deferred;
 mod kv;
+pub mod learners;
 mod lease;
 pub mod policy;
 pub mod quota;
@@ -53,6 +55,9 @@ mod v2;
 pub mod validate;
 
 /// The part of the member's configuration that apply needs.
+///
+/// A WAL may be replayed under other settings, so none may decide whether an entry takes effect. Upstream's
+/// `max_learners` is the exception, which `learners.rs` makes up for.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     /// Shortest time to live of a lease, in seconds.
@@ -276,6 +281,7 @@ pub struct Applier {
     auth: AuthStore,
     alarms: Arc<Alarms>,
     cluster: Arc<Cluster>,
+    recorded: LearnerOutcomes,
     applied: u64,
     term: u64,
     reads_are_local: bool,
@@ -316,10 +322,17 @@ impl Applier {
             auth,
             alarms: Arc::new(alarms),
             cluster: Arc::new(cluster),
+            recorded: LearnerOutcomes::default(),
             applied,
             term,
             reads_are_local: false,
         })
+    }
+
+    /// Makes the entries of the WAL add the same learners as when they were first applied.
+    #[must_use]
+    pub fn replaying(self, recorded: LearnerOutcomes) -> Applier {
+        if Fault::ReplayUsesCurrentLimit.is_on() { self } else { Applier { recorded, ..self } }
     }
 
     /// Applies committed entries in order. The work must not contain a snapshot; for that, the driver builds

@@ -5,6 +5,7 @@
 //!    snapshot from a leader leaves a gap, or names an entry that differs.
 //! 2. No snapshot record has term 1. A restore writes such a record, and the restored keys are in no entry.
 //! 3. The WAL shows no sign of having lost its end. Normally the database reveals that.
+//! 4. The WAL shows which learners were accepted (`apply/learners.rs`).
 //!
 //! The database is built under a temporary name up to the newest snapshot, so an interrupted rebuild starts over.
 //! The entries after that snapshot are applied as at any other start.
@@ -20,6 +21,7 @@ use mvcc::{CompactionProgress, Store};
 use prost::Message;
 
 use super::{Error, open_and_read, snapshot_file_after};
+use crate::apply::learners::{LearnerOutcomes, MembershipReplay};
 use crate::apply::{Applier, Settings};
 use crate::config::Config;
 use crate::effect::{Committed, Outcome};
@@ -41,6 +43,7 @@ const READ_BYTES: u64 = 1 << 20;
 pub(crate) struct History {
     metadata: Metadata,
     entries: Vec<raftpb::Entry>,
+    learners: LearnerOutcomes,
 }
 
 /// The log message about a rebuild.
@@ -49,7 +52,7 @@ pub(super) fn warning(config: &Config) -> String {
 }
 
 /// Whether the WAL shows no sign of having lost its end.
-pub(super) fn has_intact_end(disk: &dyn Disk, config: &Config, survey: &wal::Survey) -> Result<bool, Error> {
+fn has_intact_end(disk: &dyn Disk, config: &Config, survey: &wal::Survey) -> Result<bool, Error> {
     Ok(snapshot_file_after(disk, config, survey.highest_index)?.is_none() && has_unused_tail(disk, survey)?)
 }
 
@@ -72,7 +75,7 @@ pub(crate) fn has_unused_tail(disk: &dyn Disk, survey: &wal::Survey) -> Result<b
     Ok(true)
 }
 
-/// The entries up to the newest snapshot, or `None` if they may not be the whole history.
+/// The entries up to the newest snapshot, or `None` if they may not be the whole history or their outcome is unknown.
 pub(crate) fn complete_history(
     disk: &dyn Disk,
     config: &Config,
@@ -95,9 +98,16 @@ pub(crate) fn complete_history(
         }
         newest = newest.max(record.index());
     }
-    replay.entries.retain(|entry| entry.index() <= newest);
     let metadata = Metadata::decode(replay.metadata).map_err(|_| Error::Metadata(config.wal_path()))?;
-    Ok(Some(History { metadata, entries: replay.entries }))
+    // This includes the entries after the commit index, which a crash may have left behind the applied index.
+    let entries = replay.entries.iter().map(Into::into);
+    let empty = Cluster::new(metadata.cluster_id(), metadata.node_id());
+    let membership = MembershipReplay::new(&empty, entries, &survey.snapshots, config.max_learners);
+    if membership.is_ambiguous {
+        return Ok(None);
+    }
+    replay.entries.retain(|entry| entry.index() <= newest);
+    Ok(Some(History { metadata, entries: replay.entries, learners: membership.outcomes }))
 }
 
 /// Applies the history to a new database, makes that durable, and returns its temporary path.
@@ -111,8 +121,9 @@ pub(crate) fn build(
     let (mut db, keys) = open_and_read(disk, &path, options)?;
     let (store, restored) = Store::restore_with(db.reader().view(), keys)?;
     let cluster = Cluster::new(history.metadata.cluster_id(), history.metadata.node_id());
-    let mut applier =
-        Applier::new(Settings::new(config), store, restored.attachments, cluster).map_err(Error::Rebuild)?;
+    let mut applier = Applier::new(Settings::new(config), store, restored.attachments, cluster)
+        .map_err(Error::Rebuild)?
+        .replaying(history.learners);
     let mut pending = 0;
     for entry in history.entries {
         pending += entry.encoded_len();

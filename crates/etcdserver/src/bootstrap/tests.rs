@@ -14,6 +14,7 @@ use crate::effect::RaftInput;
 use crate::membership::Member;
 use crate::raft::Role;
 
+mod changed_flags;
 mod force_new_cluster;
 mod lost_files;
 mod machine;

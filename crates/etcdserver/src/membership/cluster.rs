@@ -157,6 +157,11 @@ impl Cluster {
         voters.next().is_some_and(|member| member.id == self.local_id) && voters.next().is_none()
     }
 
+    /// The number of learners.
+    pub fn learners(&self) -> usize {
+        self.members().filter(|member| member.is_learner).count()
+    }
+
     /// One member.
     pub fn member(&self, id: u64) -> Option<&Member> {
         self.members.get(&id)
@@ -240,7 +245,7 @@ impl Cluster {
         if member.peer_urls.iter().any(|url| self.owner_of(url).is_some()) {
             return Err(ErrorCode::PeerUrlExist);
         }
-        if member.is_learner && self.members().filter(|m| m.is_learner).count() >= max_learners {
+        if member.is_learner && self.learners() >= max_learners {
             return Err(ErrorCode::TooManyLearners);
         }
         let changes = vec![put_member(&member)];

@@ -7,11 +7,11 @@ use std::ops::RangeBounds;
 use std::path::Path;
 use std::sync::Arc;
 
-use api::error::ErrorCode;
 use api::raftpb;
 use bolt::{Db, View};
 use cli::Exit;
 use disk::Disk;
+use etcdserver::apply::learners::{MembershipReplay, WalEntry};
 use etcdserver::apply::policy::field;
 use etcdserver::apply::request::{Envelope, Op, Txn};
 use etcdserver::apply::{Applier, Settings};
@@ -122,7 +122,7 @@ pub(super) struct Replayed {
     pub(super) losses: Vec<Loss>,
     /// The revision at the first gap, or the last one if there is no gap.
     pub(super) revision_before_gap: i64,
-    /// Whether a membership change was rejected that other flags would have allowed.
+    /// Whether the members depend on the server's `--max-learners`, which is not known.
     pub(super) depends_on_flags: bool,
 }
 
@@ -133,8 +133,18 @@ pub(super) fn replay(directory: &Directory, base: &Base, options: ReplayOptions)
             "more than 8 GiB of the WAL would have to be replayed; give a newer --snapshot",
         ));
     }
-    let mut applier = applier(directory, base)?;
-    let (mut revision_before_gap, mut rejected, mut depends_on_flags) = (None, 0, false);
+    let config = Config { quota_bytes: -1, ..Config::default() };
+    let applier = applier(directory, base, &config)?;
+    let entries = directory.log.entries(base.applied.saturating_add(1)..);
+    let entries = entries.map(|FoundEntry { index, is_conf_change, data, .. }| WalEntry {
+        index,
+        is_conf_change,
+        data,
+    });
+    let membership =
+        MembershipReplay::new(applier.cluster(), entries, &directory.log.snapshots, config.max_learners);
+    let mut applier = applier.replaying(membership.outcomes);
+    let (mut revision_before_gap, mut rejected) = (None, 0);
     for (nth, found) in schedule.apply.iter().enumerate() {
         if schedule.before_gap == Some(nth) {
             revision_before_gap = Some(applier.store().revision());
@@ -149,11 +159,6 @@ pub(super) fn replay(directory: &Directory, base: &Base, options: ReplayOptions)
         (applier.apply_watched(Now::default(), work, &mut outcome, &mut count, &mut || ())).map_err(
             |error| Exit::error(format!("cannot replay entry {} of the WAL: {error}", found.index)),
         )?;
-        let too_many_learners = Err(ErrorCode::TooManyLearners.inner());
-        depends_on_flags |= outcome
-            .conf
-            .iter()
-            .any(|(_, effect)| effect.as_ref().map(drop).map_err(|why| *why) == too_many_learners);
     }
     let skipped = schedule.skipped;
     let losses = [
@@ -170,19 +175,15 @@ pub(super) fn replay(directory: &Directory, base: &Base, options: ReplayOptions)
         applier,
         base: base.view.clone(),
         losses: losses.into_iter().flatten().collect(),
-        depends_on_flags,
+        depends_on_flags: membership.is_ambiguous,
     })
 }
 
-fn applier(directory: &Directory, base: &Base) -> Result<Applier, Exit> {
+fn applier(directory: &Directory, base: &Base, config: &Config) -> Result<Applier, Exit> {
     let (store, restored) = Store::restore(base.view.clone()).map_err(Exit::error)?;
     let ids = directory.ids().unwrap_or_default();
     let cluster = Cluster::from_store(&store, ids.cluster_id(), ids.node_id()).map_err(Exit::error)?;
-    // The member's --max-learners is not recorded, but it was at least the number of learners that it ever had.
-    let states = directory.log.snapshots.iter().filter_map(|record| record.conf_state.as_ref());
-    let mut config = Config { quota_bytes: -1, ..Config::default() };
-    config.max_learners = states.map(|state| state.learners.len()).fold(config.max_learners, usize::max);
-    Applier::new(Settings::new(&config), store, restored.attachments, cluster).map_err(Exit::error)
+    Applier::new(Settings::new(config), store, restored.attachments, cluster).map_err(Exit::error)
 }
 
 impl Replayed {

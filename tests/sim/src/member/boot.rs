@@ -53,8 +53,12 @@ impl Machine {
         };
         check_attachments(&recovered.attachments, recovered.report.consistent_index, model);
         let settings = Settings::new(&self.config);
-        let applier = Applier::new(settings, recovered.store, recovered.attachments, recovered.cluster)?;
+        let applier = Applier::new(settings, recovered.store, recovered.attachments, recovered.cluster)?
+            .replaying(recovered.learners);
         check_state(&applier, model);
+        if let Err(Died(text)) = self.check_rebuild(model) {
+            fail(Checker::Membership, format!("a rebuild with another limit of learners: {text}"));
+        }
         let now = self.now(world_ns);
         let node = Node::new(&self.config, recovered.start, now)?;
         let (published, cluster) = (applier.publish(), applier.cluster().clone());

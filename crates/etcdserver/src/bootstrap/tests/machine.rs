@@ -55,10 +55,11 @@ impl Machine {
 
     pub(super) fn start_on(disk: Arc<dyn Disk>, config: &Config, boot: u64) -> Result<Machine, Broken> {
         let recovered = bootstrap(&disk, config, &options()).map_err(Broken::Bootstrap)?;
-        let Recovered { wal, db, store, attachments, cluster, start, report } = recovered;
+        let Recovered { wal, db, store, attachments, cluster, learners, start, report } = recovered;
         let now = Now { mono_ns: 1 << 40, wall_ns: (1_700_000_000_000 + boot) * MILLISECOND };
-        let applier =
-            Applier::new(Settings::new(config), store, attachments, cluster).map_err(Broken::Apply)?;
+        let applier = Applier::new(Settings::new(config), store, attachments, cluster)
+            .map_err(Broken::Apply)?
+            .replaying(learners);
         let node = Node::new(config, start, now).map_err(Broken::Raft)?;
         let mut machine = Machine {
             config: config.clone(),
