@@ -98,12 +98,12 @@ impl Record {
         }
     }
 
-    /// Reads the file. One that is corrupt still shows that the member has joined before.
+    /// Reads the file. One that is corrupt or unreadable still shows that the member has joined before.
     fn load(disk: &dyn Disk, config: &Config) -> disk::Result<Option<Record>> {
         let path = Record::path(config);
         let Some(found) = disk.metadata(&path)? else { return Ok(None) };
         let mut bytes = vec![0; found.len.min(FILE_BYTES_MAX) as usize];
-        disk.open(&path, OpenMode::Read, 0)?.read_exact_at(&mut bytes, 0)?;
+        disk::read_skipping_unreadable(&*disk.open(&path, OpenMode::Read, 0)?, &mut bytes, 0)?;
         Ok(Some(serde_json::from_slice(&bytes).unwrap_or_default()))
     }
 

@@ -216,7 +216,7 @@ impl Db {
         if Fault::LosePages.is_on() {
             freed.pop();
         }
-        let meta =
+        let mut meta =
             Meta { root: plan.root, freelist: NO_FREELIST, high_water, txid: self.next_txid(), ..state.meta };
         assert!((2..high_water).contains(&meta.root), "root {} of {high_water} pages", meta.root);
         self.free = free;
@@ -228,7 +228,7 @@ impl Db {
         self.durable = state.meta.txid;
         self.record_checksums(Durability::Unsynced);
         if let Some(checksums) = &mut self.checksums {
-            checksums.add_commit([&state.meta, &meta], &buffer, &built, &freed);
+            checksums.add_commit(&state.meta, &mut meta, &buffer, &built, &freed);
         }
         self.write_meta(&meta)?;
         if self.options.sync == SyncMode::Full {

@@ -152,6 +152,10 @@ impl Db {
         }
         let len = file.len()?;
         let found = meta::find(&*file, path, len)?;
+        // The other meta page is no substitute, because the next commit could not write a part of this block.
+        if let Some(block) = found.unreadable {
+            return Err(Error::corrupt(path, block.offset, block.to_string()));
+        }
         if !options.read_only {
             make_durable(&*file, &found)?;
         }
@@ -166,14 +170,15 @@ impl Db {
         (found, len): (Found, u64),
         read: impl Fn(&mut T, &[u8], &[u8]),
     ) -> Result<(Db, T)> {
-        let Found { meta, slot, other } = found;
+        let Found { meta, slot, other, .. } = found;
         let (mapping, map_bytes) = map(&*file, len)?;
         let high_water = meta.high_water;
-        let page_size = meta.page_size as usize;
-        let mut pages = Pages { mapping, page_size, high_water, path: path.into(), checksums: None };
+        let mut pages = Pages::new(mapping, path, meta.page_size, high_water);
         let scan = Scan { disk, file: &*file, pages: &pages, found: &found, options: &options };
         let (Scanned { free, directory, checksums }, entries) = scan.run(read)?;
         pages.checksums = checksums.as_ref().map(|checksums| checksums.table.clone());
+        // The scan has accepted the file, whatever its first attempt has found.
+        pages.corruption = Arc::default();
         let used = (high_water - free.count()) * u64::from(meta.page_size);
         let sizes = Sizes {
             total: high_water * u64::from(meta.page_size),
@@ -374,13 +379,7 @@ pub fn read_value(disk: &dyn Disk, path: &Path, bucket: &[u8], key: &[u8]) -> Re
     let len = file.len()?;
     let meta = meta::find(&*file, path, len)?.meta;
     let (mapping, _) = map(&*file, len)?;
-    let pages = Pages {
-        mapping,
-        page_size: meta.page_size as usize,
-        high_water: meta.high_water,
-        path: path.into(),
-        checksums: None,
-    };
+    let pages = Pages::new(mapping, path, meta.page_size, meta.high_water);
     let Some(bucket) = Bucket::top(&pages, meta.root, meta.sequence).bucket(bucket)? else { return Ok(None) };
     Ok(bucket.get(key)?.map(<[u8]>::to_vec))
 }
@@ -453,7 +452,10 @@ fn is_unfinished(file: &dyn File, page_size: u32) -> Result<bool> {
     let mut is_whole = true;
     for (id, new) in (0..).zip(new_file(page_size).chunks_exact(page_size as usize)) {
         let mut page = vec![0; new.len()];
-        file.read_at(&mut page, id * u64::from(page_size))?;
+        match file.read_at(&mut page, id * u64::from(page_size)) {
+            Err(error) if error.is_unreadable() => return Ok(false),
+            read => read?,
+        };
         let same = page.iter().zip(new).take_while(|(a, b)| a == b).count();
         if page[same..].iter().any(|byte| *byte != 0) {
             return Ok(false);

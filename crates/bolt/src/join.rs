@@ -15,7 +15,7 @@ use disk::Advice;
 use crate::batch::{Batch, Op, Reserve};
 use crate::directory::Place;
 use crate::error::Result;
-use crate::page::{HEADER, Page};
+use crate::page::{HEADER, LEAF_SPAN, Page};
 use crate::view::State;
 
 /// Leaves of one look, and looks of one step.
@@ -96,7 +96,7 @@ fn leaves_before(state: &State, end: usize, leaves_max: usize, pages_max: u64) -
     let places: Vec<Place> = state.directory.places().skip(start).take(end - start).collect();
     // The disk reads all of them at the same time.
     for place in &places {
-        let (offset, len) = (state.pages.offset(place.page), state.pages.page_size as u64);
+        let (offset, len) = (state.pages.offset(place.page), state.pages.offset(LEAF_SPAN));
         state.pages.mapping.advise(offset, len, Advice::WillNeed);
     }
     let mut leaves = Vec::with_capacity(places.len());
@@ -179,9 +179,6 @@ fn rewrite(state: &State, leaves: &[Page<'_>]) -> Result<Batch> {
     let Some(bucket) = state.directory_bucket else { return Ok(batch) };
     let changes = &mut batch.bucket(bucket).changes;
     for leaf in leaves.iter().filter(|leaf| leaf.count() > 0) {
-        // So far only their first pages were read.
-        let len = leaf.span() * state.pages.page_size as u64;
-        state.pages.mapping.advise(leaf.offset(), len, Advice::WillNeed);
         let key = leaf.key(0)?;
         if changes.last().is_some_and(|last| last.0 >= key) {
             let what = "keys are out of order in this page or an adjacent one";

@@ -47,4 +47,4 @@ pub use error::{Corruption, Error, Result};
 pub use moves::Progress;
 pub use page::KEY_MAX;
 pub use read::{Bucket, Cursor, Entry, Leaf, Leaves};
-pub use view::{Near, Reader, Sizes, View};
+pub use view::{Near, Reader, Sizes, VerifiedLeaves, View};

@@ -10,7 +10,7 @@
 
 use std::path::Path;
 
-use disk::File;
+use disk::{File, Unreadable};
 
 use crate::error::{Error, Result};
 use crate::page::{FLAG_META, HEADER, Header};
@@ -69,6 +69,8 @@ pub(crate) enum NotMeta {
     Version(u32),
     /// Torn or damaged.
     Checksum,
+    /// The device cannot read them.
+    Unreadable(Unreadable),
 }
 
 impl Meta {
@@ -179,15 +181,20 @@ pub(crate) struct Found {
     pub(crate) slot: u64,
     /// The other valid meta, if there is one.
     pub(crate) other: Option<Meta>,
+    /// The other meta page, if the device cannot read it.
+    pub(crate) unreadable: Option<Unreadable>,
 }
 
 fn read_meta(file: &dyn File, offset: u64) -> Result<Option<std::result::Result<Meta, NotMeta>>> {
     let mut page = [0; META_PAGE_USED];
     let mut filled = 0;
     while filled < page.len() {
-        match file.read_at(&mut page[filled..], offset + filled as u64)? {
-            0 => return Ok(None),
-            n => filled += n,
+        match file.read_at(&mut page[filled..], offset + filled as u64) {
+            Ok(0) => return Ok(None),
+            Err(error) if error.is_unreadable() => {
+                return Ok(Some(Err(NotMeta::Unreadable(Unreadable { offset }))));
+            }
+            read => filled += read?,
         }
     }
     Ok(Some(Meta::decode(&page)))
@@ -220,7 +227,11 @@ pub(crate) fn find(file: &dyn File, path: &Path, len: u64) -> Result<Found> {
             format!("meta page {slot}: {what}"),
         ));
     }
-    Ok(Found { meta, slot, other })
+    let unreadable = [first, second].into_iter().find_map(|found| match found {
+        Some(Err(NotMeta::Unreadable(block))) => Some(block),
+        _ => None,
+    });
+    Ok(Found { meta, slot, other, unreadable })
 }
 
 /// The second meta of a file whose first is unreadable: it lies one page size in, whatever that is.
@@ -246,6 +257,9 @@ fn neither(
     second: Option<std::result::Result<Meta, NotMeta>>,
 ) -> Error {
     for found in [first, second] {
+        if let Some(Err(NotMeta::Unreadable(block))) = found {
+            return Error::corrupt(path, block.offset, block.to_string());
+        }
         if let Some(Err(NotMeta::Version(version))) = found {
             let what = format!("unsupported database format version {version} (expected {VERSION})");
             return Error::corrupt(path, HEADER as u64, what);

@@ -3,9 +3,9 @@
 
 use std::cmp::Ordering;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use disk::{Advice, Mapping};
+use disk::{Advice, Mapping, Unreadable};
 
 use crate::checksums::Table;
 use crate::error::{Corruption, Error, Result};
@@ -89,9 +89,28 @@ pub(crate) struct Pages {
     pub(crate) path: Arc<Path>,
     /// With checksums, each page is verified when it is first read.
     pub(crate) checksums: Option<Table>,
+    /// The first corruption that any reader of the file has found.
+    pub(crate) corruption: Arc<OnceLock<Corruption>>,
 }
 
 impl Pages {
+    /// The pages of a file without checksums.
+    pub(crate) fn new(mapping: Arc<dyn Mapping>, path: &Path, page_size: u32, high_water: u64) -> Pages {
+        let (page_size, path) = (page_size as usize, path.into());
+        Pages { mapping, page_size, high_water, path, checksums: None, corruption: Arc::default() }
+    }
+
+    /// Bytes of the file, of which nothing is known but that they can be read.
+    #[inline]
+    pub(crate) fn bytes(&self, offset: u64, len: usize) -> Result<&[u8]> {
+        self.mapping.bytes(offset, len).map_err(|block| self.unreadable(block))
+    }
+
+    #[cold]
+    pub(crate) fn unreadable(&self, block: Unreadable) -> Error {
+        self.corrupt(block.offset, block.to_string())
+    }
+
     pub(crate) fn offset(&self, id: u64) -> u64 {
         id.saturating_mul(self.page_size as u64)
     }
@@ -99,8 +118,10 @@ impl Pages {
     #[cold]
     pub(crate) fn corrupt(&self, offset: u64, what: impl Into<std::borrow::Cow<'static, str>>) -> Error {
         let corruption = Corruption { path: self.path.to_path_buf(), offset, what: what.into() };
+        self.corruption.get_or_init(|| corruption.clone());
+        // Corruption often affects several pages.
         if let Some(table) = &self.checksums {
-            table.report(&corruption);
+            table.expire_verifications();
         }
         Error::Corrupt(Box::new(corruption))
     }
@@ -117,16 +138,25 @@ impl Pages {
             return Err(self.out_of_range(id));
         }
         let offset = id * self.page_size as u64;
-        let head = self.mapping.bytes(offset, HEADER);
+        let head = self.bytes(offset, HEADER)?;
         let header = Header::decode(head.first_chunk().expect("asked for a header"));
         let past = id + u64::from(header.overflow) + 1;
         if header.id != id || past > self.high_water {
             return Err(self.bad_header(id, header));
         }
-        let bytes = self.mapping.bytes(offset, (header.overflow as usize + 1) * self.page_size);
-        if let Some(table) = &self.checksums
-            && !table.is_verified(id)
-        {
+        let len = (header.overflow as usize + 1) * self.page_size;
+        let unverified = self.checksums.as_ref().filter(|table| !table.is_verified(id));
+        // The mapping would read an uncached leaf one page at a time. Opening may have skipped it, and read-ahead
+        // covers only the first pages of a long one.
+        let may_be_uncached = match unverified {
+            Some(table) => header.overflow > 0 && !table.is_changed(id),
+            None => self.checksums.is_none() && past - id > LEAF_SPAN,
+        };
+        if may_be_uncached {
+            self.mapping.advise(offset, len as u64, Advice::WillNeed);
+        }
+        let bytes = self.bytes(offset, len)?;
+        if let Some(table) = unverified {
             self.verify(table, id, bytes)?;
         }
         Ok((header, bytes))

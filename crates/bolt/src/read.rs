@@ -8,6 +8,7 @@ use crate::page::{BucketValue, HEIGHT_MAX, Page, Pages, Root};
 pub struct Bucket<'v> {
     pages: &'v Pages,
     value: BucketValue<'v>,
+    verifies: bool,
 }
 
 /// An entry: key and value. The value of a nested bucket is empty.
@@ -16,7 +17,17 @@ pub type Entry<'v> = (&'v [u8], &'v [u8]);
 impl<'v> Bucket<'v> {
     /// The bucket of buckets.
     pub(crate) fn top(pages: &'v Pages, root: u64, sequence: u64) -> Bucket<'v> {
-        Bucket { pages, value: BucketValue { root: Root::Tree(root), sequence } }
+        Bucket { pages, value: BucketValue { root: Root::Tree(root), sequence }, verifies: false }
+    }
+
+    /// Makes this bucket, and those in it, verify a page each time they read it.
+    pub(crate) fn verifying(self) -> Bucket<'v> {
+        Bucket { verifies: true, ..self }
+    }
+
+    #[inline]
+    fn page(&self, id: u64) -> Result<Page<'v>> {
+        if self.verifies { self.pages.verified_page(id) } else { self.pages.page(id) }
     }
 
     pub(crate) fn value(&self) -> BucketValue<'v> {
@@ -38,7 +49,7 @@ impl<'v> Bucket<'v> {
     fn leaf_for(&self, key: &[u8]) -> Result<(Page<'v>, usize)> {
         let mut page = match self.value.root {
             Root::Inline(page) => return Ok((page, page.lower_bound(key)?)),
-            Root::Tree(id) => self.pages.page(id)?,
+            Root::Tree(id) => self.page(id)?,
         };
         let mut levels = 0;
         while !page.is_leaf() {
@@ -55,7 +66,7 @@ impl<'v> Bucket<'v> {
             let what = format!("branch page {} has no children, or is its own descendant", page.id());
             return Err(self.pages.corrupt(page.offset(), what));
         }
-        self.pages.page(page.child(index)?.1)
+        self.page(page.child(index)?.1)
     }
 
     /// The value of `key`; `None` when it is absent or a nested bucket.
@@ -79,7 +90,7 @@ impl<'v> Bucket<'v> {
         if element.key != name || !element.bucket {
             return Ok(None);
         }
-        Ok(Some(Bucket { pages: self.pages, value: leaf.bucket(index)? }))
+        Ok(Some(Bucket { value: leaf.bucket(index)?, ..*self }))
     }
 
     /// A cursor that is not on an entry yet: `next` goes to the first one, `prev` to the last.
@@ -167,7 +178,7 @@ impl<'v> Cursor<'v> {
         self.height = 0;
         match self.bucket.value.root {
             Root::Inline(page) => Ok(page),
-            Root::Tree(id) => self.bucket.pages.page(id),
+            Root::Tree(id) => self.bucket.page(id),
         }
     }
 
@@ -181,7 +192,7 @@ impl<'v> Cursor<'v> {
     fn neighbour(&mut self, side: Side) -> Result<Option<Page<'v>>> {
         while self.height > 0 {
             let step = self.path[self.height - 1];
-            let page = self.bucket.pages.page(step.page)?;
+            let page = self.bucket.page(step.page)?;
             let child = step.child as usize;
             self.height -= 1;
             let next = match side {

@@ -59,13 +59,7 @@ impl Salvage {
         };
         let page_size = meta.map_or(Options::default().page_size, |meta| meta.page_size);
         let high_water = meta.map_or(u64::MAX, |meta| meta.high_water).min(len / u64::from(page_size)).max(2);
-        let pages = Pages {
-            mapping: file.map(len)?,
-            page_size: page_size as usize,
-            high_water,
-            path: path.into(),
-            checksums: None,
-        };
+        let pages = Pages::new(file.map(len)?, path, page_size, high_water);
         Ok(Salvage { pages, root: meta.map(|meta| meta.root) })
     }
 
@@ -103,7 +97,7 @@ impl Salvage {
         let mut rest = &leaves[..];
         for nth in 0..=CORRUPT_LEAVES_MAX {
             let mut audit = checksums::audit(&**disk, dir, &*file, &found)?;
-            rest.iter().for_each(|(extent, _)| audit.visit(&self.pages, *extent));
+            rest.iter().try_for_each(|(extent, _)| audit.visit(&self.pages, *extent))?;
             // An audit reports only the first mismatch among the leaves that it has visited.
             let page = match Checksums::open(disk, dir, audit, &self.pages, &found, None) {
                 Ok(_) => break,

@@ -76,7 +76,8 @@ impl Scan<'_> {
                 Some(summary)
             }
         });
-        let mut on_extent = |extent| audit.iter().for_each(|audit| audit.borrow_mut().visit(pages, extent));
+        let mut on_extent =
+            |extent| audit.iter().try_for_each(|audit| audit.borrow_mut().visit(pages, extent));
         let visitors = Visitors {
             on_entry: Some(on_entry as OnEntry<'_>),
             on_extent: Some(&mut on_extent),

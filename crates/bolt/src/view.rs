@@ -1,6 +1,7 @@
 //! Views: a consistent state of the file, pinned for as long as somebody reads it.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -127,6 +128,10 @@ impl Drop for Pin {
 #[derive(Clone, Copy, Debug)]
 pub struct Near(Option<Target>);
 
+/// The leaves of one view that a request has verified, so that it verifies each only once.
+#[derive(Debug, Default)]
+pub struct VerifiedLeaves(RefCell<BTreeSet<u64>>);
+
 /// A consistent state of the file. Its pages are neither reused nor cut off the file until the last clone is
 /// dropped. A view that is held for long therefore makes the file grow by all that changes meanwhile.
 #[derive(Clone, Debug)]
@@ -182,10 +187,15 @@ impl View {
         self.top().bucket(name)
     }
 
+    /// Like [`View::bucket`], but no read relies on an earlier verification of a page.
+    pub fn verified_bucket(&self, name: &[u8]) -> Result<Option<Bucket<'_>>> {
+        self.top().verifying().bucket(name)
+    }
+
     /// Names of all buckets, in order.
     pub fn bucket_names(&self) -> Result<Vec<&[u8]>> {
         let mut names = Vec::new();
-        let mut cursor = self.top().cursor();
+        let mut cursor = self.top().verifying().cursor();
         while let Some((name, _)) = cursor.next()? {
             if cursor.is_bucket()? {
                 names.push(name);
@@ -206,6 +216,23 @@ impl View {
     #[inline]
     pub fn get_by_directory(&self, key: &[u8]) -> Result<Option<&[u8]>> {
         self.get_near(key, Near(self.state().directory.guess(key)))
+    }
+
+    /// Like [`View::get_by_directory`], but verifies the leaf now, unless it is among `verified`.
+    pub fn get_verified(&self, key: &[u8], verified: &VerifiedLeaves) -> Result<Option<&[u8]>> {
+        let State { pages, directory, directory_bucket, .. } = self.state();
+        if let Some(guess) = directory.guess(key) {
+            let leaf = directory.settle(guess, key, pages)?.page;
+            if verified.0.borrow_mut().insert(leaf) {
+                pages.verified_page(leaf)?;
+            }
+            if let Some(value) = self.get_near(key, Near(Some(guess)))? {
+                return Ok(Some(value));
+            }
+        }
+        // The bucket is inline, or the key is absent, or a corrupt key in another leaf has misled the directory.
+        let bucket = directory_bucket.map_or(Ok(None), |name| self.verified_bucket(name))?;
+        bucket.map_or(Ok(None), |bucket| bucket.get(key))
     }
 
     /// [`View::get_by_directory`] for a key whose place [`View::prefetch`] has found.
@@ -236,6 +263,10 @@ impl View {
         let guess = state.directory.guess(key);
         if let Some(target) = guess {
             state.pages.mapping.prefetch(state.pages.offset(target.page), BEGINNING);
+            // A read first tests one byte of each page of the leaf.
+            for page in 1..LEAF_PAGES as u64 {
+                state.pages.mapping.prefetch(state.pages.offset(target.page + page), 1);
+            }
         }
         Near(guess)
     }
@@ -266,8 +297,9 @@ impl View {
         if !has_header && !loads {
             return false;
         }
-        let header =
-            Header::decode(pages.mapping.bytes(offset, HEADER).first_chunk().expect("asked for a header"));
+        // If the page is unreadable, the read that follows reports it.
+        let Ok(header) = pages.mapping.bytes(offset, HEADER) else { return false };
+        let header = Header::decode(header.first_chunk().expect("asked for a header"));
         let len =
             (u64::from(header.overflow) + 1).min(pages.high_water - target.page) as usize * pages.page_size;
         (len == pages.page_size || has(len, len)) && has_header

@@ -43,7 +43,7 @@ pub struct Report {
 pub(crate) type OnEntry<'a> = &'a mut dyn FnMut(&[u8], &[u8]);
 
 /// Called once with each leaf, branch and stored free list, before its entries are read.
-pub(crate) type OnExtent<'a> = &'a mut dyn FnMut(Extent);
+pub(crate) type OnExtent<'a> = &'a mut dyn FnMut(Extent) -> Result<()>;
 
 /// Called with the key and page of leaves of the directory's bucket, in order. If it returns a summary, the leaf is
 /// neither read nor passed to [`OnExtent`].
@@ -146,7 +146,7 @@ impl<'p, 'e> Walk<'p, 'e> {
     fn visit(&mut self, extent: Extent) -> Result<()> {
         self.mark(extent)?;
         if let Some(on_extent) = &mut self.visitors.on_extent {
-            on_extent(extent);
+            on_extent(extent)?;
         }
         Ok(())
     }

@@ -7,8 +7,8 @@
 //!
 //! What it must not know: any file format, that etcd exists, what time it is.
 //!
-//! Reading order: this file, `os.rs`, `space.rs`, `map.rs` (nearly all `unsafe` of the repository), `mem.rs` and what is
-//! under it, `monitor.rs`.
+//! Reading order: this file, `os.rs`, `space.rs`, `map.rs` and `sigbus.rs` (nearly all `unsafe` of the repository),
+//! `mem.rs` and what is under it, `monitor.rs`.
 //!
 //! # What is durable after what
 //!
@@ -26,7 +26,11 @@ pub mod map;
 pub mod mem;
 pub mod monitor;
 pub mod os;
+mod sigbus;
 mod space;
+
+/// The smallest part of a file that can be unreadable by itself. No system has smaller memory pages.
+const BLOCK_BYTES: u64 = 4096;
 
 /// How [`Disk::open`] treats a name that exists, or does not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,6 +107,40 @@ impl Error {
     /// Whether there was no room: disk or quota full.
     pub fn is_no_space(&self) -> bool {
         is_no_space(&self.source)
+    }
+
+    /// Whether a read has failed because of the stored bytes: a bad sector, or a checksum of the file system.
+    pub fn is_unreadable(&self) -> bool {
+        self.operation == "read" && is_media_error(&self.source)
+    }
+}
+
+/// Besides EIO, direct reads return the block layer's ENODATA and EILSEQ. ext4 and XFS report corrupt extents with
+/// EBADMSG and EUCLEAN.
+fn is_media_error(error: &io::Error) -> bool {
+    matches!(
+        error.raw_os_error(),
+        Some(libc::EIO | libc::ENODATA | libc::EILSEQ | libc::EBADMSG | libc::EUCLEAN)
+    )
+}
+
+/// A block that the device cannot read, or that a mapped file no longer has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Unreadable {
+    /// The first of the requested bytes that is in the block.
+    pub offset: u64,
+}
+
+impl Unreadable {
+    /// Whether the byte at `offset` is in this block.
+    pub fn contains(self, offset: u64) -> bool {
+        offset / BLOCK_BYTES == self.offset / BLOCK_BYTES
+    }
+}
+
+impl fmt::Display for Unreadable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("unreadable block (an input/output error, or the file was truncated)")
     }
 }
 
@@ -227,17 +265,40 @@ pub trait File: Send + Sync + fmt::Debug {
     /// released when the file is dropped.
     fn try_lock(&self, kind: LockKind) -> Result<bool>;
     /// Maps the file read-only and reserves `reserve` bytes of address space. The mapping covers later growth
-    /// of the file; bytes at or beyond the file's length must not be touched.
+    /// of the file.
     fn map(&self, reserve: u64) -> Result<Arc<dyn Mapping>>;
+}
+
+/// Like [`File::read_exact_at`], but leaves zeros in place of unreadable blocks, and returns those in order.
+pub fn read_skipping_unreadable(file: &dyn File, buf: &mut [u8], offset: u64) -> Result<Vec<Unreadable>> {
+    let mut unreadable = Vec::new();
+    match file.read_exact_at(buf, offset) {
+        Err(error) if error.is_unreadable() => {}
+        read => return read.map(|()| unreadable),
+    }
+    let (head, rest) = buf.split_at_mut(buf.len().min((BLOCK_BYTES - offset % BLOCK_BYTES) as usize));
+    let mut offset = offset;
+    for block in std::iter::once(head).chain(rest.chunks_mut(BLOCK_BYTES as usize)) {
+        match file.read_exact_at(block, offset) {
+            Err(error) if error.is_unreadable() => {
+                block.fill(0);
+                unreadable.push(Unreadable { offset });
+            }
+            read => read?,
+        }
+        offset += block.len() as u64;
+    }
+    Ok(unreadable)
 }
 
 /// A file as memory.
 pub trait Mapping: Send + Sync + fmt::Debug {
-    /// The bytes of a range. The caller promises that the range lies within the file and that nobody writes to
-    /// those bytes while the slice lives; the engine keeps that promise by pinning pages.
+    /// The bytes of a range, after one byte of each of its blocks has been read. The caller promises that nobody writes
+    /// to them while the slice lives; the engine keeps that promise by pinning pages. If a block becomes unreadable
+    /// meanwhile, using it ends the process with a message.
     ///
     /// Panics when the range lies outside the reserved addresses.
-    fn bytes(&self, offset: u64, len: usize) -> &[u8];
+    fn bytes(&self, offset: u64, len: usize) -> std::result::Result<&[u8], Unreadable>;
     /// Tells the kernel how a range is going to be read; never fails.
     fn advise(&self, offset: u64, len: u64, advice: Advice);
     /// Prefetches the bytes of a range into the processor's cache, without waiting for them. Only a hint, so

@@ -5,9 +5,8 @@
 //! 1. A mapping is made once, with its whole reserve of addresses, and unmapped only when its owner is dropped;
 //!    a slice borrows the owner, so no slice outlives the addresses. Growth of the file needs no new mapping.
 //! 2. The mapping is `PROT_READ`: nothing is written through it.
-//! 3. Slices are handed out only inside the reserve (asserted). Touching bytes beyond the end of the *file*
-//!    raises SIGBUS, which ends the process but exposes no foreign memory. The caller promises to stay below
-//!    the end.
+//! 3. Slices are handed out only inside the reserve (asserted). Touching an unreadable block, or bytes beyond the
+//!    end of the *file*, raises SIGBUS (see `sigbus.rs`) but exposes no foreign memory.
 //! 4. Bytes of a live slice must not change. The kernel cannot enforce that; the caller promises it (the engine
 //!    pins pages and never writes a pinned one).
 //! 5. Every other call here passes a file descriptor that the borrowed `std::fs::File` keeps open, and pointers
@@ -23,7 +22,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::ptr::NonNull;
 
-use crate::{Advice, Mapping};
+use crate::{Advice, BLOCK_BYTES, Mapping, Unreadable, sigbus};
 
 /// A read-only shared mapping of one file.
 #[derive(Debug)]
@@ -41,6 +40,7 @@ impl FileMapping {
     /// Maps `file` with room for `reserve` bytes (rounded up to whole pages, at least one). The file may be
     /// shorter, and may be closed afterwards.
     pub fn new(file: &File, reserve: u64) -> io::Result<FileMapping> {
+        sigbus::install_handler();
         let page = page_size();
         let reserve = usize::try_from(reserve.max(1))
             .ok()
@@ -77,11 +77,19 @@ impl FileMapping {
 }
 
 impl Mapping for FileMapping {
-    fn bytes(&self, offset: u64, len: usize) -> &[u8] {
+    fn bytes(&self, offset: u64, len: usize) -> Result<&[u8], Unreadable> {
         let start = self.check(offset, len);
+        let mut at = offset;
+        while at < offset + len as u64 {
+            // SAFETY: inside the reserve (checked), and `new` has installed the handler.
+            if !unsafe { sigbus::is_readable(self.address.as_ptr().add(at as usize)) } {
+                return Err(Unreadable { offset: at });
+            }
+            at = (at / BLOCK_BYTES + 1) * BLOCK_BYTES;
+        }
         // SAFETY: inside the reserve (checked), which stays mapped as long as `self`; bytes stay unchanged by the
         // caller's promise.
-        unsafe { std::slice::from_raw_parts(self.address.as_ptr().add(start), len) }
+        Ok(unsafe { std::slice::from_raw_parts(self.address.as_ptr().add(start), len) })
     }
 
     fn advise(&self, offset: u64, len: u64, advice: Advice) {

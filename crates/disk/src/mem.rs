@@ -1,12 +1,13 @@
 //! A disk in memory, for tests. It can fail, fill up, tear writes and lose unsynced data, always in the same
 //! way for the same seed.
 //!
-//! A [`MemDisk`] is a handle; clones share the disk. Tests can do four kinds of harm to it:
+//! A [`MemDisk`] is a handle; clones share the disk. Tests can do five kinds of harm to it:
 //!
 //! - an operation fails: [`MemDisk::fail_after`] (one), [`MemDisk::fail_from`] (that one and all later ones,
 //!   as after a crash). A failed write leaves half its bytes, and after a failed sync its bytes stay unsynced
 //!   until they are written again. Every open handle of the file hears of a failed sync once, as on Linux;
 //! - a sync lies: [`MemDisk::skip_sync`], to see whether a test would notice that the code had forgotten it;
+//! - a block cannot be read: [`MemDisk::make_unreadable`];
 //! - it is full: [`MemDisk::set_capacity`];
 //! - the power fails: [`MemDisk::snapshot_after_crash`] returns a copy as the disk may look afterwards and
 //!   leaves this one as it is, so that one run can be cut at every point.
@@ -22,11 +23,13 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::{Disk, Error, File, LockKind, Mapping, Metadata, OpenMode, Result, map};
 
+mod bad_blocks;
 mod content;
 mod live;
 mod random;
 mod tree;
 
+use bad_blocks::MemMapping;
 use random::Random;
 use tree::{Node, NodeId, Tree};
 
@@ -159,6 +162,13 @@ impl MemDisk {
     /// Runs `act` while the next sync of a file is under way, as another thread might. It may use the disk.
     pub fn during_sync(&self, act: impl FnOnce() + Send + 'static) {
         *lock(&self.during_sync) = Some(Box::new(act));
+    }
+
+    /// Makes the block of an existing file that holds `offset` unreadable, until all of it is written again.
+    pub fn make_unreadable(&self, path: &Path, offset: u64) {
+        let state = self.state();
+        let node = state.tree.find(path).ok().flatten().expect("the file exists");
+        state.tree.content(node).bad_blocks.add(offset);
     }
 
     /// Limits what all files together may allocate; `None` lifts the limit.
@@ -387,7 +397,7 @@ impl File for MemFile {
 
     fn read_at(&self, buf: &mut [u8], offset: u64) -> Result<usize> {
         let mut state = self.disk.state();
-        let read = state.begin().map(|()| state.tree.content(self.node).read(buf, offset));
+        let read = state.begin().and_then(|()| state.tree.content(self.node).read(buf, offset));
         self.named("read", read)
     }
 
@@ -465,7 +475,8 @@ impl File for MemFile {
         let mapped = state
             .begin()
             .and_then(|()| map::FileMapping::new(state.tree.content_mut(self.node).mapped()?, reserve));
-        Ok(Arc::new(self.named("map", mapped)?))
+        let bad_blocks = state.tree.content(self.node).bad_blocks.clone();
+        Ok(Arc::new(MemMapping { mapping: self.named("map", mapped)?, bad_blocks }))
     }
 }
 

@@ -10,7 +10,9 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, Per
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::{Disk, Error, File, LockKind, Mapping, Metadata, OpenMode, Result, is_no_space, map, space};
+use crate::{
+    Disk, Error, File, LockKind, Mapping, Metadata, OpenMode, Result, is_media_error, is_no_space, map, space,
+};
 
 /// Files of the operating system.
 #[derive(Clone, Copy, Debug, Default)]
@@ -179,7 +181,7 @@ impl File for OsFile {
     fn read_uncached(&self, buf: &mut [u8], offset: u64) -> Result<()> {
         match self.read_direct(buf, offset) {
             // Any other error means that direct reads are not possible here, or an ordinary read reports it too.
-            Err(error) if error.raw_os_error() != Some(libc::EIO) => self.read_exact_at(buf, offset),
+            Err(error) if !is_media_error(&error) => self.read_exact_at(buf, offset),
             done => self.named("read", done),
         }
     }

@@ -1,11 +1,12 @@
 //! Tests that run on both disks, then tests of what only the disk in memory can do.
 
 use std::io::ErrorKind;
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 
 use crate::mem::MemDisk;
 use crate::os::OsDisk;
-use crate::{Advice, Disk, File, LockKind, OpenMode};
+use crate::{Advice, Disk, File, LockKind, OpenMode, Unreadable};
 
 fn on_both(test: impl Fn(&dyn Disk, &Path)) {
     let scratch = tempfile::tempdir().expect("scratch directory");
@@ -197,16 +198,16 @@ fn a_mapping_follows_growth() {
         let file = disk.open(&root.join("file"), OpenMode::Create, 0o600).unwrap();
         file.write_all_at(b"first", 0).unwrap();
         let mapping = file.map(1 << 40).unwrap();
-        assert_eq!(mapping.bytes(0, 5), b"first");
+        assert_eq!(mapping.bytes(0, 5).unwrap(), b"first");
         file.write_all_at(b"later", 1 << 20).unwrap();
-        assert_eq!(mapping.bytes(1 << 20, 5), b"later");
+        assert_eq!(mapping.bytes(1 << 20, 5).unwrap(), b"later");
         drop(file);
         for advice in [Advice::Random, Advice::Sequential, Advice::Normal, Advice::WillNeed] {
             mapping.advise(5, 1 << 20, advice);
         }
         mapping.advise(u64::MAX - 1, u64::MAX, Advice::Normal);
-        assert_eq!(mapping.bytes((1 << 20) + 1, 4), b"ater");
-        assert!(mapping.bytes(1 << 40, 0).is_empty());
+        assert_eq!(mapping.bytes((1 << 20) + 1, 4).unwrap(), b"ater");
+        assert!(mapping.bytes(1 << 40, 0).unwrap().is_empty());
     });
 }
 
@@ -216,7 +217,7 @@ fn a_range_outside_the_reserve_panics() {
         let file = disk.open(&root.join("file"), OpenMode::Create, 0o600).unwrap();
         let mapping = file.map(4096).unwrap();
         for (offset, len) in [(1 << 30, 1), (u64::MAX, 1), (0, usize::MAX)] {
-            let outside = std::panic::AssertUnwindSafe(|| mapping.bytes(offset, len).len());
+            let outside = std::panic::AssertUnwindSafe(|| mapping.bytes(offset, len).is_ok());
             assert!(std::panic::catch_unwind(outside).is_err());
         }
     });
@@ -378,4 +379,38 @@ fn a_full_disk_takes_what_fits() {
     assert_eq!(disk.used_bytes(), 4096);
     drop(file);
     assert_eq!(disk.snapshot_after_kill().used_bytes(), 4096);
+}
+
+#[test]
+fn a_mapping_reports_what_was_truncated_until_it_is_written_again() {
+    const HALF: usize = 64 << 10;
+    on_both(|disk, root| {
+        let file = disk.open(&root.join("file"), OpenMode::Create, 0o600).unwrap();
+        file.write_all_at(&vec![1; 2 * HALF], 0).unwrap();
+        let mapping = file.map(1 << 20).unwrap();
+        file.set_len(HALF as u64).unwrap();
+        assert_eq!(mapping.bytes(1, HALF), Err(Unreadable { offset: HALF as u64 }));
+        assert!(mapping.bytes(0, HALF).is_ok());
+        file.write_all_at(b"again", HALF as u64).unwrap();
+        assert_eq!(mapping.bytes(HALF as u64, 5).unwrap(), b"again");
+    });
+}
+
+#[test]
+fn a_block_that_is_lost_while_it_is_borrowed_ends_the_process_with_a_message() {
+    const IS_CHILD: &str = "DISK_TEST_CHILD";
+    if std::env::var_os(IS_CHILD).is_some() {
+        let file = OsDisk.open(Path::new("file"), OpenMode::Create, 0o600).unwrap();
+        file.write_all_at(b"x", 0).unwrap();
+        let mapping = file.map(1).unwrap();
+        let bytes = mapping.bytes(0, 1).unwrap();
+        file.set_len(0).unwrap();
+        panic!("read {:?}", std::hint::black_box(bytes));
+    }
+    let scratch = tempfile::tempdir().unwrap();
+    let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+    let output =
+        child.arg("a_block_that_is_lost").env(IS_CHILD, "1").current_dir(scratch.path()).output().unwrap();
+    assert_eq!(output.status.signal(), Some(libc::SIGABRT));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("etcdutl check"), "{output:?}");
 }

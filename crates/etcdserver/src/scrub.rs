@@ -83,7 +83,7 @@ pub enum Step {
     Read(u64),
     /// A WAL segment or `.snap` file is corrupt. For the database, see [`Scrubber::database_finding`].
     Found(Finding),
-    /// A file could not be read, which says nothing about its contents. The pass continues with the next one.
+    /// A file could not be read, but not because of a bad block. The pass continues with the next one.
     Failed(String),
     /// The pass has ended.
     Finished {
@@ -217,7 +217,7 @@ impl Pass {
     }
 
     fn read_database(&mut self, offset: u64, files: Files<'_>) -> Step {
-        let len = if files.config.checksums { files.database.stream_len() } else { 0 };
+        let len = files.database.stream_len();
         let end = len.min(offset + STEP_BYTES);
         let read = files.database.scrub(offset..end);
         let goes_on = read.is_ok() && end < len;
@@ -238,7 +238,7 @@ fn read_snapshot(disk: &dyn Disk, path: &Path) -> wal::Result<u64> {
     };
     let len = file.len()?;
     let mut bytes = vec![0; len as usize];
-    file.read_uncached(&mut bytes, 0)?;
+    file.read_uncached(&mut bytes, 0).map_err(|error| wal::Error::of_read(error, 0))?;
     let corrupt = |what| wal::Error::Corrupt { path: path.to_path_buf(), offset: 0, what };
     wal::snap::decode(&bytes.into()).map(|_| len).map_err(corrupt)
 }

@@ -171,7 +171,14 @@ impl Store {
         };
         let swept = match &mut job.hashing {
             // A file that cannot be read stops the step before anything is taken from the merge.
-            Some(hashing) => hashing.sweep(self.records(), job.revision, budget, merge)?,
+            Some(hashing) => match hashing.sweep(self.records(), job.revision, budget, merge) {
+                // Only the hash needs the page, so the member need not stop. The file remembers the corruption.
+                Err(Error::File(bolt::Error::Corrupt(_))) => {
+                    job.hashing = None;
+                    return Ok(false);
+                }
+                swept => swept?,
+            },
             None => Swept { dead: merge.by_ref().take(budget).collect(), done: merge.is_empty() },
         };
         self.counts.compacted += swept.dead.len() as u64;
@@ -242,7 +249,7 @@ impl Hashing {
     ) -> Result<Swept> {
         let (mut seen, mut bytes, mut last) = (0, 0, None);
         let mut read = Vec::with_capacity(budget.min(4096));
-        records.walk(self.next, &mut |stored| {
+        records.walk_verified(self.next, &mut |stored| {
             if stored.revision.main > revision || seen == budget || bytes > STEP_BYTES {
                 last = Some(stored.revision);
                 return false;

@@ -102,7 +102,7 @@ pub(crate) fn hash_if_compacted(state: &State, own: &HashKv) -> Result<u32> {
         return Ok(own.hash);
     }
     let mut hasher = KvHasher::new();
-    state.records().walk(Revision::new(state.compact_revision + 1, 0), &mut |stored| {
+    state.records().walk_verified(Revision::new(state.compact_revision + 1, 0), &mut |stored| {
         hasher.add(&stored);
         true
     })?;
@@ -163,7 +163,7 @@ pub fn hash_file(file: &bolt::View, leave_out: &[&[u8]]) -> Result<u32> {
     let mut crc = 0;
     for name in file.bucket_names()? {
         crc = crc32c::crc32c_append(crc, name);
-        let Some(bucket) = file.bucket(name)? else { continue };
+        let Some(bucket) = file.verified_bucket(name)? else { continue };
         let ignored = if name[..] == *Bucket::Meta.name() { leave_out } else { &[] };
         let mut cursor = bucket.cursor();
         let mut entry = cursor.first()?;

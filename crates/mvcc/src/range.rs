@@ -16,7 +16,7 @@ use crate::key_index::{KeyState, RangeEnd, Reading};
 use crate::kv::KeyValue;
 use crate::records::Records;
 use crate::{Budget, DiskAccess, Interruption, Revision};
-use bolt::Near;
+use bolt::{Near, VerifiedLeaves};
 use bytes::Bytes;
 use std::cmp::Ordering;
 
@@ -71,6 +71,8 @@ pub struct RangeQuery {
     pub count_only: bool,
     /// Leave keys beyond the limit uncounted: then `count` is right only if `more` is false.
     pub uncounted: bool,
+    /// Verify the pages that are read, even if that was done recently. A write transaction always does.
+    pub verifies: bool,
     /// Lowest mod revision; 0 for no bound, as with the other three.
     pub min_mod: i64,
     /// Highest mod revision.
@@ -95,6 +97,7 @@ impl RangeQuery {
             keys_only_lease: false,
             count_only: false,
             uncounted: false,
+            verifies: false,
             min_mod: 0,
             max_mod: 0,
             min_create: 0,
@@ -169,6 +172,8 @@ pub(crate) struct Source<'a> {
     pub(crate) index: Reading<'a>,
     pub(crate) budget: &'a Budget,
     pub(crate) records: Records<'a>,
+    /// Present if records must be verified by this request.
+    pub(crate) verified: Option<&'a VerifiedLeaves>,
     pub(crate) current: i64,
     pub(crate) compact: i64,
 }
@@ -291,7 +296,10 @@ impl<'a> Source<'a> {
             self.budget.interrupt(Interruption::Uncached(revision));
             return Err(Error::Interrupted);
         }
-        let record = self.records.must_get_near(revision, near)?;
+        let record = match self.verified {
+            Some(verified) => self.records.must_get_verified(revision, verified)?,
+            None => self.records.must_get_near(revision, near)?,
+        };
         let may_go_on = self.budget.spend(RECORD_WORK + record.len() as u64 / BYTES_PER_WORK);
         if may_go_on { Ok(record) } else { Err(Error::Interrupted) }
     }

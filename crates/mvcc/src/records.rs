@@ -4,7 +4,7 @@ use crate::error::{Error, Result};
 use crate::schema::Bucket;
 use crate::write_buf::BufView;
 use crate::{Revision, event::Arena};
-use bolt::Near;
+use bolt::{Near, VerifiedLeaves};
 use bytes::Bytes;
 
 /// The records of one moment, borrowed from a view or from the store.
@@ -44,6 +44,33 @@ impl<'a> Records<'a> {
         self.get(revision)?.ok_or_else(|| Error::missing(revision))
     }
 
+    /// Like [`Records::must_get`], but does not rely on a verification that an earlier request has made.
+    pub(crate) fn must_get_verified(
+        &self,
+        revision: Revision,
+        verified: &VerifiedLeaves,
+    ) -> Result<&'a [u8]> {
+        match self.buffer(revision) {
+            Some(_) => self.must_get(revision),
+            None => {
+                self.file.get_verified(&revision.key(), verified)?.ok_or_else(|| Error::missing(revision))
+            }
+        }
+    }
+
+    /// [`Records::must_get_verified`] for a record to keep, as with [`Records::get_owned`].
+    pub(crate) fn must_get_verified_owned(
+        &self,
+        revision: Revision,
+        verified: &VerifiedLeaves,
+        arena: &mut Arena,
+    ) -> Result<Bytes> {
+        match self.buffer(revision) {
+            Some(buffer) => buffer.get(revision).cloned().ok_or_else(|| Error::missing(revision)),
+            None => Ok(arena.copy(self.must_get_verified(revision, verified)?)),
+        }
+    }
+
     /// The record of a put, to keep: shared if a buffer holds it, else copied out of the file.
     pub(crate) fn get_owned(&self, revision: Revision, arena: &mut Arena) -> Result<Option<Bytes>> {
         match self.buffer(revision) {
@@ -76,10 +103,21 @@ impl<'a> Records<'a> {
         self.walk_with(cursor, from, visit)
     }
 
-    /// [`Records::walk`] from the first record, with read-ahead: a start from the index checkpoint leaves the file
-    /// uncached.
+    /// [`Records::walk`] for a hash. It verifies every page, so that corruption does not look like divergence.
+    pub(crate) fn walk_verified(
+        &self,
+        from: Revision,
+        visit: &mut dyn FnMut(Stored<'a>) -> bool,
+    ) -> Result<()> {
+        let cursor = self.file.verified_bucket(Bucket::Key.name())?.map(|bucket| bucket.cursor());
+        self.walk_with(cursor, from, visit)
+    }
+
+    /// [`Records::walk_verified`] from the first record, with read-ahead: a start from the index checkpoint leaves the
+    /// file uncached.
     pub(crate) fn walk_all(&self, visit: &mut dyn FnMut(Stored<'a>) -> bool) -> Result<()> {
-        let cursor = self.file.bucket(Bucket::Key.name())?.map(|bucket| bucket.cursor().reading_ahead());
+        let cursor =
+            self.file.verified_bucket(Bucket::Key.name())?.map(|bucket| bucket.cursor().reading_ahead());
         self.walk_with(cursor, Revision::default(), visit)
     }
 

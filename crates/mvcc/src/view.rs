@@ -88,10 +88,12 @@ impl View {
         visit: &mut Visit<'_>,
     ) -> Result<RangeSummary> {
         let state = &*self.0;
+        let verified = query.verifies.then(bolt::VerifiedLeaves::default);
         let source = Source {
             index: state.index.reading().within(budget),
             budget,
             records: state.records(),
+            verified: verified.as_ref(),
             current: state.revision,
             compact: state.compact_revision,
         };
@@ -200,8 +202,6 @@ impl View {
     /// Reads about `bytes` of records, from `from` on, from the disk into memory, for a reader that must not
     /// wait for the disk. Returns the first record that was not read; `None` at the end of the file.
     pub fn read_ahead(&self, from: Revision, bytes: usize) -> Result<Option<Revision>> {
-        /// No system has smaller pages.
-        const PAGE: usize = 4096;
         let Some(bucket) = self.0.file.bucket(Bucket::Key.name())? else { return Ok(None) };
         let mut cursor = bucket.cursor().reading_ahead();
         let mut entry = cursor.seek(&from.key())?;
@@ -209,10 +209,6 @@ impl View {
         while let Some((key, value)) = entry {
             if read >= bytes {
                 return Ok(Revision::from_key(key).map(|(revision, _)| revision));
-            }
-            // Reading one byte of a page brings the whole page into memory.
-            for byte in value.iter().step_by(PAGE) {
-                std::hint::black_box(*byte);
             }
             read += key.len() + value.len();
             entry = cursor.next()?;

@@ -3,12 +3,13 @@
 //! All checks must come before the first change, because there is no rollback. After that only reading the
 //! file can fail, and then the process cannot go on anyway.
 
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::event::{Event, EventBatch};
 use crate::key_index::{KeyState, RangeEnd};
 use crate::kv::KeyValue;
 use crate::range::{RangeQuery, RangeSummary, Source, Visit, decode};
 use crate::{Budget, Counts, Revision, Store, View};
+use bolt::VerifiedLeaves;
 use bytes::Bytes;
 use planted::Fault;
 use std::cell::Cell;
@@ -26,6 +27,8 @@ pub struct WriteTxn<'a> {
     counts: Counts,
     /// Counted separately, because reading needs only a shared reference to the transaction.
     ranges: Cell<u64>,
+    /// Every record that is read from the file is verified, because a changed byte would make the members diverge.
+    verified: VerifiedLeaves,
 }
 
 /// What a put did.
@@ -56,7 +59,13 @@ impl Deleted {
 
 impl<'a> WriteTxn<'a> {
     pub(crate) fn new(store: &'a mut Store) -> WriteTxn<'a> {
-        WriteTxn { store, events: Vec::new(), counts: Counts::default(), ranges: Cell::new(0) }
+        WriteTxn {
+            store,
+            events: Vec::new(),
+            counts: Counts::default(),
+            ranges: Cell::new(0),
+            verified: VerifiedLeaves::default(),
+        }
     }
 
     /// The revision that reads of this transaction see: the store's, and one more once something was changed.
@@ -103,7 +112,7 @@ impl<'a> WriteTxn<'a> {
         self.store.view_at(self.revision())
     }
 
-    /// Like [`WriteTxn::range`], but fails with [`Error::Interrupted`] if the budget stops it.
+    /// Like [`WriteTxn::range`], but fails with [`crate::Error::Interrupted`] if the budget stops it.
     pub fn range_within(
         &self,
         query: &RangeQuery,
@@ -115,6 +124,7 @@ impl<'a> WriteTxn<'a> {
             index: self.store.index.reading().within(budget),
             budget,
             records: self.store.records(),
+            verified: Some(&self.verified),
             current: self.revision(),
             compact: self.store.compact_revision,
         };
@@ -135,7 +145,7 @@ impl<'a> WriteTxn<'a> {
     pub fn current(&mut self, key: &[u8]) -> Result<Option<Bytes>> {
         self.count_range();
         match self.key_state(key) {
-            Some(state) => self.store.record(state.modified).map(Some),
+            Some(state) => self.store.record(state.modified, &self.verified).map(Some),
             None => Ok(None),
         }
     }
@@ -143,7 +153,7 @@ impl<'a> WriteTxn<'a> {
     /// Passes the key's decoded record to `read`; `None` when there is no such key.
     pub fn with_current<T>(&self, key: &[u8], read: impl FnOnce(&KeyValue<'_>) -> T) -> Result<Option<T>> {
         let Some(state) = self.key_state(key) else { return Ok(None) };
-        let record = self.store.records().must_get(state.modified)?;
+        let record = self.store.records().must_get_verified(state.modified, &self.verified)?;
         Ok(Some(read(&decode(record, state.modified)?)))
     }
 
@@ -221,7 +231,7 @@ impl<'a> WriteTxn<'a> {
         for part in replaced.chunks(PULSE_KEYS) {
             pulse();
             for modified in part {
-                previous.push(self.store.record(*modified)?);
+                previous.push(self.store.record(*modified, &self.verified)?);
             }
         }
         Ok(Deleted { count: self.events.len() - before, previous })
@@ -253,12 +263,12 @@ impl Drop for WriteTxn<'_> {
 
 impl Store {
     /// A record that the index knows.
-    fn record(&mut self, revision: Revision) -> Result<Bytes> {
+    fn record(&mut self, revision: Revision, verified: &VerifiedLeaves) -> Result<Bytes> {
         let records = crate::records::Records {
             active: self.active.view(),
             frozen: self.frozen.as_ref().map(|frozen| &frozen.view),
             file: &self.file,
         };
-        records.get_owned(revision, &mut self.arena)?.ok_or_else(|| Error::missing(revision))
+        records.must_get_verified_owned(revision, verified, &mut self.arena)
     }
 }

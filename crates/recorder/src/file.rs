@@ -48,13 +48,20 @@ impl RingFile {
         loaded.len = metadata.len;
         let file = loaded.disk.open(&loaded.path(), OpenMode::Read, 0)?;
         let mut buffer = vec![0; BLOCK_BYTES];
+        let mut has_bad_block = false;
         for ring in Ring::all() {
             let mut records = Vec::new();
             for (block, position) in ring.blocks().map(position_of).enumerate() {
                 if position >= metadata.len {
                     break;
                 }
-                let read = file.read_at(&mut buffer, position)?;
+                let read = match file.read_at(&mut buffer, position) {
+                    Err(error) if error.is_unreadable() => {
+                        has_bad_block = true;
+                        continue;
+                    }
+                    read => read?,
+                };
                 let mut offset = 0;
                 while let Some((sequence, payload)) = parse(ring, &buffer[offset..read]) {
                     offset += HEADER_BYTES + payload.len();
@@ -67,6 +74,10 @@ impl RingFile {
                 loaded.cursors[ring.0] = next;
                 recording.push(ring, payload);
             }
+        }
+        if has_bad_block {
+            // No record could be written into that block. `reset_if_lost` begins a new file with the readable ones.
+            loaded.disk.remove_file(&loaded.path())?;
         }
         recording.mark_saved(&recording.unsaved());
         Ok((loaded, recording))

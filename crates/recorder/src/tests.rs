@@ -293,3 +293,17 @@ fn stalls_are_reported_once_and_load_is_not() {
     ];
     assert_eq!(texts_after(&changes), expected);
 }
+
+#[test]
+fn recording_continues_after_an_unreadable_block() {
+    let mut process = Process::new();
+    process.record(0..3);
+    process.save().unwrap();
+    for offset in (0..process.open().len().unwrap()).step_by(4096) {
+        process.disk.make_unreadable(Path::new(PATH), offset);
+    }
+    let mut process = process.restarted();
+    process.record(3..5);
+    process.save().unwrap();
+    assert_eq!(process.restarted().seconds(5), [3, 4]);
+}

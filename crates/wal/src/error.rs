@@ -74,6 +74,18 @@ impl Error {
         Error::Corrupt { path: path.to_path_buf(), offset, what: what.into() }
     }
 
+    /// The error of a read that began at `offset`. An unreadable block is corruption.
+    pub fn of_read(error: disk::Error, offset: u64) -> Error {
+        if error.is_unreadable() {
+            return Error::corrupt(
+                &error.path,
+                offset,
+                format!("unreadable block at or after this offset: {}", error.source),
+            );
+        }
+        Error::Disk(error)
+    }
+
     /// Whether files are corrupt or missing.
     pub fn is_data_fault(&self) -> bool {
         match self {

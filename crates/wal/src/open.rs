@@ -416,9 +416,10 @@ fn zero_tail(tail: &Source, end: u64, segment_bytes: u64) -> Result<u64> {
     let mut buffer = vec![0; STEP.min((len - end) as usize)];
     let mut at = end;
     while at < len {
-        let step = (len - at).min(STEP as u64) as usize;
-        tail.file.read_exact_at(&mut buffer[..step], at)?;
-        if !is_zero(&buffer[..step]) {
+        // Steps are aligned, because an unreadable block can only be overwritten as a whole.
+        let step = (len - at).min(STEP as u64 - at % STEP as u64) as usize;
+        let unreadable = disk::read_skipping_unreadable(&*tail.file, &mut buffer[..step], at)?;
+        if !unreadable.is_empty() || !is_zero(&buffer[..step]) {
             buffer[..step].fill(0);
             tail.file.write_all_at(&buffer[..step], at)?;
         }

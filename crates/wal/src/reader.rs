@@ -137,7 +137,16 @@ impl LogReader {
         let there = self.buffer.len();
         let wanted = bytes.max(STEP).min(self.file_len - offset) as usize;
         self.buffer.resize(wanted, 0);
-        self.sources[self.at].file.read_exact_at(&mut self.buffer[there..], offset + there as u64)?;
+        let Source { file, path, .. } = &self.sources[self.at];
+        let unreadable =
+            disk::read_skipping_unreadable(&**file, &mut self.buffer[there..], offset + there as u64)?;
+        if let Some(block) = unreadable.first() {
+            // The records may end before the block. If they do not, its zeros must not pass for a torn write.
+            self.buffer.truncate((block.offset - offset) as usize);
+            if block.offset < offset + bytes {
+                return Err(Error::corrupt(path, block.offset, block.to_string()));
+            }
+        }
         Ok(())
     }
 }

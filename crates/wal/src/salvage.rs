@@ -16,7 +16,7 @@ use api::raftpb::{self, HardState};
 use api::walpb;
 use api::wire::{self, Fields, Value};
 use bytes::Bytes;
-use disk::{Disk, Mapping, OpenMode};
+use disk::{Disk, File, Mapping, OpenMode, Unreadable};
 
 use crate::Result;
 use crate::decoder::{Decoder, Fault, Frame};
@@ -108,12 +108,36 @@ pub struct Salvage {
     pub damage: Vec<Damage>,
     /// How the newest segment ends.
     pub end: End,
-    mappings: Vec<Arc<dyn Mapping>>,
+    contents: Vec<Bytes>,
     entries: BTreeMap<u64, Location>,
     /// Whether unreadable bytes follow the last entry.
     is_after_damage: bool,
     /// A snapshot from a leader that is not known to have been installed yet.
     received: Option<u64>,
+}
+
+/// A mapped segment. It is empty if it has an unreadable block.
+struct Mapped {
+    mapping: Arc<dyn Mapping>,
+    len: usize,
+}
+
+impl AsRef<[u8]> for Mapped {
+    fn as_ref(&self) -> &[u8] {
+        self.mapping.bytes(0, self.len).unwrap_or_default()
+    }
+}
+
+/// The bytes of a segment. One with unreadable blocks is copied into memory, with zeros in their place.
+fn load(file: &dyn File) -> Result<(Bytes, Vec<Unreadable>)> {
+    let len = file.len()? as usize;
+    let mapped = Bytes::from_owner(Mapped { mapping: file.map(len as u64)?, len });
+    if mapped.len() == len {
+        return Ok((mapped, Vec::new()));
+    }
+    let mut copy = vec![0; len];
+    let unreadable = disk::read_skipping_unreadable(file, &mut copy, 0)?;
+    Ok((copy.into(), unreadable))
 }
 
 impl Salvage {
@@ -127,10 +151,9 @@ impl Salvage {
         for name in salvage.segments.clone() {
             let path = dir.join(name.to_string());
             let file = disk.open(&path, OpenMode::Read, 0)?;
-            let len = file.len()?;
-            let mapping = file.map(len)?;
-            salvage.mappings.push(Arc::clone(&mapping));
-            crc = salvage.read_segment(&path, mapping.bytes(0, len as usize), crc);
+            let (bytes, unreadable) = load(&*file)?;
+            salvage.contents.push(bytes.clone());
+            crc = salvage.read_segment(&path, &bytes, &unreadable, crc);
         }
         Ok(salvage)
     }
@@ -142,7 +165,7 @@ impl Salvage {
             term: found.term,
             is_conf_change: found.is_conf_change,
             may_be_replaced: found.may_be_replaced,
-            data: self.mappings[found.segment].bytes(found.data.start as u64, found.data.len()),
+            data: &self.contents[found.segment][found.data.clone()],
         })
     }
 
@@ -165,7 +188,7 @@ impl Salvage {
     }
 
     /// Reads one segment. `crc` is the checksum that it should continue, or 0. Returns the one for the next segment.
-    fn read_segment(&mut self, path: &Path, bytes: &[u8], crc: u32) -> u32 {
+    fn read_segment(&mut self, path: &Path, bytes: &[u8], unreadable: &[Unreadable], crc: u32) -> u32 {
         let used = used_len(bytes);
         let mut run = Run::decode(bytes, 0, 0);
         if run.first_crc.is_some_and(|first| crc != 0 && first != crc) {
@@ -178,7 +201,9 @@ impl Salvage {
                     self.note_damage(path, data.start, format!("invalid {kind:?} record"));
                 }
             }
-            if run.end >= used && !run.records.is_empty() {
+            // Only zeros that were really read mark the end of the records.
+            let is_unreadable = unreadable.iter().any(|block| block.contains(run.end as u64));
+            if run.end >= used && !run.records.is_empty() && !is_unreadable {
                 self.end = if run.end < bytes.len() { End::Intact } else { End::Abrupt };
                 return run.crc;
             }
@@ -186,6 +211,10 @@ impl Salvage {
                 Some(Fault::Torn(what) | Fault::Corrupt(what)) => what,
                 None if used == 0 => "the segment contains no records".to_owned(),
                 None => "zeros instead of a record".to_owned(),
+            };
+            let what = match unreadable.iter().find(|block| block.offset >= run.end as u64) {
+                Some(block) => format!("{what}; at byte {}: {block}", block.offset),
+                None => what,
             };
             self.note_damage(path, run.end, what);
             let Some(next) = run.resume(bytes, used, &mut effort) else {
@@ -242,7 +271,7 @@ impl Salvage {
             uncommitted.for_each(|(_, found)| found.may_be_replaced = true);
         }
         self.truncate(index);
-        let segment = self.mappings.len() - 1;
+        let segment = self.contents.len() - 1;
         let found = Location { term, is_conf_change: kind == 1, may_be_replaced: false, segment, data };
         self.entries.insert(index, found);
         true

@@ -103,7 +103,10 @@ impl Scrub {
         let from = reading.decoder.offset() + filled as u64;
         let bytes = bytes_max.min(reading.len - from);
         reading.buffer.resize(filled + bytes as usize, 0);
-        reading.file.read_uncached(&mut reading.buffer[filled..], from)?;
+        reading
+            .file
+            .read_uncached(&mut reading.buffer[filled..], from)
+            .map_err(|error| Error::of_read(error, from))?;
         let (name, decoded) = (reading.name, self.decode(&mut reading));
         let (records_end, first_crc) = (reading.decoder.offset(), reading.first_crc);
         let previous = self.previous.take_if(|_| first_crc.is_some());

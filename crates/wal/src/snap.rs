@@ -132,7 +132,7 @@ pub fn load(disk: &dyn Disk, path: &Path) -> Result<raftpb::Snapshot> {
     let len = usize::try_from(file.len()?)
         .map_err(|_| Error::corrupt(path, 0, "the snapshot file is too large to load"))?;
     let mut bytes = vec![0; len];
-    file.read_exact_at(&mut bytes, 0)?;
+    file.read_exact_at(&mut bytes, 0).map_err(|error| Error::of_read(error, 0))?;
     decode(&Bytes::from(bytes)).map_err(|what| Error::corrupt(path, 0, what))
 }
 

@@ -18,6 +18,7 @@ mod hostile;
 mod model;
 mod record_types;
 mod snapshots;
+mod unreadable;
 
 const DIR: &str = "/data/member/wal";
 const METADATA: &[u8] = b"\x08\x01\x10\x02";

@@ -558,7 +558,7 @@ fn remove_preliminary(disk: &dyn Disk, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Copies a file's first `len` bytes to a new name, durably.
+/// Copies a file's first `len` bytes to a new name, durably. Unreadable blocks become zeros.
 pub(crate) fn copy(disk: &dyn Disk, from: &dyn File, len: u64, to: &Path) -> Result<()> {
     const STEP: u64 = 1 << 20;
     let copy = disk.open(to, OpenMode::Truncate, FILE_MODE)?;
@@ -566,7 +566,7 @@ pub(crate) fn copy(disk: &dyn Disk, from: &dyn File, len: u64, to: &Path) -> Res
     let mut at = 0;
     while at < len {
         let step = STEP.min(len - at) as usize;
-        from.read_exact_at(&mut buffer[..step], at)?;
+        disk::read_skipping_unreadable(from, &mut buffer[..step], at)?;
         copy.write_all_at(&buffer[..step], at)?;
         at += step as u64;
     }

@@ -51,6 +51,8 @@ pub struct Small {
     file_system: FileSystem,
     /// Mounts on `path`: a tmpfs, and above it the file system whose image it holds.
     mounts: usize,
+    /// The image, whose name the second mount hides.
+    image: Option<Box<dyn disk::File>>,
 }
 
 impl Small {
@@ -59,7 +61,7 @@ impl Small {
     /// If that is not possible, prints that the test is skipped and returns `None`. In CI (`CI=true`) it panics.
     pub fn mount(file_system: FileSystem, path: PathBuf, megabytes: u64) -> Option<Small> {
         std::fs::create_dir_all(&path).expect("scratch is writable");
-        let mut small = Small { path, file_system, mounts: 0 };
+        let mut small = Small { path, file_system, mounts: 0, image: None };
         if let Err(why) = small.format_and_mount() {
             harness::skip(&format!("cannot mount {file_system:?}, which requires root: {why}"));
             return None;
@@ -75,6 +77,7 @@ impl Small {
         let image = self.path.join("image");
         std::fs::File::create(&image).and_then(|file| file.set_len(IMAGE_BYTES)).expect("tmpfs is writable");
         run(Command::new(mkfs[0]).args(&mkfs[1..]).arg(&image))?;
+        self.image = Some(OsDisk.open(&image, OpenMode::ReadWrite, 0).expect("it was just created"));
         let options = if self.file_system == FileSystem::BtrfsNoCow { "loop,nodatacow" } else { "loop" };
         run(Command::new("mount").args(["-o", options]).arg(&image).arg(&self.path))?;
         self.mounts += 1;
@@ -135,6 +138,22 @@ impl Small {
             self.sync();
         }
         path
+    }
+
+    /// Changes every block of the device that contains `text`, and drops `file` from the page cache. btrfs then returns
+    /// EIO for those blocks, as any file system does for a bad sector.
+    pub fn make_unreadable(&self, file: &Path, text: &str) {
+        self.sync();
+        let (image, mut block) = (self.image.as_ref().expect("it is on a device"), [0; 4096]);
+        for offset in (0..IMAGE_BYTES).step_by(block.len()) {
+            image.read_exact_at(&mut block, offset).expect("tmpfs is readable");
+            if block != [0; 4096] && String::from_utf8_lossy(&block).contains(text) {
+                image.write_all_at(&[!block[0]], offset).expect("tmpfs is writable");
+            }
+        }
+        run(Command::new("dd").args([&format!("if={}", file.display()), "iflag=nocache", "count=0"]))
+            .expect("dd runs");
+        assert!(std::fs::read(file).is_err(), "{} is still readable", file.display());
     }
 
     /// Removes a file, and waits until its space is free.

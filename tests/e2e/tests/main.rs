@@ -50,4 +50,5 @@ mod start_stop;
 mod tarball;
 mod tls;
 mod top;
+mod unreadable;
 mod usage;

@@ -27,6 +27,7 @@ const MACHINE_PATHS: &[&str] =
 const UNSAFE_ROOMS: &[&str] = &[
     "crates/disk/src/map.rs",
     "crates/disk/src/os.rs",
+    "crates/disk/src/sigbus.rs",
     "crates/client/src/names.rs",
     "crates/telemetry/src/system/memory.rs",
 ];

@@ -153,7 +153,7 @@ impl Writer {
     /// `None` if the database should have no checkpoint. A corrupt one has none, so that opening rejects it.
     fn wanted<'v>(&self, view: &'v View) -> Option<(&'v Table, Epoch)> {
         let table = view.state().pages.checksums.as_ref()?;
-        let is_wanted = view.sizes().live >= self.settings.live_bytes_min && table.corruption().is_none();
+        let is_wanted = view.sizes().live >= self.settings.live_bytes_min && view.corruption().is_none();
         Some((table, table.epoch().filter(|_| is_wanted)?))
     }
 

@@ -1,21 +1,22 @@
 //! Compares a database that is being opened with its recorded checksums.
 //!
-//! The database carries no mark of who wrote it, so a page that differs from its checksum is either corrupt or was
-//! rewritten without a record. It is reported as corrupt only where a rewrite is ruled out:
+//! A page that differs from its checksum is either corrupt or was rewritten without a record.
+//! It is reported as corrupt only where a rewrite is ruled out:
 //! 1. The database is in the last recorded state, or one transaction past it. A transaction never overwrites a page of the
 //!    state before it, in bbolt either. After two or more, any page may have been reused.
-//! 2. The differences are not those of another valid database that happens to have the same meta pages.
+//! 2. The differences are not those of another valid database that happens to have the same meta pages. There is
+//!    no such database if the transaction id depends on the contents (`digest.rs`).
 //!
 //! Every other page is accepted as it is, and the checksums are then untrusted.
 
 use std::collections::BTreeSet;
 
-use disk::{Advice, File};
+use disk::File;
 use planted::Fault;
 
 use super::format::{Record, StateId, Stored};
 use super::table::{NONE, Table, checksum};
-use super::{Rescan, RescanReason};
+use super::{Rescan, RescanReason, digest};
 use crate::alloc::Extent;
 use crate::checkpoint::Epoch;
 use crate::error::Result;
@@ -25,8 +26,6 @@ use crate::walk::{Visitors, Walk};
 
 /// Differing leaves and branches that are kept, to decide whether the file is another database.
 const MISMATCHES_MAX: usize = 4096;
-/// Longer leaves are read ahead as a whole, because the mapping reads only single pages on demand.
-const READ_AHEAD_PAGES: u64 = 4;
 
 /// How the state of the database relates to the record that it is compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +47,8 @@ pub(crate) struct Audit {
     pub(super) stored: Stored,
     pub(super) state: StateId,
     relation: Relation,
+    /// Whether the meta pages prove that the record is about this database.
+    is_identified: bool,
     /// Index of the record that the pages are compared with.
     record: Option<usize>,
     expected: Vec<u32>,
@@ -79,7 +80,11 @@ impl Audit {
                 previous_root = checksum;
             }
         }
-        if relation == Relation::Next && previous_root != state.previous_root {
+        // If the record is one commit behind, its own state must come from a commit too, and not from the opening.
+        let has_recorded_commit = records.windows(2).any(|pair| pair[0].state.meta != pair[1].state.meta);
+        let is_identified =
+            digest::identifies_contents(found) && (relation == Relation::Same || has_recorded_commit);
+        if relation == Relation::Next && !is_identified && previous_root != state.previous_root {
             relation = Relation::Unknown;
         }
         if relation == Relation::Unknown && Fault::StaleChecksumsEnforced.is_on() {
@@ -91,6 +96,7 @@ impl Audit {
             stored,
             state,
             relation,
+            is_identified,
             record,
             expected,
             table,
@@ -122,12 +128,9 @@ impl Audit {
     }
 
     /// Computes and compares the checksums of one live leaf, branch or free list.
-    pub(crate) fn visit(&mut self, pages: &Pages, extent: Extent) {
-        let (offset, len) = (pages.offset(extent.start), pages.offset(extent.pages));
-        if extent.pages > READ_AHEAD_PAGES {
-            pages.mapping.advise(offset, len, Advice::WillNeed);
-        }
-        self.table.compute(extent.start, pages.mapping.bytes(offset, len as usize), pages.page_size);
+    pub(crate) fn visit(&mut self, pages: &Pages, extent: Extent) -> Result<()> {
+        let bytes = pages.bytes(pages.offset(extent.start), pages.offset(extent.pages) as usize)?;
+        self.table.compute(extent.start, bytes, pages.page_size);
         self.table.set_verified(extent.start);
         let mut mismatch = None;
         for page in extent.start..extent.end() {
@@ -140,12 +143,13 @@ impl Audit {
         if self.relation != Relation::Unknown && self.mismatches.len() < MISMATCHES_MAX {
             self.mismatches.extend(mismatch);
         }
+        Ok(())
     }
 
     /// The verdict, once all live pages have been visited: an error, or what was accepted without a checksum.
     pub(super) fn conclude(&self, pages: &Pages, found: &Found) -> Result<Option<Rescan>> {
         if let Some(first) = self.mismatches.first()
-            && (self.skipped > 0 || !self.is_other_database(pages, found)?)
+            && (self.is_identified || self.skipped > 0 || !self.is_other_database(pages, found)?)
             && !Fault::ChecksumsIgnored.is_on()
         {
             return Err(pages.checksum_mismatch(first.page));
@@ -167,7 +171,7 @@ impl Audit {
         self.record.map(|record| &records_of(&self.stored)[record])
     }
 
-    /// Members that apply the same log often arrive at the same meta pages, and an operator may copy one's database
+    /// With consecutive transaction ids, members often arrive at the same meta pages, and one's database may be copied
     /// over another's. Such a file is entirely valid, and a page that refers to others differs together with at least
     /// one more. Corruption hardly ever looks like that, except for a lost write, which leaves pages that this writer
     /// has recorded before.
@@ -219,12 +223,16 @@ fn relate(records: &[Record], state: &StateId) -> (Relation, Option<usize>) {
     (if is_same { Relation::Same } else { Relation::Unknown }, Some(index))
 }
 
-/// The checksum of the root page that `meta` names. That page may have been reused or cut off since.
+/// The checksum of the root page that `meta` names. That page is usually free, so it may be reused, cut off or
+/// unreadable.
 fn root_checksum(file: &dyn File, meta: &Meta) -> Result<u32> {
     if meta.fits(file.len()?).is_err() {
         return Ok(NONE);
     }
     let mut page = vec![0; meta.page_size as usize];
-    file.read_exact_at(&mut page, meta.root * u64::from(meta.page_size))?;
-    Ok(checksum(&page))
+    match file.read_exact_at(&mut page, meta.root * u64::from(meta.page_size)) {
+        Ok(()) => Ok(checksum(&page)),
+        Err(error) if error.is_unreadable() => Ok(NONE),
+        Err(error) => Err(error.into()),
+    }
 }

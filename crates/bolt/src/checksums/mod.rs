@@ -8,9 +8,10 @@
 //! 4. A checksum is computed from the bytes that a commit has built, never from what it reads back.
 //!
 //! Reading order: `table.rs` (in memory), `verify.rs` (reads), `format.rs` and `journal.rs` (on disk), `audit.rs`
-//! (opening).
+//! and `digest.rs` (opening).
 
 mod audit;
+mod digest;
 mod format;
 mod journal;
 mod table;
@@ -32,6 +33,7 @@ use crate::error::Result;
 use crate::meta::{Found, Meta};
 use crate::new_pages::Built;
 use crate::page::Pages;
+use digest::Digest;
 use format::{Record, Runs, StateId};
 use journal::Journal;
 
@@ -75,6 +77,7 @@ pub(crate) fn audit(disk: &dyn Disk, dir: &Path, file: &dyn File, found: &Found)
 pub(crate) struct Checksums {
     pub(crate) table: Table,
     journal: Journal,
+    digest: Digest,
     /// The newest state.
     state: StateId,
     /// What the newest commit has changed, until that is recorded.
@@ -100,7 +103,10 @@ impl Checksums {
                 .table
                 .set_epoch(audit.recorded_epoch().unwrap_or_else(|| Epoch::begin(seed, audit.state.meta)));
         }
+        let mut digest = Digest::default();
+        digest.add((0..found.meta.high_water).map(|page| audit.table.get(page)));
         Ok(Checksums {
+            digest,
             journal: Journal::new(disk.clone(), dir.to_path_buf(), &audit.stored),
             table: audit.table,
             state: audit.state,
@@ -111,10 +117,11 @@ impl Checksums {
         })
     }
 
-    /// Adds the commit that leads from `old` to `new`.
+    /// Adds the commit that leads from `old` to `new`, and gives `new` its final transaction id.
     pub(crate) fn add_commit(
         &mut self,
-        [old, new]: [&Meta; 2],
+        old: &Meta,
+        new: &mut Meta,
         buffer: &[u8],
         built: &[Built],
         freed: &[Extent],
@@ -130,7 +137,9 @@ impl Checksums {
             let pages = extent.pages as usize;
             self.table.compute(extent.start, &buffer[*at..][..pages * page_size], page_size);
             runs.push(extent.start, (0..pages).map(|i| self.table.get(extent.start + i as u64)));
+            self.digest.add((extent.start..extent.end()).map(|page| self.table.get(page)));
         }
+        new.txid = self.digest.transaction_id(new.txid);
         self.state = StateId {
             meta: new.fingerprint(),
             previous_meta: old.fingerprint(),

@@ -13,7 +13,6 @@ use std::sync::{Arc, OnceLock};
 
 use crate::alloc::Extent;
 use crate::checkpoint::Epoch;
-use crate::error::Corruption;
 
 /// The entry of a page without a checksum.
 pub(crate) const NONE: u32 = 0;
@@ -26,7 +25,7 @@ pub(crate) fn checksum(page: &[u8]) -> u32 {
 
 struct Chunk {
     checksums: [AtomicU32; CHUNK_PAGES],
-    /// One bit per page: the leaf or branch that begins there has been verified since it was written.
+    /// One bit per page: the leaf or branch that begins there has been verified, and that has not expired.
     verified: [AtomicU64; CHUNK_PAGES / 64],
     /// One bit per page: it is in use, and was written or read at opening since the last index checkpoint began.
     changed: [AtomicU64; CHUNK_PAGES / 64],
@@ -34,7 +33,6 @@ struct Chunk {
 
 #[derive(Default)]
 struct Status {
-    corruption: OnceLock<Corruption>,
     is_trusted: AtomicBool,
     epoch: OnceLock<Epoch>,
 }
@@ -120,7 +118,7 @@ impl Table {
         }
     }
 
-    pub(super) fn is_changed(&self, page: u64) -> bool {
+    pub(crate) fn is_changed(&self, page: u64) -> bool {
         let (word, bit) = self.changed_bit(page);
         word.load(Relaxed) & bit != 0
     }
@@ -155,18 +153,11 @@ impl Table {
         word.fetch_or(bit, Relaxed);
     }
 
-    /// Remembers the first corruption of the file. Corruption often affects several pages, so after each finding
-    /// every page is verified again before it is read.
-    #[cold]
-    pub(crate) fn report(&self, corruption: &Corruption) {
-        self.status.corruption.get_or_init(|| corruption.clone());
+    /// Makes the next reader of each page verify it again.
+    pub(crate) fn expire_verifications(&self) {
         for word in self.chunks.iter().flat_map(|chunk| &chunk.verified) {
             word.store(0, Relaxed);
         }
-    }
-
-    pub(crate) fn corruption(&self) -> Option<&Corruption> {
-        self.status.corruption.get()
     }
 
     pub(crate) fn is_trusted(&self) -> bool {

@@ -1,8 +1,9 @@
 //! Verifies pages of an open file: those that are read through the mapping, and ranges that are copied from it.
 
+use std::io::ErrorKind;
 use std::ops::Range;
 
-use disk::Advice;
+use disk::Unreadable;
 use planted::Fault;
 
 use super::table::{NONE, Table, checksum};
@@ -20,10 +21,6 @@ type Read<'a> = &'a dyn Fn(&mut [u8], u64) -> disk::Result<()>;
 impl Pages {
     /// Verifies the leaf or branch `id`, which consists of `bytes`.
     pub(crate) fn verify(&self, table: &Table, id: u64, bytes: &[u8]) -> Result<()> {
-        // A leaf that opening has skipped may not be cached, and the mapping would read it one page at a time.
-        if bytes.len() > self.page_size && !table.is_verified(id) && !table.is_changed(id) {
-            self.mapping.advise(self.offset(id), bytes.len() as u64, Advice::WillNeed);
-        }
         for (id, page) in (id..).zip(bytes.chunks_exact(self.page_size)) {
             if checksum(page) != table.get(id) {
                 return Err(self.checksum_mismatch(id));
@@ -36,10 +33,14 @@ impl Pages {
     /// [`Pages::page`] for a commit. It verifies the page even if that has been done before, because the copy gets a
     /// new checksum, which would hide the corruption for good.
     pub(crate) fn page_to_replace(&self, id: u64) -> Result<Page<'_>> {
+        if Fault::CopyUnverified.is_on() { self.page(id) } else { self.verified_page(id) }
+    }
+
+    /// Like [`Pages::page`], but verifies the page even if that has been done before.
+    pub(crate) fn verified_page(&self, id: u64) -> Result<Page<'_>> {
         if let Some(table) = &self.checksums
             && (2..self.high_water).contains(&id)
             && table.is_verified(id)
-            && !Fault::CopyUnverified.is_on()
         {
             self.verify(table, id, self.extent(id)?.1)?;
         }
@@ -57,9 +58,16 @@ impl View {
         self.state().pages.checksums.as_ref()
     }
 
-    /// The first corruption that any thread has found in this file since it was opened with checksums.
+    /// The first corruption that any thread has found in this file since it was opened.
     pub fn corruption(&self) -> Option<&Corruption> {
-        self.checksums()?.corruption()
+        self.state().pages.corruption.get()
+    }
+
+    /// Makes the next read of each page verify it again. Ordinary reads otherwise rely on an earlier verification.
+    pub fn expire_verifications(&self) {
+        if let Some(table) = self.checksums() {
+            table.expire_verifications();
+        }
     }
 
     /// False if the checksum of some page was computed from whatever was on disk, and nobody has confirmed the data
@@ -76,7 +84,7 @@ impl View {
         }
     }
 
-    /// Reads all pages of this state again and verifies them. Does nothing without checksums.
+    /// Reads all pages of this state again and verifies them. Without checksums, they only have to be readable.
     pub fn verify(&self) -> Result<()> {
         let mut offset = 0;
         while offset < self.stream_len() {
@@ -94,19 +102,18 @@ impl View {
     }
 
     fn verify_range(&self, range: Range<u64>, read: Read<'_>) -> Result<()> {
-        let (Some(table), range) = (self.checksums(), self.whole_pages(range)) else { return Ok(()) };
+        let (table, range) = (self.checksums(), self.whole_pages(range));
         if range.is_empty() {
             return Ok(());
         }
         self.read_pages(table, &mut vec![0; (range.end - range.start) as usize], range.start, read)
     }
 
-    /// Fills `buffer` from `offset` of the file. Every page of this state that it overlaps is verified.
+    /// Fills `buffer` from `offset` of the file. Every page of this state that it overlaps is verified. Free
+    /// pages that cannot be read are filled with zeros.
     pub(crate) fn read_verified(&self, buffer: &mut [u8], offset: u64) -> Result<()> {
         let read = |buffer: &mut [u8], at| self.file().read_exact_at(buffer, at);
-        let Some(table) = self.checksums().filter(|_| !Fault::SendUnverified.is_on()) else {
-            return Ok(read(buffer, offset)?);
-        };
+        let table = self.checksums().filter(|_| !Fault::SendUnverified.is_on());
         let wanted = offset..offset + buffer.len() as u64;
         let whole = self.whole_pages(wanted.clone());
         if whole == wanted {
@@ -124,30 +131,48 @@ impl View {
         range.start / size * size..range.end.min(self.stream_len()).next_multiple_of(size)
     }
 
-    fn read_pages(&self, table: &Table, buffer: &mut [u8], offset: u64, read: Read<'_>) -> Result<()> {
+    fn read_pages(
+        &self,
+        table: Option<&Table>,
+        buffer: &mut [u8],
+        offset: u64,
+        read: Read<'_>,
+    ) -> Result<()> {
         let state = self.state();
         let pages = &state.pages;
         let matches = |id: u64, page: &[u8]| {
-            let expected = table.get(id);
+            let expected = table.map_or(NONE, |table| table.get(id));
             expected == NONE || expected == checksum(page)
         };
-        read(buffer, offset)?;
-        let mut suspects = Vec::new();
+        let try_read = |buffer: &mut [u8], offset| match read(buffer, offset) {
+            Ok(()) => Ok(true),
+            Err(error) if error.is_unreadable() || error.kind() == ErrorKind::UnexpectedEof => Ok(false),
+            Err(error) => Err(error),
+        };
+        let is_read = try_read(buffer, offset)?;
+        let (mut unreadable, mut suspects) = (Vec::new(), Vec::new());
         for (id, page) in (offset / pages.page_size as u64..).zip(buffer.chunks_exact_mut(pages.page_size)) {
+            if is_read && matches(id, page) {
+                continue;
+            }
             // Usually a commit has just reused a free page. Reading it again is much cheaper than the walk below.
-            if !matches(id, page) {
-                read(page, pages.offset(id))?;
+            if try_read(page, pages.offset(id))? {
                 suspects.extend((!matches(id, page)).then_some(id));
+            } else {
+                page.fill(0);
+                let is_free = id >= 2 && table.is_some_and(|table| table.get(id) == NONE);
+                unreadable.extend((!is_free).then_some(id));
             }
         }
-        if suspects.is_empty() {
+        if suspects.is_empty() && unreadable.is_empty() {
             return Ok(());
         }
         // The table also covers pages that only older or newer states reach.
         let walk = Walk::run(pages, &state.meta, None, false, Visitors::default())?;
-        match suspects.into_iter().find(|id| walk.is_used(*id) || Fault::FreePagesVerified.is_on()) {
-            Some(id) => Err(pages.checksum_mismatch(id)),
-            None => Ok(()),
+        let is_live = |id: &u64| walk.is_used(*id) || Fault::FreePagesVerified.is_on();
+        if let Some(id) = unreadable.into_iter().find(is_live) {
+            return Err(pages.unreadable(Unreadable { offset: pages.offset(id) }));
         }
+        suspects.into_iter().find(is_live).map_or(Ok(()), |id| Err(pages.checksum_mismatch(id)))
     }
 }

@@ -14,7 +14,7 @@ use crate::tests::support::{CHECKSUMS, Changes, PATH, checked, dump, open, puts,
 use crate::walk::{Visitors, Walk};
 use crate::{Batch, Db, Error, Options, RescanReason, View};
 
-const PAGE: u64 = 4096;
+pub(super) const PAGE: u64 = 4096;
 
 fn read(disk: &MemDisk, path: impl AsRef<Path>) -> Vec<u8> {
     let file = disk.open(path.as_ref(), OpenMode::Read, 0).unwrap();
@@ -37,11 +37,11 @@ fn flip(disk: &MemDisk, bit: u64) {
     write(disk, bit / 8, &[byte[0] ^ 1 << (bit % 8)]);
 }
 
-fn checksum_files(disk: &MemDisk) -> Vec<PathBuf> {
+pub(super) fn checksum_files(disk: &MemDisk) -> Vec<PathBuf> {
     disk.read_dir(Path::new(CHECKSUMS)).unwrap().iter().map(|name| Path::new(CHECKSUMS).join(name)).collect()
 }
 
-fn live_pages(view: &View) -> Vec<u64> {
+pub(super) fn live_pages(view: &View) -> Vec<u64> {
     let state = view.state();
     let walk = Walk::run(&state.pages, &state.meta, None, false, Visitors::default()).unwrap();
     (2..state.meta.high_water).filter(|page| walk.is_used(*page)).collect()
@@ -54,7 +54,7 @@ fn commit_random(db: &mut Db, changes: &mut Changes, commits: usize) {
 }
 
 /// Appends revisions, and stores the last one in an inline bucket, as a member stores its consistent index.
-fn revisions(range: std::ops::Range<u64>) -> Batch {
+pub(super) fn revisions(range: std::ops::Range<u64>) -> Batch {
     let keys: Vec<Vec<u8>> = range.clone().map(|n| revision_key(n, 0)).collect();
     let mut batch = puts(b"key", &keys.iter().map(|key| (&key[..], &[7; 900][..])).collect::<Vec<_>>());
     batch.buckets.extend(puts(b"meta", &[(b"index", &range.end.to_be_bytes())]).buckets);
@@ -67,11 +67,11 @@ fn with_last_value(disk: &MemDisk) -> (Db, u64) {
     db.commit(&revisions(0..60)).unwrap();
     let view = db.reader().view();
     let value = view.get_by_directory(&revision_key(59, 0)).unwrap().unwrap();
-    let offset = value.as_ptr().addr() - view.mapping().bytes(0, 1).as_ptr().addr();
+    let offset = value.as_ptr().addr() - view.mapping().bytes(0, 1).unwrap().as_ptr().addr();
     (db, offset as u64)
 }
 
-fn is_corrupt<T>(result: &crate::Result<T>) -> bool {
+pub(super) fn is_corrupt<T>(result: &crate::Result<T>) -> bool {
     matches!(result, Err(Error::Corrupt(_)))
 }
 
@@ -231,14 +231,56 @@ fn older_pages_are_still_verified_when_the_last_commit_was_not_recorded() {
 
 /// Two members apply the same revisions in other batches, and one's database is copied over the other's.
 #[test]
-fn another_database_with_the_same_transaction_id_is_not_corrupt() {
+fn another_database_after_as_many_commits_is_not_corrupt() {
+    assert!(copy_between_members(&small()) >= 4, "consecutive transaction ids lead to the same meta pages");
+    assert_eq!(copy_between_members(&checked()), 0);
+}
+
+/// Regression: this passed as another database, whose checksums were then rebuilt.
+#[test]
+fn changed_bytes_in_the_root_page_and_any_other_page_are_corruption() {
+    let intact = MemDisk::new();
+    let (mut db, _) = with_last_value(&intact);
+    db.commit(&revisions(60..61)).unwrap();
+    let view = db.reader().view();
+    let index = view.get(b"meta", b"index").unwrap().unwrap();
+    let in_root = (index.as_ptr().addr() - view.mapping().bytes(0, 1).unwrap().as_ptr().addr()) as u64;
+    for page in 2..db.state.meta.high_water {
+        let disk = intact.snapshot_after_kill();
+        flip(&disk, in_root * 8);
+        flip(&disk, (page * PAGE + 2000) * 8);
+        assert!(is_corrupt(&open(&disk, &checked())), "page {page}");
+    }
+}
+
+#[test]
+fn a_changed_previous_root_hides_no_corruption_after_a_kill() {
+    let disk = MemDisk::new();
+    let (db, value) = with_last_value(&disk);
+    drop(db);
+    let mut db = open(&disk, &Options { sync: crate::SyncMode::Lazy, ..checked() }).unwrap();
+    db.commit(&puts(b"other", &[(b"k", b"recorded")])).unwrap();
+    let previous_root = db.state.meta.root;
+    db.commit(&puts(b"other", &[(b"k", b"unrecorded")])).unwrap();
+    drop(db);
+    flip(&disk, previous_root * PAGE * 8);
+    open(&disk, &checked()).unwrap();
+    flip(&disk, value * 8);
+    assert!(is_corrupt(&open(&disk, &checked())));
+}
+
+/// Returns the number of pairs of members whose meta pages are the same.
+fn copy_between_members(writer: &Options) -> usize {
     let build = |ends: [u64; 4]| {
         let disk = MemDisk::new();
-        let mut db = open(&disk, &checked()).unwrap();
+        let mut db = open(&disk, writer).unwrap();
         for (start, end) in [0].into_iter().chain(ends).zip(ends) {
             db.commit(&revisions(start..end)).unwrap();
         }
-        (disk, db.state.meta)
+        let meta = db.state.meta;
+        drop(db);
+        open(&disk, &checked()).unwrap().close().unwrap();
+        (disk, meta)
     };
     let mut same_metas = 0;
     let histories =
@@ -252,7 +294,7 @@ fn another_database_with_the_same_transaction_id_is_not_corrupt() {
             same_metas += usize::from(own_meta == other_meta);
         }
     }
-    assert!(same_metas >= 4, "only {same_metas} pairs have the same meta page");
+    same_metas
 }
 
 /// A database that was rebuilt in one commit had the meta pages of the lost one's first commit, and another root page.

@@ -11,4 +11,5 @@ mod ping_pong;
 mod power_loss;
 pub(crate) mod support;
 mod traced;
+mod unreadable;
 mod vectors;

@@ -106,7 +106,10 @@ impl Run {
 
     fn promise(&self, db: &Db, forced: bool) {
         let durable = match self.options.sync {
-            SyncMode::Lazy if !forced => db.txid().saturating_sub(1),
+            // The newest state is filed under the id that follows its predecessor's.
+            SyncMode::Lazy if !forced => {
+                self.oracle(|oracle| oracle.states.keys().next_back().unwrap().saturating_sub(1))
+            }
             _ => db.txid(),
         };
         self.oracle(|oracle| oracle.promised = oracle.promised.max(durable));
@@ -116,7 +119,7 @@ impl Run {
         for _ in 0..count {
             let batch = self.changes.next();
             let model = self.changes.model.clone();
-            // One number may be skipped.
+            // Numbers may be skipped.
             self.oracle(|oracle| {
                 oracle.states.insert(db.txid() + 1, model.clone());
             });

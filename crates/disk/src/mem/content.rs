@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 
+use super::bad_blocks::BadBlocks;
 use super::live::Live;
 use super::random::Random;
 
@@ -45,6 +46,7 @@ pub(super) struct Content {
     blocks: Vec<u64>,
     /// How many syncs and write-backs have failed.
     pub(super) failures: u64,
+    pub(super) bad_blocks: BadBlocks,
 }
 
 impl Content {
@@ -55,6 +57,7 @@ impl Content {
             unsynced: BTreeMap::new(),
             blocks: Vec::new(),
             failures: 0,
+            bad_blocks: BadBlocks::default(),
         }
     }
 
@@ -101,11 +104,13 @@ impl Content {
         }
     }
 
-    pub(super) fn read(&self, buf: &mut [u8], offset: u64) -> usize {
-        self.live.read(buf, offset)
+    pub(super) fn read(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.bad_blocks.read(offset, buf.len())?;
+        Ok(self.live.read(buf, offset))
     }
 
     pub(super) fn write(&mut self, buf: &[u8], offset: u64) -> io::Result<()> {
+        self.bad_blocks.write(offset, buf.len())?;
         let (mut at, mut rest) = (offset, buf);
         while !rest.is_empty() {
             let (chunk, further) = rest.split_at((CHUNK - (at % CHUNK as u64) as usize).min(rest.len()));
@@ -172,6 +177,7 @@ impl Content {
             self.note(sector, stays);
         }
         self.live.set_len(len)?;
+        self.bad_blocks.truncate(len);
         self.drop_blocks_from(len.div_ceil(BLOCK));
         if len != before {
             self.note_len();
@@ -227,6 +233,7 @@ impl Content {
             live: self.live.copy(),
             lengths: vec![self.len()],
             blocks: self.blocks.clone(),
+            bad_blocks: self.bad_blocks.copy(),
             ..Content::new()
         }
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use etcdserver::scrub::{Files, Finding, Scrubber, Step};
 use wal::scrub::LogEnd;
@@ -12,6 +12,8 @@ use crate::member::lines::data_remedy;
 
 /// The longest time until corruption that a request has found is logged.
 const POLL: Duration = Duration::from_secs(1);
+/// How long ordinary reads rely on the verification of a page. Verifying it for each would multiply the cost of a range.
+const VERIFICATION_LIFETIME: Duration = Duration::from_secs(10);
 
 /// Runs for as long as the process does. `skipped_pages` are the pages of the database that startup has not verified.
 pub(crate) async fn run(shared: Arc<Shared>, wal_end: LogEnd, skipped_pages: u64) {
@@ -20,7 +22,12 @@ pub(crate) async fn run(shared: Arc<Shared>, wal_end: LogEnd, skipped_pages: u64
     if skipped_pages > 0 {
         scrubber.begin_now(shared.now());
     }
+    let mut expired = Instant::now();
     loop {
+        if expired.elapsed() >= VERIFICATION_LIFETIME {
+            shared.published.load().store.view.file().expire_verifications();
+            expired = Instant::now();
+        }
         if let Some(finding) = scrubber.database_finding(shared.published.load().store.view.file()) {
             report(&shared, &finding);
         }

@@ -127,6 +127,7 @@ pub(crate) fn query(source: Shared<'_>, range: &Range<'_>, keys_only_lease: bool
         keys_only_lease,
         count_only: range.count_only,
         uncounted: false,
+        verifies: false,
         min_mod: range.min_mod,
         max_mod: range.max_mod,
         min_create: range.min_create,
@@ -228,6 +229,7 @@ impl Run<'_, '_, '_> {
         );
         // These values are in the key index, so the records need not be read.
         query.keys_only = matches!(compare.target, target::VERSION | target::CREATE | target::MOD);
+        query.verifies = true;
         self.ranges.set(self.ranges.get() + 1);
         let (mut any, mut all, mut broken) = (false, true, None);
         let mut beat = beat(self.pulse);
@@ -336,7 +338,7 @@ impl Run<'_, '_, '_> {
             // Nobody waits for the result of the range.
             (Op::Range(_), None) | (Op::Empty, _) => Ok(()),
             (Op::Range(range), Some(out)) => nest(out, 0x0a, |out| {
-                let query = query(self.source, range, self.keys_only_lease);
+                let query = RangeQuery { verifies: true, ..query(self.source, range, self.keys_only_lease) };
                 put_header(out, &HeaderIds::default(), self.reader.revision());
                 self.range_body(query, out)
             }),

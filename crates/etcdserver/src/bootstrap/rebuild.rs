@@ -67,8 +67,8 @@ pub(crate) fn has_unused_tail(disk: &dyn Disk, survey: &wal::Survey) -> Result<b
     let mut buffer = Vec::new();
     for offset in (survey.end..len).step_by(READ_BYTES as usize) {
         buffer.resize((len - offset).min(READ_BYTES) as usize, 0);
-        file.read_exact_at(&mut buffer, offset)?;
-        if !wal::is_zero(&buffer) {
+        let unreadable = disk::read_skipping_unreadable(&*file, &mut buffer, offset)?;
+        if !unreadable.is_empty() || !wal::is_zero(&buffer) {
             return Ok(false);
         }
     }

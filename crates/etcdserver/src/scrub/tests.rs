@@ -16,7 +16,7 @@ static VALUE: [u8; 30_000] = [b'v'; 30_000];
 const ENTRIES_PER_SEGMENT: u64 = 10;
 
 struct Fixture {
-    disk: Arc<dyn Disk>,
+    disk: Arc<MemDisk>,
     config: Config,
     member: Recovered,
     scrubber: Scrubber,
@@ -26,12 +26,12 @@ struct Fixture {
 impl Fixture {
     /// Three and a half segments, and snapshots in the second and the third.
     fn new() -> Fixture {
-        let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
+        let disk = Arc::new(MemDisk::new());
         let config = Config { data_dir: "/data".into(), ..Config::default() };
         let mut options = StorageOptions::default();
         options.wal.segment_bytes = ENTRIES_PER_SEGMENT * VALUE.len() as u64;
         (options.db.grow_bytes, options.db.reserve_bytes) = (0, 0);
-        let member = bootstrap::bootstrap(&disk, &config, &options).unwrap();
+        let member = bootstrap::bootstrap(&(disk.clone() as Arc<dyn Disk>), &config, &options).unwrap();
         let scrubber = Scrubber::new(INTERVAL_NS, 0, Now::default());
         let mut fixture = Fixture { disk, config, member, scrubber, snapshot_index: 0 };
         for n in 0..35 {
@@ -149,14 +149,24 @@ fn writes_cuts_purges_and_defragmentation_between_steps_cause_no_finding() {
 
 #[test]
 fn each_corrupt_file_is_reported_once_and_obsolete_ones_are_marked() {
+    assert_each_file_is_reported(|fixture, path, offset| fixture.overwrite(path, offset, b"~"));
+}
+
+/// Regression: a read error only caused a warning, and no repair.
+#[test]
+fn an_unreadable_block_is_corruption() {
+    assert_each_file_is_reported(|fixture, path, offset| fixture.disk.make_unreadable(path, offset));
+}
+
+fn assert_each_file_is_reported(corrupt: fn(&Fixture, &Path, u64)) {
     let mut fixture = Fixture::new();
     let (segments, snapshots) = (fixture.segments(), fixture.files(&fixture.config.snap_dir(), ".snap"));
     let database = fixture.config.db_path();
     for page in 2..fixture.member.db.sizes().total / 4096 {
-        fixture.overwrite(&database, page * 4096 + 2000, b"x");
+        corrupt(&fixture, &database, page * 4096 + 2000);
     }
-    segments.iter().for_each(|path| fixture.overwrite(path, 100_000, b"x"));
-    snapshots.iter().for_each(|path| fixture.overwrite(path, 20, b"~"));
+    segments.iter().for_each(|path| corrupt(&fixture, path, 100_000));
+    snapshots.iter().for_each(|path| corrupt(&fixture, path, 20));
     let mut expected = vec![(FileKind::Database, database, false)];
     expected.extend(
         segments.into_iter().zip([true, true, false, false]).map(|(path, old)| (FileKind::Wal, path, old)),

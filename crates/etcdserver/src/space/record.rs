@@ -37,8 +37,11 @@ impl AlarmRecord {
             return Ok(None);
         }
         let mut bytes = [0; 128];
-        let len = disk.open(&path, OpenMode::Read, FILE_MODE)?.read_at(&mut bytes, 0)?;
-        Ok(AlarmRecord::decode(&bytes[..len]))
+        match disk.open(&path, OpenMode::Read, FILE_MODE)?.read_at(&mut bytes, 0) {
+            // The next record could not be written into that block.
+            Err(error) if error.is_unreadable() => disk.remove_file(&path).and(Err(error)),
+            len => Ok(AlarmRecord::decode(&bytes[..len?])),
+        }
     }
 
     /// Writes the file, or removes it if there is no record.

@@ -177,6 +177,9 @@ fn a_corrupt_or_missing_record_is_ignored() {
         file.write_all_at(&[byte[0] ^ 1], offset).unwrap();
         assert_eq!(AlarmRecord::load(&disk, &config).unwrap(), None, "byte {offset}");
     }
+    disk.make_unreadable(&path, 0);
+    assert!(AlarmRecord::load(&disk, &config).unwrap_err().is_unreadable());
+    AlarmRecord::store(record, &disk, &config).unwrap();
     AlarmRecord::store(None, &disk, &config).unwrap();
     assert!(disk.metadata(&path).unwrap().is_none());
     assert_eq!(AlarmRecord::load(&disk, &config).unwrap(), None);

@@ -75,10 +75,14 @@ pub(super) fn examine(path: &Path, checksums: Option<PathBuf>) -> Result<Conditi
 
 /// Examines a saved snapshot or a copy of a database. The checksum is verified if there is one.
 pub(crate) fn examine_snapshot(path: &Path) -> Result<Condition, Exit> {
-    if crate::restore::has_wrong_checksum(path)? {
-        return Ok(Condition::Corrupt(format!("{} does not match its SHA-256 checksum", path.display())));
+    match crate::restore::has_wrong_checksum(path) {
+        Ok(true) => Ok(Condition::Corrupt(format!("{} does not match its SHA-256 checksum", path.display()))),
+        Ok(false) => examine(path, None),
+        // If the cause is an unreadable page, that is a finding.
+        Err(exit) => {
+            examine(path, None).ok().filter(|found| matches!(found, Condition::Corrupt(_))).ok_or(exit)
+        }
     }
-    examine(path, None)
 }
 
 /// Reads the summary of a database. The error says which record is unreadable.

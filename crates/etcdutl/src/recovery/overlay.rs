@@ -74,12 +74,13 @@ impl Disk for Overlay {
             (Node::Real(source), OpenMode::Read | OpenMode::ReadWrite | OpenMode::Create) if exists => {
                 let file = self.real.open(&source, OpenMode::Read, 0)?;
                 let len = file.len()?;
-                if how != OpenMode::Create || len > SMALL_FILE {
-                    return Ok(Box::new(Unwritten { file, readable: len.into(), len: len.into() }));
+                if how == OpenMode::Create && len <= SMALL_FILE {
+                    let mut contents = vec![0; len as usize];
+                    if disk::read_skipping_unreadable(&*file, &mut contents, 0)?.is_empty() {
+                        return self.create(path, &contents);
+                    }
                 }
-                let mut contents = vec![0; len as usize];
-                file.read_exact_at(&mut contents, 0)?;
-                self.create(path, &contents)
+                Ok(Box::new(Unwritten { file, readable: len.into(), len: len.into() }))
             }
             _ => self.create(path, &[]),
         }

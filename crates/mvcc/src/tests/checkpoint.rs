@@ -283,13 +283,17 @@ fn a_checkpoint_is_stale_after_the_database_was_replaced() {
 #[test]
 fn a_checkpoint_is_stale_for_another_database_with_the_same_meta_pages() {
     let [machine, other] = [8, 9].map(|index| {
-        let mut machine = Machine::fresh();
+        // Only a writer without checksums gives different databases the same transaction ids.
+        let options = bolt::Options { checksums: None, ..member_options(0) };
+        let mut machine = Machine::start(MemDisk::new(), options).unwrap();
         machine.put(0, 120, 500, 7);
         for index in [index, index + 2] {
             machine.member.store.set_consistent_index(index, 1);
             machine.member.flush();
         }
+        let mut machine = machine.kill();
         machine.write_checkpoint().unwrap();
+        assert!(machine.kill().skipped_pages() > 0);
         machine
     });
     let database = read(&other.disk, FILE);

@@ -5,6 +5,7 @@ mod accounting;
 mod budget;
 mod checkpoint;
 mod concurrent;
+mod corruption;
 mod hostile;
 mod model;
 mod property;

@@ -178,6 +178,7 @@ fn range_query(query: &Query, current: i64) -> RangeQuery {
         keys_only_lease,
         count_only,
         uncounted: false,
+        verifies: false,
         min_mod,
         max_mod,
         min_create,
