@@ -31,6 +31,30 @@ jobs:
       - name: Run the property tests with a seed that no earlier night has used
         run: PROPERTY_SEED="$GITHUB_RUN_NUMBER" PROPERTY_SCALE=5 cargo xtask test
 
+  drills:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      # The previous release is built from the history.
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: actions/setup-go@v5
+        with:
+          go-version: stable
+          cache: false
+      - run: rustup default 1.95
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - name: Run 300 seeds that no earlier night has run
+        run: |
+          first=$((1000000 + GITHUB_RUN_NUMBER * 300))
+          cargo xtask drill --seeds "$first..$((first + 300))" --jobs 12
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: drill-logs
+          path: target/drills
+
   fuzz:
     runs-on: ubuntu-24.04
     timeout-minutes: 180

@@ -6,6 +6,7 @@
 )]
 
 mod dist;
+mod drill;
 mod fuzz;
 mod peers;
 mod recipes;
@@ -39,6 +40,7 @@ usage: cargo xtask VERB
   bench --quick --write docs/bench.md
                    write the complete page from shorter measurements, in about 15 minutes
   sim [ARGS]       run the simulator: --seed N, --seeds A..B, --mutants, --mutant NAME --seed N
+  drill [ARGS]     run random procedures and faults on real binaries: --seed N, --seeds A..B, --replay SEQUENCE
   fuzz [ARGS]      fuzz the parsers of external input with AFL++: [--minutes N] [TARGET...] (default: an hour each)
   profile          record a profile of the release binaries for profile-guided optimization
   dist             build the tarball, container image, SBOM and packages of a release, in target/dist
@@ -60,6 +62,7 @@ fn main() -> ExitCode {
         ("peers", versions) => peers::run(versions),
         ("bench", arguments) => bench(arguments),
         ("sim", arguments) => sim(arguments),
+        ("drill", arguments) => drill::run(arguments),
         ("fuzz", arguments) => fuzz::run(arguments),
         ("profile", []) => dist::profile::record(),
         ("dist", []) => dist::run(),

@@ -118,7 +118,7 @@ fn cache() -> Result<PathBuf> {
     Ok(cache.join("etcd-peers"))
 }
 
-fn folder(version: &str) -> Result<PathBuf> {
+pub(crate) fn folder(version: &str) -> Result<PathBuf> {
     Ok(cache()?.join(version))
 }
 

@@ -1,5 +1,6 @@
 //! Corrupts a member's files, as a failing disk would.
 
+use std::io::ErrorKind::NotFound;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -22,18 +23,23 @@ pub fn flip_stored_value(member: &Member, value: &str) {
     let deadline = Instant::now() + PATIENCE;
     loop {
         let bytes = std::fs::read(&path).expect("the database can be read");
-        let used = bytes.chunks(4096).rposition(|page| page != [0; 4096]).map_or(0, |last| (last + 1) * 4096);
-        let mut copies =
-            bytes[..used].windows(value.len()).enumerate().filter(|(_, found)| *found == value.as_bytes());
-        let flip = |(at, found): (usize, &[u8])| {
-            file.write_all_at(&[found[0] ^ 1], at as u64).expect("it is writable");
-        };
-        if copies.next().map(flip).is_some() {
-            return copies.for_each(flip);
+        let copies = offsets_of(&bytes, value);
+        for at in &copies {
+            file.write_all_at(&[value.as_bytes()[0] ^ 1], *at).expect("it is writable");
+        }
+        if !copies.is_empty() {
+            return;
         }
         assert!(Instant::now() < deadline, "the value is not in {}", path.display());
         std::thread::sleep(Duration::from_millis(50));
     }
+}
+
+/// The offset of every copy of a value in a database.
+pub fn offsets_of(database: &[u8], value: &str) -> Vec<u64> {
+    let used = database.chunks(PAGE).rposition(|page| page != [0; PAGE]).map_or(0, |last| (last + 1) * PAGE);
+    let windows = database[..used].windows(value.len()).zip(0..);
+    windows.filter(|(found, _)| *found == value.as_bytes()).map(|(_, at)| at).collect()
 }
 
 /// A way in which a disk corrupts or loses files.
@@ -86,12 +92,20 @@ impl Damage {
         let path = match self {
             Damage::LostDirectory => return std::fs::remove_dir_all(data_dir),
             Damage::LostDatabase => return std::fs::remove_file(data_dir.join("member/snap/db")),
-            Damage::WalBitFlip => last_segment(data_dir)?,
+            Damage::WalBitFlip => last_segment(&data_dir.join("member/wal"))?,
             _ => data_dir.join("member/snap/db"),
         };
-        let (bytes, file) = (std::fs::read(&path)?, std::fs::File::options().write(true).open(&path)?);
+        self.inflict_on_file(&path, random)
+    }
+
+    /// Like [`Damage::inflict`], for the kinds that change the contents of this database or WAL segment.
+    ///
+    /// # Errors
+    /// If the file cannot be read or changed. `NotFound` also means that it has no suitable page.
+    pub fn inflict_on_file(self, path: &Path, random: &mut SmallRng) -> std::io::Result<()> {
+        let (bytes, file) = (std::fs::read(path)?, std::fs::File::options().write(true).open(path)?);
         // Both files end with reserved space.
-        let used = bytes.chunks(PAGE).rposition(|page| page != [0; PAGE]).map_or(1, |last| last + 1);
+        let used = 1 + bytes.chunks_exact(PAGE).rposition(|page| page != [0; PAGE]).ok_or(NotFound)?;
         let page = PAGE * random.random_range(0..used);
         let flipped = match self {
             Damage::ZeroedPage => return file.write_all_at(&[0; PAGE], page as u64),
@@ -100,9 +114,11 @@ impl Damage {
                     .write_all_at(&bytes[page..][..PAGE], (PAGE * random.random_range(0..used)) as u64);
             }
             Damage::Truncated => return file.set_len(page as u64),
-            Damage::LeafHeader => page_of_type(&bytes, LEAF_PAGE, random) + random.random_range(0..PAGE_HEAD),
+            Damage::LeafHeader => {
+                page_of_type(&bytes, LEAF_PAGE, random)? + random.random_range(0..PAGE_HEAD)
+            }
             Damage::BranchHeader => {
-                page_of_type(&bytes, BRANCH_PAGE, random) + random.random_range(0..PAGE_HEAD)
+                page_of_type(&bytes, BRANCH_PAGE, random)? + random.random_range(0..PAGE_HEAD)
             }
             _ => page + random.random_range(0..PAGE),
         };
@@ -111,21 +127,22 @@ impl Damage {
 }
 
 /// The offset of a random page of this type.
-fn page_of_type(database: &[u8], page_type: u8, random: &mut SmallRng) -> usize {
+fn page_of_type(database: &[u8], page_type: u8, random: &mut SmallRng) -> std::io::Result<usize> {
     let is_wanted =
         |(id, page): &(usize, &[u8])| page[..8] == (*id as u64).to_le_bytes() && page[8] == page_type;
     let pages: Vec<usize> =
         database.chunks_exact(PAGE).enumerate().filter(is_wanted).map(|(id, _)| id).collect();
-    PAGE * pages.choose(random).expect("the database has such a page")
+    Ok(PAGE * pages.choose(random).ok_or(NotFound)?)
 }
 
-fn last_segment(data_dir: &Path) -> std::io::Result<PathBuf> {
-    let paths: Vec<PathBuf> = data_dir
-        .join("member/wal")
-        .read_dir()?
-        .map(|entry| Ok(entry?.path()))
-        .collect::<std::io::Result<_>>()?;
+/// The newest segment in a WAL directory.
+///
+/// # Errors
+/// If there is none.
+pub fn last_segment(wal_dir: &Path) -> std::io::Result<PathBuf> {
+    let paths: Vec<PathBuf> =
+        wal_dir.read_dir()?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<_>>()?;
     let segments =
         paths.into_iter().filter(|path| path.extension().is_some_and(|extension| extension == "wal"));
-    segments.max().ok_or_else(|| std::io::ErrorKind::NotFound.into())
+    segments.max().ok_or_else(|| NotFound.into())
 }

@@ -69,7 +69,11 @@ async fn limited<T>(answer: impl Future<Output = Result<T, Status>>) -> Result<T
 impl Link {
     /// To `http://HOST:PORT`. Needs a runtime.
     pub fn new(url: &str) -> Link {
-        let endpoint = Endpoint::from_shared(url.to_owned()).expect("a URL made by a test is valid");
+        Link::to(Endpoint::from_shared(url.to_owned()).expect("a URL made by a test is valid"))
+    }
+
+    /// To an endpoint with settings of its own, such as TLS. Needs a runtime.
+    pub fn to(endpoint: Endpoint) -> Link {
         let channel = endpoint.connect_timeout(Duration::from_secs(2)).connect_lazy();
         Link { channel, wants_leader: false, token: None }
     }

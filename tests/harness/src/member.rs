@@ -62,6 +62,12 @@ impl Member {
 
     /// A member with its directory and ports, whose process does not run yet.
     pub fn place(binaries: &Binaries, data_dir: &Path, options: Options) -> Member {
+        let mut member = Member::on_default_ports(binaries, data_dir, options);
+        (member.client_port, member.peer_port) = (free_port(), free_port());
+        member
+    }
+
+    fn on_default_ports(binaries: &Binaries, data_dir: &Path, options: Options) -> Member {
         Member {
             child: None,
             binaries: binaries.clone(),
@@ -69,8 +75,8 @@ impl Member {
             data_dir: data_dir.to_path_buf(),
             log: data_dir.with_extension("log"),
             address: "127.0.0.1".to_owned(),
-            client_port: free_port(),
-            peer_port: free_port(),
+            client_port: 2379,
+            peer_port: 2380,
             room: None,
         }
     }
@@ -78,9 +84,8 @@ impl Member {
     /// Like [`Member::place`], in a network of its own, so that it can be cut off from others. It has its own
     /// address there, and etcd's default ports.
     pub fn place_in(room: &Room, binaries: &Binaries, data_dir: &Path, options: Options) -> Member {
-        let mut member = Member::place(binaries, data_dir, options);
+        let mut member = Member::on_default_ports(binaries, data_dir, options);
         member.address = room.address().to_owned();
-        (member.client_port, member.peer_port) = (2379, 2380);
         member.room = Some(room.clone());
         member
     }

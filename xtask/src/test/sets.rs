@@ -21,6 +21,7 @@ pub(super) const NOT_QUICK: &[&str] = &[
     // Unit tests of development tools, which the quick set need not compile.
     "bench",
     "codegen",
+    "drill",
     "e2e/unit",
     "harness",
     "parity",
@@ -35,7 +36,7 @@ pub(super) const NOT_QUICK: &[&str] = &[
 ];
 
 /// The suites that start `etcd`, `etcdctl` or `etcdutl` through `harness::ours`, except for [`IN_PROCESS`].
-pub(super) const NEEDS_BINARIES: &[&str] = &["e2e", "parity"];
+pub(super) const NEEDS_BINARIES: &[&str] = &["drill", "e2e", "parity"];
 pub(super) const IN_PROCESS: &[&str] = &["unit", "e2e/faults"];
 
 /// The suites that test the output of `cargo xtask dist`.
@@ -80,6 +81,7 @@ pub(super) const SECONDS: &[(&str, u32)] = &[
     ("parity/proxy", 60),
     ("etcdctl/side_by_side", 55),
     ("bolt/unit", 55),
+    ("drill/fixed", 50),
     ("e2e/backup", 50),
     ("parity/auth", 50),
     ("e2e/calls", 45),

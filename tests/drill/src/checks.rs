@@ -1,0 +1,174 @@
+//! The checks. Those of safety fail at once. The others fail only if a disagreement lasts, so a busy machine delays them.
+
+mod advice;
+mod doctor;
+mod rules;
+mod survey;
+
+use std::time::{Duration, Instant};
+
+use self::survey::Survey;
+use crate::ledger::{self, Doubt};
+use crate::machine::{Harm, Machine, Release};
+use crate::plan::MACHINES;
+use crate::runner::Subject;
+use crate::steps::BACKGROUND_CHECKS;
+use crate::verdict::{Check, Checked, Comparison, Outcome, Service};
+use crate::world::{MAY_HAPPEN, MUST_HAPPEN, World};
+
+/// Log messages that show that a member has received another member's database.
+const RECEIVED_DATABASE: [&str; 2] = ["applying snapshot", "repaired the database from a peer"];
+
+impl World<'_> {
+    pub(crate) fn check_exit(&self, i: usize, code: Option<i32>) -> Checked {
+        if self.machines[i].release != Release::Current {
+            return Ok(());
+        }
+        let log = self.machines[i].log();
+        match log.find("panicked at") {
+            Some(at) => Check::Crash.fail(format!("m{i} {}", log[at..].lines().take(2).collect::<String>())),
+            None if code.is_none() => {
+                Check::Crash.fail(format!("m{i} died of a signal that no step has sent"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Whether the member may have received a database that a step has damaged.
+    fn has_inherited_damage(&self, i: usize) -> bool {
+        // An intact member has no reason to request a repair.
+        let messages = &RECEIVED_DATABASE[..if self.machines[i].harm == Harm::Intact { 1 } else { 2 }];
+        self.circulating > self.shared.lock().ledger.doubts[i]
+            && messages.iter().any(|message| self.machines[i].log().contains(message))
+    }
+
+    pub(crate) fn check_safety(&mut self) -> Checked {
+        if self.job.subject == Subject::Upstream {
+            return Ok(());
+        }
+        for i in 0..MACHINES {
+            let wrong = self.shared.lock().wrong[i].take();
+            let machine = &self.machines[i];
+            let has_discarded = machine.harm == Harm::Intact && has_set_database_aside(machine);
+            if (wrong.is_some() || has_discarded) && self.has_inherited_damage(i) {
+                self.trace(&format!("m{i} has received a damaged database"));
+                self.record_harm(i, Harm::Database, self.circulating);
+            } else if let Some(wrong) = wrong {
+                return Check::Data.fail(format!("on m{i}, {wrong}"));
+            } else if has_discarded {
+                return Check::Copies
+                    .fail(format!("m{i} has discarded a database that no fault had touched"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets the cluster settle with its outages, and compares what it reports with what clients experience.
+    pub(crate) fn check(&mut self) -> Checked<Outcome> {
+        if self.is_forked() || self.members().into_iter().any(|i| self.machines[i].harm != Harm::Intact) {
+            self.pass(BACKGROUND_CHECKS)?;
+        }
+        self.shared.lock().is_paused = true;
+        let (outcome, survey) = self.await_service()?;
+        self.trace(&format!("{outcome:?}"));
+        if self.job.subject == Subject::Mainstay {
+            self.check_timeouts()?;
+            let survey = self.eventually(survey, Self::check_rules)?;
+            self.eventually(survey, Self::check_doctor)?;
+        }
+        self.shared.lock().is_paused = false;
+        Ok(outcome)
+    }
+
+    /// Repeats the survey until a rule holds, and returns the last one.
+    fn eventually(&mut self, mut survey: Survey, rule: fn(&Self, &Survey) -> Checked) -> Checked<Survey> {
+        let started = Instant::now();
+        while let Err(failure) = rule(self, &survey) {
+            if failure.check == Check::Crash || started.elapsed() > MUST_HAPPEN {
+                return Err(failure);
+            }
+            self.trace(&format!("  not yet: {failure}"));
+            self.pass(Duration::from_millis(500) + started.elapsed() / 5)?;
+            survey = self.survey()?;
+        }
+        Ok(survey)
+    }
+
+    fn comparison(&self) -> Comparison {
+        // Without an intact source, refusing to serve corrupt data is right, even if no client would have read it.
+        let has_source = self
+            .voters()
+            .into_iter()
+            .any(|i| self.machines[i].is_sound() && self.machines[i].release == self.newest_release());
+        let repairable = self.select(|machine| {
+            machine.is_sound()
+                || (machine.is_up() && machine.harm == Harm::Database && has_source && machine.can_repair())
+        });
+        if !self.is_quorum(&repairable) {
+            Comparison::Pointless
+        } else if self.is_forked() {
+            Comparison::Racy
+        } else {
+            Comparison::Fair
+        }
+    }
+
+    fn await_service(&mut self) -> Checked<(Outcome, Survey)> {
+        let limit = match self.comparison() {
+            Comparison::Pointless => Duration::ZERO,
+            Comparison::Fair if self.job.subject == Subject::Mainstay => MUST_HAPPEN,
+            _ => MAY_HAPPEN,
+        };
+        let mut survey = Survey { views: Vec::new() };
+        self.wait(limit, |world| {
+            survey = world.survey()?;
+            Ok(world.service(&survey) == Service::Correct
+                || !world.is_quorum(&world.select(Machine::can_respond)))
+        })?;
+        Ok((Outcome { service: self.service(&survey), comparison: self.comparison() }, survey))
+    }
+
+    /// A member whose disk hangs must still respond to a write, if only with an error.
+    fn check_timeouts(&self) -> Checked {
+        let hung = self.select(|machine| {
+            machine.release == Release::Current
+                && machine.can_respond()
+                && machine.volume.hung_for().is_some()
+        });
+        let Some(i) = hung.into_iter().find(|i| self.serves(*i)) else { return Ok(()) };
+        let sent = Instant::now();
+        let result = self.runtime.block_on(self.machines[i].client.with_limit(MUST_HAPPEN).write());
+        if result.is_err() && sent.elapsed() >= MUST_HAPPEN {
+            return Check::Timeout.fail(format!("m{i} has not responded to a write within {MUST_HAPPEN:?}"));
+        }
+        Ok(())
+    }
+
+    fn check_watches(&self, survey: &Survey) -> Checked {
+        let sound = survey.views.iter().find(|view| view.is_correct && self.machines[view.member].is_sound());
+        let Some(data) = sound
+            .or(survey.views.iter().find(|view| view.is_correct))
+            .and_then(|view| view.data.as_ref().ok())
+        else {
+            return Ok(());
+        };
+        let shared = self.shared.lock();
+        if shared.ledger.is_forked() || self.circulating == Doubt::Everything {
+            return Ok(());
+        }
+        (0..MACHINES).try_for_each(|i| {
+            let watches =
+                shared.watches.iter().filter(|watch| watch.member == i && shared.ledger.covers(watch.opened));
+            let mut watches = watches.map(|watch| &watch.events[..]).peekable();
+            if watches.peek().is_none() {
+                return Ok(());
+            }
+            ledger::check_watches(&data.kvs, watches)
+                .or_else(|wrong| Check::Watch.fail(format!("on m{i}, {wrong}")))
+        })
+    }
+}
+
+fn has_set_database_aside(machine: &Machine) -> bool {
+    machine.file("data/member/mainstay/corrupt").read_dir().is_ok_and(|mut entries| entries.next().is_some())
+}

@@ -1,0 +1,264 @@
+//! One machine: its member's process, flags and files, and what the steps have done to them.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use harness::{Binaries, Member, Options};
+use serde::{Deserialize, Serialize};
+
+use crate::load::Client;
+use crate::plan::Setting;
+use crate::verdict::{Check, Checked};
+use crate::volume::Volume;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Release {
+    Current,
+    Previous,
+    Upstream,
+}
+
+/// The directories of the binaries.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Releases {
+    current: PathBuf,
+    pub(crate) previous: Option<PathBuf>,
+    upstream: PathBuf,
+}
+
+impl Releases {
+    pub(crate) fn find(current: Option<PathBuf>, previous: Option<PathBuf>) -> Checked<Releases> {
+        let dir_of = |binaries: Binaries| binaries.etcd.with_file_name("");
+        let checked = |dir: PathBuf| match ["etcd", "etcdctl", "etcdutl"]
+            .iter()
+            .find(|name| !dir.join(name).exists())
+        {
+            Some(name) => Check::Setup.fail(format!("{} does not contain {name}", dir.display())),
+            None => Ok(dir.canonicalize()?),
+        };
+        let Some(upstream) = harness::go_release("3.7") else {
+            return Check::Setup.fail("drills need upstream etcd; run `cargo xtask peers`");
+        };
+        Ok(Releases {
+            current: checked(current.unwrap_or_else(|| dir_of(harness::ours())))?,
+            previous: previous.map(checked).transpose()?,
+            upstream: checked(dir_of(upstream))?,
+        })
+    }
+
+    pub(crate) fn dir(&self, release: Release) -> &Path {
+        match release {
+            Release::Current => &self.current,
+            Release::Previous => self.previous.as_ref().expect("the runner has checked that it is given"),
+            Release::Upstream => &self.upstream,
+        }
+    }
+
+    pub(crate) fn binaries(&self, release: Release) -> Binaries {
+        let (etcd, etcdctl) = (self.dir(release).join("etcd"), self.dir(release).join("etcdctl"));
+        Binaries { label: format!("{release:?}"), etcd, etcdctl, etcdutl: None, bbolt: None }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    Absent,
+    Learner,
+    Voter,
+}
+
+/// A fault of the process or its network, which lasts until the outages end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Outage {
+    Stopped,
+    Paused,
+    Partitioned,
+    MismatchedKey,
+}
+
+/// The worst that steps have done to a member's files since they were created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Harm {
+    Intact,
+    Database,
+    /// At a random offset, where another implementation stores something else.
+    RandomPage,
+    /// The member may have forgotten entries or its vote.
+    Log,
+}
+
+pub(crate) struct Machine {
+    pub(crate) name: String,
+    pub(crate) address: String,
+    pub(crate) process: Member,
+    pub(crate) volume: Volume,
+    pub(crate) client: Client,
+    pub(crate) release: Release,
+    pub(crate) settings: BTreeSet<Setting>,
+    /// The directory of the certificates, if the cluster uses TLS.
+    pub(crate) pki: Option<PathBuf>,
+    /// `--initial-cluster` and the like, and the flags that `doctor` has advised.
+    pub(crate) cluster_flags: Vec<String>,
+    /// The role that the operator has asked for and got.
+    pub(crate) role: Role,
+    /// The role of a request that may still take effect.
+    pub(crate) requested_role: Option<Role>,
+    pub(crate) outages: BTreeSet<Outage>,
+    pub(crate) harm: Harm,
+    /// How often the supervisor still restarts the process when it exits.
+    pub(crate) restarts_left: u32,
+}
+
+/// Background checks run often enough to act within a drill. Upstream etcd ignores these variables.
+const INTERVALS: [(&str, &str); 2] = [("ETCD_HASH_CHECK_INTERVAL", "1500ms"), ("ETCD_SCRUB_INTERVAL", "3s")];
+const AUTOPILOT: [(&str, &str); 3] = [
+    ("ETCD_AUTOPILOT", "true"),
+    ("ETCD_AUTOPILOT_ALLOW_INSECURE", "true"),
+    ("ETCD_AUTOPILOT_PROMOTE_AFTER", "1s"),
+];
+pub(crate) const LIMITS_FILE: &str = "limits.yaml";
+
+impl Machine {
+    pub(crate) fn has(&self, setting: Setting) -> bool {
+        self.settings.contains(&setting)
+    }
+
+    /// Whether it is a member, and no outage affects it.
+    pub(crate) fn is_up(&self) -> bool {
+        self.role != Role::Absent && self.outages.is_empty() && self.volume.fault().is_none()
+    }
+
+    pub(crate) fn is_sound(&self) -> bool {
+        self.is_up() && self.harm == Harm::Intact
+    }
+
+    pub(crate) fn can_repair(&self) -> bool {
+        !self.has(Setting::NoAutoRepair)
+    }
+
+    pub(crate) fn can_respond(&self) -> bool {
+        self.process.is_running() && !self.outages.contains(&Outage::Paused)
+    }
+
+    fn url(&self, port: u16) -> String {
+        format!("{}://{}:{port}", if self.pki.is_some() { "https" } else { "http" }, self.address)
+    }
+
+    pub(crate) fn client_url(&self) -> String {
+        self.url(2379)
+    }
+
+    pub(crate) fn peer_url(&self) -> String {
+        self.url(2380)
+    }
+
+    /// Where the deployment sends its probes.
+    pub(crate) fn probe_url(&self) -> String {
+        if self.has(Setting::Kubeadm) || self.has(Setting::Rke2) {
+            return format!("http://{}:2381", self.address);
+        }
+        self.url(if self.has(Setting::Talos) { 2383 } else { 2379 })
+    }
+
+    pub(crate) fn data_dir(&self) -> String {
+        format!("{}/live/data", self.volume.mount_point.display())
+    }
+
+    /// The flag, or nothing.
+    pub(crate) fn wal_flag(&self) -> String {
+        let flag = format!("--wal-dir={}/live/wal", self.volume.mount_point.display());
+        if self.has(Setting::WalDir) { flag } else { String::new() }
+    }
+
+    /// A backing path below the directory that holds the data directory and the WAL directory.
+    pub(crate) fn file(&self, path: &str) -> PathBuf {
+        self.volume.backing.join("live").join(path)
+    }
+
+    /// Makes what the drill has done to a stopped member's files visible to the next process.
+    pub(crate) fn refresh_files(&self) {
+        if !self.process.is_running() {
+            self.volume.refresh("live").expect("the volume stays mounted");
+        }
+    }
+
+    pub(crate) fn database(&self) -> PathBuf {
+        self.file("data/member/snap/db")
+    }
+
+    pub(crate) fn wal(&self) -> PathBuf {
+        self.file(if self.has(Setting::WalDir) { "wal" } else { "data/member/wal" })
+    }
+
+    /// Where the operator keeps a copy of the member's directories.
+    pub(crate) fn saved_copy(&self) -> PathBuf {
+        self.volume.backing.join("copy")
+    }
+
+    pub(crate) fn log(&self) -> String {
+        if self.process.has_log() { self.process.log() } else { String::new() }
+    }
+
+    fn flags_of(&self, setting: Setting) -> String {
+        let probes = self.probe_url();
+        match setting {
+            Setting::Kubeadm => format!(
+                "--feature-gates=InitialCorruptCheck=true --snapshot-count=10000 --listen-metrics-urls={probes} \
+                 --watch-progress-notify-interval=5s"
+            ),
+            Setting::Talos => format!(
+                "--feature-gates=InitialCorruptCheck=true,CompactHashCheck=true --compact-hash-check-time=1s \
+                 --listen-client-http-urls={probes} --watch-progress-notify-interval=5s"
+            ),
+            Setting::Rke2 => format!(
+                "--feature-gates=InitialCorruptCheck=true --snapshot-count=10000 --listen-metrics-urls={probes} \
+                 --listen-client-http-urls=https://127.0.0.1:2382"
+            ),
+            Setting::WalDir => self.wal_flag(),
+            Setting::Auth => "--bcrypt-cost=4".into(),
+            Setting::MaxLearners => format!("--max-learners={}", crate::plan::MACHINES),
+            Setting::SnapshotCount => "--snapshot-count=20 --snapshot-catchup-entries=10".into(),
+            Setting::Quota => "--quota-backend-bytes=67108864".into(),
+            Setting::MaxTxnOps => "--max-txn-ops=64".into(),
+            _ => String::new(),
+        }
+    }
+
+    pub(crate) fn options(&self) -> Options {
+        let (name, client, peer) = (&self.name, self.client_url(), self.peer_url());
+        let mut lines = vec![format!(
+            "--name={name} --data-dir={} --listen-client-urls={client} --advertise-client-urls={client} \
+             --listen-peer-urls={peer} --initial-advertise-peer-urls={peer}",
+            self.data_dir()
+        )];
+        if let Some(pki) = self.pki.as_deref().map(Path::display) {
+            lines.extend(["--", "--peer-"].map(|side| {
+                format!(
+                    "{side}cert-file={pki}/{name}.pem {side}key-file={pki}/{name}.key \
+                     {side}trusted-ca-file={pki}/trusted.pem {side}client-cert-auth"
+                )
+            }));
+        }
+        lines.extend(self.settings.iter().map(|setting| self.flags_of(*setting)));
+        let is_known = |flag: &&String| self.release != Release::Upstream || !flag.starts_with("--join");
+        lines.extend(self.cluster_flags.iter().filter(is_known).cloned());
+        let mut environment = INTERVALS.to_vec();
+        environment.extend(AUTOPILOT.iter().filter(|_| self.has(Setting::Autopilot)));
+        environment.extend(self.has(Setting::NoAutoRepair).then_some(("ETCD_AUTO_REPAIR", "false")));
+        environment.extend(self.has(Setting::LimitsFile).then_some(("ETCD_LIMITS_FILE", LIMITS_FILE)));
+        Options {
+            flags: lines.iter().flat_map(|line| line.split_whitespace()).map(str::to_owned).collect(),
+            environment: environment.into_iter().map(|(name, value)| (name.into(), value.into())).collect(),
+        }
+    }
+}
+
+/// An earlier step, or the member, may already have removed a file.
+pub(crate) fn unless_missing(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+pub(crate) fn remove(path: &Path) -> io::Result<()> {
+    unless_missing(if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) })
+}

@@ -1,0 +1,146 @@
+//! Executes each plan in a child process, and replays it on upstream etcd if it ends badly.
+//!
+//! The child has its own mount, PID and network namespaces, so however it ends, it leaves nothing behind.
+
+use std::fs::File;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use harness::Fabric;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
+
+use crate::machine::Releases;
+use crate::plan::{MACHINES, Plan, Setting};
+use crate::verdict::{Check, Checked, Comparison, Outcomes, STAGES, Service};
+use crate::world::World;
+
+const TIME_LIMIT: Duration = Duration::from_secs(900);
+/// How often upstream must do better, so that luck in one election does not decide.
+const REPLAYS: usize = 2;
+
+/// What a child process does.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Job {
+    plan: String,
+    pub(crate) releases: Releases,
+    pub(crate) subject: Subject,
+    pub(crate) dir: PathBuf,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Subject {
+    Mainstay,
+    /// Every member runs upstream etcd, and only the outcomes matter.
+    Upstream,
+}
+
+pub(crate) struct Runner {
+    pub(crate) releases: Releases,
+    pub(crate) logs: PathBuf,
+    pub(crate) jobs: usize,
+}
+
+impl Runner {
+    pub(crate) fn in_parallel<T: Sync, R: Send>(&self, items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
+        let (next, results) = (AtomicUsize::new(0), Mutex::new(std::collections::BTreeMap::new()));
+        std::thread::scope(|scope| {
+            for _ in 0..self.jobs.min(items.len()) {
+                scope.spawn(|| {
+                    while let Some((at, item)) =
+                        items.iter().enumerate().nth(next.fetch_add(1, Ordering::Relaxed))
+                    {
+                        let result = work(item);
+                        results.lock().insert(at, result);
+                    }
+                });
+            }
+        });
+        results.into_inner().into_values().collect()
+    }
+
+    pub(crate) fn log_dir(&self, name: &str) -> Checked<TempDir> {
+        std::fs::create_dir_all(&self.logs)?;
+        Ok(TempDir::with_prefix_in(format!("{name}-"), &self.logs)?)
+    }
+
+    /// Runs a drill. If it passes, returns how it ended.
+    pub(crate) fn judge(&self, plan: &Plan, logs: &Path) -> Checked<String> {
+        if plan.has(Setting::FromPrevious) && self.releases.previous.is_none() {
+            return Check::Setup.fail("this drill starts on the previous release; pass --previous DIR");
+        }
+        let ours = self.spawn(plan, Subject::Mainstay, logs.join("mainstay"))?;
+        let mut summary = format!("{:?}, then {:?}", ours[0].service, ours[1].service);
+        let mut worse: Vec<usize> = (0..STAGES.len()).collect();
+        worse.retain(|at| {
+            ours[*at].service != Service::Correct && ours[*at].comparison != Comparison::Pointless
+        });
+        for replay in 0..REPLAYS {
+            if worse.is_empty() {
+                break;
+            }
+            let theirs = self.spawn(plan, Subject::Upstream, logs.join(format!("upstream-{replay}")))?;
+            summary += &format!("; upstream: {:?}, then {:?}", theirs[0].service, theirs[1].service);
+            worse.retain(|at| theirs[*at].service == Service::Correct);
+            if worse.iter().any(|at| ours[*at].comparison == Comparison::Racy) {
+                let again = self.spawn(plan, Subject::Mainstay, logs.join(format!("mainstay-{replay}")))?;
+                worse.retain(|at| {
+                    ours[*at].comparison == Comparison::Fair || again[*at].service != Service::Correct
+                });
+            }
+        }
+        let summary = summary.to_lowercase();
+        match worse.first() {
+            Some(at) => {
+                Check::Upstream.fail(format!("upstream etcd does better {} ({summary})", STAGES[*at]))
+            }
+            None => Ok(summary),
+        }
+    }
+
+    fn spawn(&self, plan: &Plan, subject: Subject, dir: PathBuf) -> Checked<Outcomes> {
+        std::fs::create_dir(&dir)?;
+        let trace = dir.join("drill.log");
+        let job = Job { plan: plan.to_string(), releases: self.releases.clone(), subject, dir };
+        let mut command = Command::new("unshare");
+        if std::fs::metadata("/proc/self")?.uid() != 0 {
+            command.arg("--map-root-user");
+        }
+        command.args(["--pid", "--fork", "--kill-child", "--mount-proc"]).arg(std::env::current_exe()?);
+        command.arg("--execute").arg(serde_json::to_string(&job).map_err(std::io::Error::from)?);
+        // Variables for proxies or for etcd must not reach the members and tools.
+        command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+        let output = command.current_dir(&job.dir).stderr(File::create(&trace)?).output()?;
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
+            let trace = std::fs::read_to_string(trace)?;
+            let last = trace.lines().rfind(|line| !line.starts_with("note:")).unwrap_or_default();
+            Check::Setup.fail(format!("the drill ended without a result: {last}"))
+        })
+    }
+}
+
+/// The child process. It prints its result as JSON.
+pub(crate) fn execute(job: &str) {
+    let job: Job = serde_json::from_str(job).expect("the parent process wrote the job");
+    let plan: Plan = job.plan.parse().expect("a printed plan is valid");
+    // A panic in a client or a volume must not pass for an outage.
+    std::panic::set_hook(Box::new(|panic| finish(&Check::Setup.fail(panic.to_string()))));
+    std::thread::spawn(|| {
+        std::thread::sleep(TIME_LIMIT);
+        finish(&Check::Setup.fail(format!("the drill has not ended after {TIME_LIMIT:?}")));
+    });
+    Fabric::with(MACHINES, move |fabric| match World::new(&job, &plan, fabric) {
+        Ok(mut world) => finish(&world.run()),
+        Err(failure) => finish(&Err(failure)),
+    });
+}
+
+/// This is process 1 of its namespace, so the kernel kills the members.
+fn finish(result: &Checked<Outcomes>) {
+    println!("{}", serde_json::json!(result));
+    std::process::exit(0);
+}

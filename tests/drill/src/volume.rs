@@ -1,0 +1,106 @@
+//! A member's disk: a FUSE file system that passes requests to a directory in memory, and injects faults.
+//!
+//! It works for any binary, and an unreadable block reaches a memory mapping as SIGBUS, as on a real device.
+//! Preallocation and syncs cost nothing.
+//!
+//! This process serves the file system, so it must only ever touch the backing directory, never the mount point.
+
+mod fuse;
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+const BLOCK: u64 = 4096;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DiskFault {
+    /// Files cannot be created or grow.
+    Full,
+    /// Syncs do not return.
+    Hung,
+    /// Syncs fail with EIO.
+    Failing,
+}
+
+#[derive(Default)]
+struct Faults {
+    current: Option<DiskFault>,
+    /// The ids of hung requests, and when they arrived. There is at most one for each thread of the member.
+    held: Vec<(u64, Instant)>,
+    /// Inode and block numbers. As with a bad sector, a write makes the block readable again.
+    bad_blocks: BTreeSet<(u64, u64)>,
+}
+
+pub(crate) struct Volume {
+    /// Where members and tools see the files.
+    pub(crate) mount_point: PathBuf,
+    /// Where the drill sees them.
+    pub(crate) backing: PathBuf,
+    device: Arc<File>,
+    faults: Arc<Mutex<Faults>>,
+}
+
+/// Runs a command that must succeed.
+pub(crate) fn run(command: &mut Command) -> io::Result<()> {
+    let output = command.output()?;
+    let error =
+        || io::Error::other(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim()));
+    output.status.success().then_some(()).ok_or_else(error)
+}
+
+impl Volume {
+    pub(crate) fn mount(mount_point: PathBuf) -> io::Result<Volume> {
+        let backing = mount_point.with_extension("backing");
+        std::fs::create_dir(&mount_point)?;
+        std::fs::create_dir(&backing)?;
+        let device = File::options().read(true).write(true).open("/dev/fuse");
+        let device = Arc::new(device.map_err(|error| io::Error::other(format!("/dev/fuse: {error}")))?);
+        let options = "fd=0,rootmode=40000,user_id=0,group_id=0";
+        let arguments =
+            ["--internal-only", "--no-mtab", "--no-canonicalize", "-t", "fuse", "-o", options, "drill"];
+        run(Command::new("mount").args(arguments).arg(&mount_point).stdin(device.try_clone()?))?;
+        let faults = Arc::<Mutex<Faults>>::default();
+        let server = fuse::Server::new(device.clone(), File::open(&backing)?, faults.clone());
+        std::thread::spawn(move || server.run().expect("the volume stays mounted"));
+        Ok(Volume { mount_point, backing, device, faults })
+    }
+
+    pub(crate) fn fault(&self) -> Option<DiskFault> {
+        self.faults.lock().current
+    }
+
+    /// Replaces the current fault, and lets hung syncs return.
+    pub(crate) fn set_fault(&self, fault: Option<DiskFault>) -> io::Result<()> {
+        let mut faults = self.faults.lock();
+        faults.current = fault;
+        faults.held.drain(..).try_for_each(|(id, _)| fuse::send(&self.device, id, 0, &[]))
+    }
+
+    /// How long the oldest sync has been waiting.
+    pub(crate) fn hung_for(&self) -> Option<Duration> {
+        self.faults.lock().held.first().map(|(_, since)| since.elapsed())
+    }
+
+    pub(crate) fn make_unreadable(&self, file: &Path, offset: u64) -> io::Result<()> {
+        self.faults.lock().bad_blocks.insert((file.metadata()?.ino(), offset / BLOCK));
+        Ok(())
+    }
+
+    /// Drops the cached names below a top-level directory, so that moved and removed backing files show.
+    pub(crate) fn refresh(&self, dir: &str) -> io::Result<()> {
+        fuse::invalidate_tree(&self.device, dir)
+    }
+
+    /// Evicts a file from the page cache, so that a change to its backing file shows.
+    pub(crate) fn evict(&self, file: &Path) -> io::Result<()> {
+        fuse::invalidate(&self.device, file.metadata()?.ino())
+    }
+}

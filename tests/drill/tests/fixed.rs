@@ -1,0 +1,47 @@
+//! A few fixed drills, and one that must fail. None of them needs the previous release.
+
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::Path;
+use std::process::Command;
+
+use harness::{BUILD_LIMIT, go_release, ours, output, run, skip};
+
+const SEEDS: &str = "3,61,129,483";
+
+/// Returns the exit code and the output, or `None` if this machine cannot run drills.
+fn drill(arguments: &[&str]) -> Option<(i32, String)> {
+    go_release("3.7")?;
+    let probe =
+        ["--map-root-user", "--net", "--pid", "--fork", "--mount-proc", "sh", "-c", "ip link <>/dev/fuse"];
+    if run(Path::new("unshare"), &probe).code != 0 {
+        skip("drills need user namespaces, /dev/fuse and iproute2");
+        return None;
+    }
+    let mut command = Command::new(env!("CARGO_BIN_EXE_drill"));
+    let done = output(command.args(["--logs", env!("CARGO_TARGET_TMPDIR")]).args(arguments), BUILD_LIMIT);
+    Some((done.status.code().unwrap(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap()))
+}
+
+#[test]
+fn fixed_seeds_are_clean() {
+    let Some((code, text)) = drill(&["--seed", SEEDS, "--shrink=0"]) else { return };
+    assert_eq!(code, 0, "{text}");
+}
+
+#[test]
+fn a_server_that_forgets_its_data_is_caught_and_the_sequence_is_shrunk() {
+    let (dir, real) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), ours());
+    let server = dir.path().join("etcd");
+    let script = format!("#!/bin/sh\nexec '{}' \"$@\" --data-dir=/dev/shm/$$\n", real.etcd.display());
+    std::fs::write(&server, script).unwrap();
+    std::fs::set_permissions(&server, std::fs::Permissions::from_mode(0o755)).unwrap();
+    symlink(real.etcdctl, dir.path().join("etcdctl")).unwrap();
+    symlink(real.etcdutl.unwrap(), dir.path().join("etcdutl")).unwrap();
+    let dir = dir.path().to_str().unwrap();
+    let Some((code, text)) = drill(&["--binaries", dir, "--replay=voters=1 compact restart"]) else { return };
+    assert_eq!(code, 1, "{text}");
+    assert!(
+        text.contains("FAILED [data]") && text.contains("shrunk to --replay 'voters=1 restart'"),
+        "{text}"
+    );
+}
