@@ -47,6 +47,7 @@ pub(crate) struct Lease {
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) term: u64,
+    pub(crate) kind: raftpb::EntryType,
     pub(crate) data: Bytes,
     pub(crate) answer: Answer,
 }
@@ -72,8 +73,6 @@ pub(crate) struct Model {
     entries: Vec<Entry>,
     min_ttl: i64,
     max_learners: usize,
-    /// Whether any entry has asked to add a learner.
-    pub(crate) has_added_learner: bool,
     /// Whether ranges without values show leases, as before 3.7.
     shows_leases: bool,
     /// Hashes that members computed, by revision and compact revision.
@@ -85,7 +84,12 @@ const NOSPACE: i32 = 1;
 impl Model {
     pub(crate) fn new(min_ttl: i64, max_learners: usize, shows_leases: bool) -> Model {
         let cluster = Arc::new(Cluster::default());
-        let nothing = Entry { term: 0, data: Bytes::new(), answer: Ok(Vec::new()) };
+        let nothing = Entry {
+            term: 0,
+            kind: raftpb::EntryType::EntryNormal,
+            data: Bytes::new(),
+            answer: Ok(Vec::new()),
+        };
         Model {
             keys: Keys::default(),
             compact: -1,
@@ -100,7 +104,6 @@ impl Model {
             entries: vec![nothing],
             min_ttl,
             max_learners,
-            has_added_learner: false,
             shows_leases,
             hashes: BTreeMap::new(),
         }
@@ -160,7 +163,7 @@ impl Model {
             self.request(index, &envelope)
         };
         assert!(self.keys.revision <= before + 1, "an entry makes one revision at most");
-        self.entries.push(Entry { term: entry.term(), data, answer });
+        self.entries.push(Entry { term: entry.term(), kind: entry.r#type(), data, answer });
         let (revision, compact, leases) = (self.keys.revision, self.compact, self.live_leases);
         self.points.push(Point { revision, compact, leases });
         self.entries.last().expect("just pushed")
@@ -230,7 +233,6 @@ impl Model {
 
     fn conf_change(&mut self, index: u64, data: &Bytes) -> Answer {
         let change = raftpb::ConfChange::decode(data.clone()).expect("entries are membership changes");
-        self.has_added_learner |= change.r#type() == raftpb::ConfChangeType::ConfChangeAddLearnerNode;
         let max_learners = self.max_learners;
         self.change_cluster(index, |cluster| cluster.apply_conf_change(&change, max_learners))
             .map(|_| Vec::new())

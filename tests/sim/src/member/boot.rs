@@ -56,9 +56,6 @@ impl Machine {
         let applier = Applier::new(settings, recovered.store, recovered.attachments, recovered.cluster)?
             .replaying(recovered.learners);
         check_state(&applier, model);
-        if let Err(Died(text)) = self.check_rebuild(model) {
-            fail(Checker::Membership, format!("a rebuild with another limit of learners: {text}"));
-        }
         let now = self.now(world_ns);
         let node = Node::new(&self.config, recovered.start, now)?;
         let (published, cluster) = (applier.publish(), applier.cluster().clone());

@@ -302,6 +302,7 @@ impl World {
                 hashes.push((at, hash));
             }
         }
+        self.members[hashes[0].0].check_rebuilds(&self.model);
         for (at, hash) in &hashes {
             ensure!(
                 *hash == hashes[0].1,
