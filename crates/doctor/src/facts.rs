@@ -197,8 +197,10 @@ impl Observation {
 
     /// Whether nothing shows that it cannot acknowledge raft entries.
     pub(crate) fn replicates(&self) -> bool {
+        // A failed read is all that an upstream member with a hung disk shows.
         self.has_leader()
             && !self.is_disk_hung()
+            && !matches!(self.read, Some(Err(_)))
             && !matches!(self.write, Some(Err(WriteError::NotCommitted(_))))
     }
 

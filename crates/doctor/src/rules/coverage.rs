@@ -88,7 +88,10 @@ fn usage(cluster: &Cluster, seen: &Observation) -> Option<Finding> {
 
 fn requests(cluster: &Cluster, seen: &Observation) -> Option<Finding> {
     let finding = match &seen.write {
-        _ if seen.is_overdue => gap(&[Check::Members], "it has not responded to the latest poll"),
+        // Each poll of a member whose requests time out is late, and that has its own finding.
+        _ if seen.is_overdue && seen.replicates() => {
+            gap(&[Check::Members], "it has not responded to the latest poll")
+        }
         _ if seen.is_disk_stalled() && !seen.is_disk_hung() => {
             gap(&[Check::Disk], "a disk write has not returned yet")
         }

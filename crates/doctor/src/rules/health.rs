@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{divergence, membership, space};
-use crate::facts::{Cluster, Denial, MemberId, Responder, WriteError};
+use crate::facts::{Cluster, Denial, MemberId, Responder};
 use crate::finding::{Check, Finding, Severity};
 use crate::report::count;
 
@@ -103,14 +103,11 @@ pub(crate) fn available(cluster: &Cluster) -> BTreeSet<MemberId> {
     let is_available = |one: &Responder<'_>| {
         let seen = one.seen;
         let is_failing = seen.is_overdue
-            || matches!(seen.read, Some(Err(_)))
-            || matches!(seen.write, Some(Err(WriteError::NotCommitted(_))))
             || seen.denial == Some(Denial::LoginUnavailable) && one.member.is_voter()
-            || seen.is_disk_hung()
             || seen.is_corrupt()
             || space::is_disk_full(seen)
             || membership::is_lagging(cluster, *one);
-        seen.has_leader() && !is_failing && !divergent.iter().any(|member| member.id == one.member.id)
+        seen.replicates() && !is_failing && !divergent.iter().any(|member| member.id == one.member.id)
     };
     cluster.responders().filter(is_available).filter_map(|one| one.member.id).collect()
 }

@@ -2,7 +2,7 @@
 
 use gotext::quantity;
 
-use super::replace::{remove, replace};
+use super::replace::{IF_IT_PERSISTS, remove, replace};
 use super::{health, quorum, restart_order, space};
 use crate::facts::{Cluster, Denial, Responder, SLOW_READ, WriteError};
 use crate::finding::{Check, Finding, Kind, Severity, Step};
@@ -17,14 +17,20 @@ pub(super) fn check_member(cluster: &Cluster, responder: Responder<'_>) -> Vec<F
     findings.into_iter().flatten().map(|finding| finding.about(responder.member)).collect()
 }
 
-fn service(cluster: &Cluster, Responder { seen, .. }: Responder<'_>) -> Option<Finding> {
+fn service(cluster: &Cluster, Responder { member, seen }: Responder<'_>) -> Option<Finding> {
     let advice = if quorum::is_lost(cluster) {
         "Restore quorum as described for the no-quorum finding."
     } else {
         "Check that this member and the others reach each other's peer URLs, that they trust each other's peer \
          certificates, and that no disk is stalled."
     };
-    let error = |kind, what: String| Some(Finding::new(Severity::Error, kind, what).advice(advice));
+    let error = |kind, what: String| {
+        Some(
+            Finding::new(Severity::Error, kind, what)
+                .advice(advice)
+                .remedy_if(IF_IT_PERSISTS, replace(cluster, member)),
+        )
+    };
     match &seen.read {
         _ if !seen.has_leader() => {
             error(Kind::NoLeader, "it has no leader, so it cannot accept writes".into())

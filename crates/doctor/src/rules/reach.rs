@@ -3,7 +3,7 @@
 use client::probe::Failure;
 use client::{Endpoint, Scheme};
 
-use super::replace::{join_flags, remove, replace};
+use super::replace::{IF_IT_PERSISTS, join_flags, remove, replace};
 use crate::facts::{Cluster, Contact, Denial, Member, Observation, Problem};
 use crate::finding::{Check, Finding, Kind, Severity, Step};
 use crate::pages::WaitingStatus;
@@ -21,7 +21,9 @@ pub(super) fn check(cluster: &Cluster, member: &Member) -> Option<Finding> {
         }
         Contact::Failed(Problem::Connection(failure)) => connection(cluster, member, failure),
         Contact::Failed(Problem::PeerPort(client_urls)) => peer_port(cluster, member, client_urls),
-        Contact::Failed(Problem::Waiting(status)) => waiting(cluster, status),
+        Contact::Failed(Problem::Waiting(status)) => {
+            waiting(cluster, status).remedy_if(IF_IT_PERSISTS, replace(cluster, member))
+        }
         Contact::Failed(Problem::Request(why)) => not_etcd(member, why),
         Contact::NeverStarted => never_started(cluster, member),
         Contact::SharedUrl => hidden(cluster, member),
@@ -108,7 +110,7 @@ fn not_serving(cluster: &Cluster, member: &Member) -> Finding {
         return finding.advice(
             "The process is paused, stuck on its disk, or still joining the cluster. Check its log and that it reaches \
              the peer URLs of the other members. Restart it if it stays like this.",
-        );
+        ).remedy_if(IF_IT_PERSISTS, replace(cluster, member));
     }
     finding
         .advice(

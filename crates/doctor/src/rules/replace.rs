@@ -1,13 +1,17 @@
 //! The steps that give a member a fresh copy of the cluster's data.
 
+use client::probe::Failure;
 use gotext::for_shell;
 
-use crate::facts::{Cluster, Member};
+use crate::facts::{Cluster, Contact, Member, Problem};
 use crate::finding::Step;
 use crate::settings::Directories;
 
 /// etcd rejects a membership change unless the members have been connected for five seconds.
 const RETRY_HINT: &str = "on \"unhealthy cluster\", retry once the other members have been up for 5 seconds";
+
+pub(super) const IF_IT_PERSISTS: &str =
+    "If that does not help, for example because it runs on a copy of another member's directory, replace it:";
 
 /// Removes a member and adds it again with an empty data directory. Empty if that is not possible: the other members
 /// must keep quorum.
@@ -17,7 +21,12 @@ pub(super) fn replace(cluster: &Cluster, member: &Member) -> Vec<Step> {
     let others = others.iter().filter(|one| one.seen.replicates()).count();
     let is_needed_for_quorum = !own.is_empty() && cluster.voters() > 2 && others <= cluster.voters() / 2;
     let Some(removal) = remove(cluster, member).filter(|_| !is_needed_for_quorum) else { return Vec::new() };
-    let mut steps: Vec<Step> = member.observation().map(|_| Step::stop(member)).into_iter().collect();
+    let is_running = matches!(
+        member.contact,
+        Contact::Responded(_)
+            | Contact::Failed(Problem::Connection(Failure::Silent) | Problem::Login(_) | Problem::Waiting(_))
+    );
+    let mut steps: Vec<Step> = is_running.then(|| Step::stop(member)).into_iter().collect();
     // A cluster of two loses quorum when one of them stops, so there the removal comes first.
     steps.insert(if cluster.voters() > 2 { steps.len() } else { 0 }, removal);
     let members: Vec<&Member> = cluster.members.iter().filter(|member| member.id.is_some()).collect();

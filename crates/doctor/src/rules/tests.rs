@@ -392,3 +392,12 @@ fn limits_and_audit_logs_must_be_the_same_on_all_members() {
         assert_eq!(kinds(&cluster), [Kind::Settings]);
     }
 }
+
+#[test]
+fn a_member_that_never_serves_is_stopped_and_replaced_as_a_last_resort() {
+    let mut cluster = healthy(3);
+    fail(&mut cluster, 2, Failure::Silent);
+    let findings = diagnose(&cluster);
+    assert_eq!(findings[0].remedies[1].steps[0].action, Action::Stop { member: "m2".into() });
+    assert!(commands(&findings)[0].ends_with("member remove 2"));
+}

@@ -20,7 +20,7 @@ pub(crate) fn differing_data() {
     let mut fixture = Fixture::place(&ours(), 3, None);
     let wal = format!("--wal-dir={}", fixture.scratch().join("the wal").display());
     fixture.add_flags(0, &[wal]);
-    let mut fixture = fixture.launch_all(&[]);
+    let mut fixture = fixture.launch_all(&["--bcrypt-cost=4"]);
     corrupt(&mut fixture, 0);
     fixture.ctl(0, &format!("user add reader:{PASSWORD}"));
     fixture.enable_authentication();
