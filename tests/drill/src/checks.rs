@@ -39,7 +39,9 @@ impl World<'_> {
         // An intact member has no reason to request a repair.
         let messages = &RECEIVED_DATABASE[..if self.machines[i].harm == Harm::Intact { 1 } else { 2 }];
         self.circulating > self.shared.lock().ledger.doubts[i]
-            && messages.iter().any(|message| self.machines[i].log().contains(message))
+            && messages.iter().any(|message| {
+                self.machines[i].log().rfind(message) >= Some(self.machines[i].log_len_before_damage)
+            })
     }
 
     pub(crate) fn check_safety(&mut self) -> Checked {
@@ -50,7 +52,10 @@ impl World<'_> {
             let wrong = self.shared.lock().wrong[i].take();
             let machine = &self.machines[i];
             let has_discarded = machine.harm == Harm::Intact && has_set_database_aside(machine);
-            if (wrong.is_some() || has_discarded) && self.has_inherited_damage(i) {
+            // A changed value that arrives in a snapshot fails no checksum, so it is no reason for a repair.
+            let can_be_inherited =
+                if has_discarded { self.circulating == Doubt::Everything } else { wrong.is_some() };
+            if can_be_inherited && self.has_inherited_damage(i) {
                 self.trace(&format!("m{i} has received a damaged database"));
                 self.record_harm(i, Harm::Database, self.circulating);
             } else if let Some(wrong) = wrong {

@@ -106,6 +106,8 @@ pub(crate) struct Machine {
     pub(crate) requested_role: Option<Role>,
     pub(crate) outages: BTreeSet<Outage>,
     pub(crate) harm: Harm,
+    /// The size of its log output when all databases were last known to be correct.
+    pub(crate) log_len_before_damage: usize,
     /// How often the supervisor still restarts the process when it exits.
     pub(crate) restarts_left: u32,
 }

@@ -102,6 +102,7 @@ impl<'a> World<'a> {
             requested_role: None,
             outages: [Outage::Stopped].into(),
             harm: Harm::Intact,
+            log_len_before_damage: 0,
             restarts_left: 0,
         })
     }
@@ -341,6 +342,9 @@ impl<'a> World<'a> {
     /// Records what a step is about to do to a member's files.
     pub(crate) fn record_harm(&mut self, i: usize, harm: Harm, doubt: Doubt) {
         self.machines[i].harm = self.machines[i].harm.max(harm);
+        if self.circulating == Doubt::Nothing {
+            self.machines.iter_mut().for_each(|machine| machine.log_len_before_damage = machine.log().len());
+        }
         self.circulating = self.circulating.max(doubt);
         let mut shared = self.shared.lock();
         shared.ledger.doubts[i] = shared.ledger.doubts[i].max(doubt);

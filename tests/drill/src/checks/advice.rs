@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use super::doctor::{Finding, Instruction, Launch, Remedy, Severity};
 use crate::machine::{Machine, Release, Role};
-use crate::plan::MACHINES;
+use crate::plan::{Action, MACHINES, Step};
 use crate::verdict::{Check, Checked};
 use crate::world::{MAY_HAPPEN, MUST_HAPPEN, World};
 
@@ -39,6 +39,10 @@ impl Attempts {
 impl World<'_> {
     pub(crate) fn follow_advice(&mut self) -> Checked {
         self.trace("ADVICE");
+        // No learner returns a hash to clients, so `doctor` depends on the learner's own comparison.
+        for i in self.select(|machine| machine.role == Role::Learner && machine.release != Release::Current) {
+            self.perform(&Step::new(Action::ToCurrent, vec![i]))?;
+        }
         self.shared.lock().is_paused = true;
         let must_keep_data = self.has_sound_quorum();
         let (mut attempts, mut last_action) = (Attempts::default(), Instant::now());
