@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use super::doctor::{Finding, Instruction, Launch, Remedy, Severity};
-use crate::machine::{Machine, Release, Role};
+use crate::ledger::Doubt;
+use crate::machine::{Harm, Machine, Release, Role};
 use crate::plan::{Action, MACHINES, Step};
 use crate::verdict::{Check, Checked};
 use crate::world::{MAY_HAPPEN, MUST_HAPPEN, World};
@@ -150,6 +151,7 @@ impl World<'_> {
         let mut members = self.members();
         members.sort_by_key(|i| self.machines[*i].harm);
         (0..MACHINES).try_for_each(|i| self.kill(i))?;
+        let is_reliable = !self.is_forked() && self.circulating != Doubt::Everything;
         self.fork("quorum is lost for good");
         for i in members {
             let machine = &self.machines[i];
@@ -159,6 +161,13 @@ impl World<'_> {
                 machine.wal_flag()
             );
             if self.shell(Release::Current, &line)?.code != 0 {
+                if is_reliable
+                    && machine.harm == Harm::Intact
+                    && machine.log().contains("published local member")
+                    && machine.wal().exists()
+                {
+                    return Check::Tool.fail(format!("`{line}` fails on intact files"));
+                }
                 continue;
             }
             self.machines[i].release = Release::Current;

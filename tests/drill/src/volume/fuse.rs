@@ -45,6 +45,9 @@ const NOTIFY_INVAL_INODE: i32 = 2;
 const NOTIFY_INVAL_ENTRY: i32 = 3;
 const BIG_WRITES: u32 = 1 << 5;
 const MAX_PAGES: u32 = 1 << 22;
+const INIT_EXT: u32 = 1 << 30;
+/// In the second word of flags, since Linux 6.6.
+const DIRECT_IO_ALLOW_MMAP: u32 = 1 << 4;
 const FOPEN_DIRECT_IO: u64 = 1;
 const FOPEN_KEEP_CACHE: u64 = 1 << 1;
 const FATTR_MODE: u32 = 1;
@@ -52,6 +55,7 @@ const FATTR_SIZE: u32 = 1 << 3;
 
 const ROOT: u64 = 1;
 const REQUEST_HEADER: usize = 40;
+const REQUEST_PAGES_MAX: u32 = 256;
 const WRITE_MAX: u32 = 128 << 10;
 const CAPACITY_BLOCKS: u64 = 8 << 20;
 /// Names and attributes stay cached until they are invalidated, because each request is slow on a busy machine.
@@ -70,6 +74,7 @@ pub(super) struct Server {
     nodes: BTreeMap<u64, Node>,
     /// The encoded entries of each open directory, by the id of the request that opened it.
     listings: BTreeMap<u64, Vec<Vec<u8>>>,
+    can_map_uncached: bool,
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> u32 {
@@ -126,7 +131,7 @@ pub(super) fn invalidate_tree(device: &File, name: &str) -> io::Result<()> {
 impl Server {
     pub(super) fn new(device: Arc<File>, root: File, faults: Arc<Mutex<Faults>>) -> Server {
         let nodes = BTreeMap::from([(ROOT, Node { file: root, lookups: 1 })]);
-        Server { device, faults, nodes, listings: BTreeMap::new() }
+        Server { device, faults, nodes, listings: BTreeMap::new(), can_map_uncached: false }
     }
 
     pub(super) fn run(mut self) -> io::Result<()> {
@@ -164,7 +169,7 @@ impl Server {
     fn respond(&mut self, opcode: u32, id: u64, node: u64, body: &[u8]) -> io::Result<Vec<u8>> {
         let empty = |()| Vec::new();
         match opcode {
-            INIT => Ok(encode(&[], &[7, 31, u32_at(body, 8), BIG_WRITES | MAX_PAGES, 0, WRITE_MAX, 1, 256])),
+            INIT => Ok(self.init(body)),
             LOOKUP => self.look_up(node, body),
             GETATTR => self.stat(node),
             SETATTR => self.set_attributes(node, body),
@@ -187,7 +192,7 @@ impl Server {
                 let (old, new) = body[8..].split_at(first_name(&body[8..]).len() + 1);
                 fs::rename(self.path(node, old), self.path(u64_at(body, 0), new)).map(empty)
             }
-            OPEN if self.nodes[&node].file.metadata()?.len() >= UNCACHED_BYTES => {
+            OPEN if self.can_map_uncached && self.nodes[&node].file.metadata()?.len() >= UNCACHED_BYTES => {
                 Ok(encode(&[0, FOPEN_DIRECT_IO], &[]))
             }
             OPEN => Ok(encode(&[0, FOPEN_KEEP_CACHE], &[])),
@@ -214,6 +219,13 @@ impl Server {
             }
             _ => errno(libc::ENOSYS),
         }
+    }
+
+    fn init(&mut self, body: &[u8]) -> Vec<u8> {
+        let (read_ahead, flags) = (u32_at(body, 8), u32_at(body, 12) & (BIG_WRITES | MAX_PAGES | INIT_EXT));
+        let more_flags = if flags & INIT_EXT == 0 { 0 } else { u32_at(body, 16) & DIRECT_IO_ALLOW_MMAP };
+        self.can_map_uncached = more_flags != 0;
+        encode(&[], &[7, 31, read_ahead, flags, 0, WRITE_MAX, 1, REQUEST_PAGES_MAX, more_flags])
     }
 
     fn is_full(&self) -> bool {
