@@ -174,7 +174,7 @@ impl Generator {
                 self.plan.steps.insert(at, Step::new(CopyDir, step.members.clone()));
             }
             Remove if self.members.len() > step.members.len() => {
-                self.members.retain(|i| !step.members.contains(i))
+                self.members.retain(|i| !step.members.contains(i));
             }
             RestoreKeepingWal => self.plan.settings.extend([Setting::WalDir]),
             RotateCertificate => self.plan.settings.extend([Setting::Tls]),

@@ -213,9 +213,11 @@ impl Machine {
                 "--feature-gates=InitialCorruptCheck=true,CompactHashCheck=true --compact-hash-check-time=1s \
                  --listen-client-http-urls={probes} --watch-progress-notify-interval=5s"
             ),
+            // RKE2 binds its HTTP port to loopback, where only a `doctor` on the same machine reaches it.
             Setting::Rke2 => format!(
                 "--feature-gates=InitialCorruptCheck=true --snapshot-count=10000 --listen-metrics-urls={probes} \
-                 --listen-client-http-urls=https://127.0.0.1:2382"
+                 --listen-client-http-urls={}",
+                self.url(2382)
             ),
             Setting::WalDir => self.wal_flag(),
             Setting::Auth => "--bcrypt-cost=4".into(),

@@ -192,7 +192,7 @@ impl FromStr for Plan {
             let invalid = || format!("{word:?} is not a valid setting or step; see docs/drills.md");
             match word.strip_prefix('+') {
                 Some(setting) => {
-                    plan.settings.extend([Setting::from_str(setting, false).map_err(|_| invalid())?])
+                    plan.settings.extend([Setting::from_str(setting, false).map_err(|_| invalid())?]);
                 }
                 None => plan.steps.push(parse_step(word).ok_or_else(invalid)?),
             }

@@ -65,7 +65,7 @@ impl World<'_> {
             MoveLeader => self.move_leader(i),
             SlowWatcher => drop(self.runtime.spawn(machine.client.clone().keep_watching(WatchPace::Slow))),
             StalledWatcher => {
-                drop(self.runtime.spawn(machine.client.clone().keep_watching(WatchPace::Stalled)))
+                drop(self.runtime.spawn(machine.client.clone().keep_watching(WatchPace::Stalled)));
             }
             Pause if machine.process.is_running() => {
                 machine.process.signal(libc::SIGSTOP);

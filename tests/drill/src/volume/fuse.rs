@@ -145,7 +145,7 @@ impl Server {
                 INTERRUPT => {}
                 FORGET => self.forget(node, u64_at(body, 0)),
                 BATCH_FORGET => {
-                    body[8..].chunks(16).for_each(|one| self.forget(u64_at(one, 0), u64_at(one, 8)))
+                    body[8..].chunks(16).for_each(|one| self.forget(u64_at(one, 0), u64_at(one, 8)));
                 }
                 FSYNC | FSYNCDIR => self.sync(id)?,
                 _ => match self.respond(opcode, id, node, body) {
