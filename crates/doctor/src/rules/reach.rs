@@ -222,7 +222,7 @@ pub(super) fn first_start(cluster: &Cluster, member: &Member) -> Step {
         format!("--name={}", member.name),
         format!("--initial-advertise-peer-urls={}", member.peer_urls.join(",")),
     ];
-    flags.extend(join_flags(&members));
+    flags.extend(join_flags(member, &members));
     Step::start(
         member,
         "Start the new member with these settings. You can choose another name for it:",

@@ -64,14 +64,22 @@ pub(super) fn rejoin(
     let add = etcdctl(&format!("member add --peer-urls={urls}{learner} -- {}", for_shell(name)));
     steps.push(Step::run(format!("Add {name} as a new member ({RETRY_HINT}):"), add));
     let text = format!("Start {name} with these settings, and wait until it is healthy:");
-    steps.push(Step::start(member, text, join_flags(members)));
+    steps.push(Step::start(member, text, join_flags(member, members)));
     steps
 }
 
 /// The flags with which a member joins. `members` is the membership including it.
-pub(super) fn join_flags(members: &[&Member]) -> Vec<String> {
+pub(super) fn join_flags(joining: &Member, members: &[&Member]) -> Vec<String> {
+    // Names need not be unique, but the flag merges URLs that have the same name. Only the member's own name matters.
+    let label = |member: &Member| {
+        let is_shared = members.iter().any(|other| other.id != member.id && other.name == member.name);
+        let id = member.id.filter(|_| is_shared && member.id != joining.id);
+        id.map_or_else(|| member.name.clone(), |id| id.to_string())
+    };
+    let pairs =
+        members.iter().flat_map(|one| one.peer_urls.iter().map(|url| format!("{}={url}", label(one))));
     vec![
-        format!("--initial-cluster={}", initial_cluster(members)),
+        format!("--initial-cluster={}", pairs.collect::<Vec<_>>().join(",")),
         "--initial-cluster-state=existing".to_owned(),
     ]
 }

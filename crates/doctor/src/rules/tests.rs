@@ -401,3 +401,15 @@ fn a_member_that_never_serves_is_stopped_and_replaced_as_a_last_resort() {
     assert_eq!(findings[0].remedies[1].steps[0].action, Action::Stop { member: "m2".into() });
     assert!(commands(&findings)[0].ends_with("member remove 2"));
 }
+
+/// A member that was started on a copy of another's directory had published its own name under the other's id.
+#[test]
+fn a_joining_member_does_not_get_the_peer_url_of_a_member_with_the_same_name() {
+    let mut cluster = healthy(3);
+    cluster.members[0].name = "m3".into();
+    let flags = super::replace::join_flags(&cluster.members[2], &Vec::from_iter(&cluster.members));
+    assert_eq!(
+        flags[0],
+        "--initial-cluster=1=http://10.0.0.1:2380,m2=http://10.0.0.2:2380,m3=http://10.0.0.3:2380"
+    );
+}
