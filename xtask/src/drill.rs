@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use crate::dist::PROGRAMS;
 use crate::peers;
 use crate::shell::{Cmd, Doing, Result, target_dir};
+use crate::test::OPTIMIZED_BINARIES;
 
 /// The commit that drills upgrade from.
 const PREVIOUS: &str = "3067819e";
@@ -14,7 +15,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
     let runs_drills = !(arguments.is_empty() || has("--help") || has("-h") || has("--print"));
     let programs = PROGRAMS.iter().filter(|_| runs_drills && !has("--binaries"));
     // With a test target, dependencies get the same features as in `cargo xtask test`, and are not compiled again.
-    let build = Cmd::cargo(["build", "--workspace", "--bin=drill", "--test=fixed"]);
+    let build = Cmd::cargo(["build", "--workspace", "--bin=drill", "--test=fixed"]).args(OPTIMIZED_BINARIES);
     build.args(programs.map(|name| format!("--bin={name}"))).run()?;
     let mut drill = Cmd::new(target_dir().join("debug/drill")).args(arguments);
     if runs_drills {

@@ -15,6 +15,7 @@ mod unreached;
 
 use std::time::Instant;
 
+pub(crate) use self::build::OPTIMIZED_BINARIES;
 use self::catalog::Catalog;
 use self::job::{Environment, Job};
 use self::select::Selection;

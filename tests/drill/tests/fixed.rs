@@ -6,7 +6,7 @@ use std::process::Command;
 
 use harness::{BUILD_LIMIT, go_release, ours, output, run, skip};
 
-const SEEDS: &str = "3,61,129,483";
+const SEEDS: &str = "3,61,129,770";
 
 /// Returns the exit code and the output, or `None` if this machine cannot run drills.
 fn drill(arguments: &[&str]) -> Option<(i32, String)> {

@@ -16,7 +16,7 @@ use crate::shell::{Cmd, Failure, Result};
 
 /// Outside the quick set, suites put the server under load and limit its response time, so it must not be unoptimized.
 /// No other crate depends on these two, so nothing else is compiled again.
-const OPTIMIZED_BINARIES: [&str; 2] =
+pub(crate) const OPTIMIZED_BINARIES: [&str; 2] =
     ["--config=profile.dev.package.etcd.opt-level=1", "--config=profile.dev.package.etcdctl.opt-level=1"];
 
 pub(super) struct Built {

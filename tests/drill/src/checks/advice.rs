@@ -123,7 +123,9 @@ impl World<'_> {
     fn machine_named(&self, name: &str, flags: &[String]) -> Checked<usize> {
         let found = self.select(|machine| {
             [machine.name.clone(), machine.client_url()].iter().any(|own| own == name)
-                || flags.contains(&format!("--initial-advertise-peer-urls={}", machine.peer_url()))
+                // Without a member list, `doctor` knows only the id.
+|| machine.log().contains(&format!(r#""local-member-id":"{name}""#))
+|| flags.contains(&format!("--initial-advertise-peer-urls={}", machine.peer_url()))
         });
         found
             .first()
