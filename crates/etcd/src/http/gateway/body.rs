@@ -16,10 +16,10 @@ use bytes::Bytes;
 use gotext::syntax::Scanner;
 use http_body_util::BodyExt;
 use hyper::body::Frame;
+use protojson::read;
+use protojson::write::{self, Style};
 use tokio::time::Sleep;
 
-use super::write::Style;
-use super::{read, write};
 use crate::http::Share;
 use crate::member::inside::Call;
 

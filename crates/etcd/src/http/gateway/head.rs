@@ -6,8 +6,7 @@ use api::Status;
 use api::error::Code;
 use axum::http::{HeaderMap, StatusCode};
 use grpc::Metadata;
-
-use super::read::decode_base64;
+use protojson::read::decode_base64;
 
 /// Fields with this prefix are passed on without it.
 const METADATA: &str = "grpc-metadata-";

@@ -4,16 +4,13 @@
 //! handler that serves gRPC clients, on the same thread and without a connection in between. Malformed
 //! requests are refused with the words of Go's `grpc-gateway` and `protojson`.
 //!
-//! Reading order: this file, `routes.rs`, `head.rs` (header fields), `read.rs` (JSON to messages),
-//! `number.rs`, `write.rs` (messages to JSON), `body.rs` (streams), `socket.rs` (websockets).
+//! Reading order: this file, `routes.rs`, `head.rs` (header fields), `body.rs` (streams),
+//! `socket.rs` (websockets).
 
 mod body;
 mod head;
-mod number;
-mod read;
 mod routes;
 mod socket;
-mod write;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -29,13 +26,14 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
 use grpc::Metadata;
+use protojson::read;
+use protojson::write::{self, Style};
 
 use super::{Arrival, Share, field, set, typed};
 use crate::mail::Door;
 use crate::member::handle::Shared;
 use crate::member::inside::Caller;
 use body::{Lines, Requests};
-use write::Style;
 
 /// Bytes of JSON that are accepted per byte of the largest message: base64 adds a third, and names and spaces
 /// are few.

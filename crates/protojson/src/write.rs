@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 
 /// How a piece of JSON is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Style {
+pub enum Style {
     /// A whole answer. It has a space after commas, because etcd's own builds write one.
     Whole,
     /// A line of a stream. It has no spaces, and characters that mean something in HTML are escaped.
@@ -23,7 +23,7 @@ impl Style {
 }
 
 /// Appends a message.
-pub(super) fn message(
+pub fn message(
     kind: &Message,
     bytes: &[u8],
     style: Style,
@@ -149,7 +149,7 @@ fn base64(bytes: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Appends a string in quotes.
-pub(super) fn string(text: &str, style: Style, out: &mut Vec<u8>) {
+pub fn string(text: &str, style: Style, out: &mut Vec<u8>) {
     out.push(b'"');
     let mut buffer = [0; 4];
     for character in text.chars() {

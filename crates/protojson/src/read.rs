@@ -34,7 +34,7 @@ enum Fault {
 
 /// Reads the first value in `text` as a message of this kind; white space alone is an empty message. The
 /// error is Go's.
-pub(super) fn message(kind: &Message, text: &[u8]) -> Result<Vec<u8>, String> {
+pub fn message(kind: &Message, text: &[u8]) -> Result<Vec<u8>, String> {
     let start = text.iter().position(|byte| !matches!(byte, b' ' | b'\t' | b'\r' | b'\n'));
     let Some(start) = start else { return Ok(Vec::new()) };
     let text = &text[start..];
@@ -385,7 +385,7 @@ static BARE: [GeneralPurpose; 2] =
 
 /// Decodes base64 as Go does: the characters decide on the alphabet, the length on padding, and line ends may
 /// be anywhere.
-pub(super) fn decode_base64(text: &[u8]) -> Option<Vec<u8>> {
+pub fn decode_base64(text: &[u8]) -> Option<Vec<u8>> {
     let alphabet = usize::from(text.iter().any(|byte| matches!(byte, b'-' | b'_')));
     let engines = if text.len().is_multiple_of(4) { &PADDED } else { &BARE };
     if text.iter().any(|byte| matches!(byte, b'\r' | b'\n')) {
