@@ -44,6 +44,7 @@ pub use checksums::{Rescan, RescanReason};
 pub use commit::Committed;
 pub use db::{Db, Options, SyncMode, read_value};
 pub use error::{Corruption, Error, Result};
+pub use meta::has_both_meta_pages;
 pub use moves::Progress;
 pub use page::KEY_MAX;
 pub use read::{Bucket, Cursor, Entry, Leaf, Leaves};

@@ -234,6 +234,12 @@ pub(crate) fn find(file: &dyn File, path: &Path, len: u64) -> Result<Found> {
     Ok(Found { meta, slot, other, unreadable })
 }
 
+/// Whether both meta pages of a file are readable and valid. Otherwise it may open in an earlier state than its last.
+pub fn has_both_meta_pages(disk: &dyn disk::Disk, path: &Path) -> bool {
+    let file = disk.open(path, disk::OpenMode::Read, 0);
+    file.is_ok_and(|file| find(&*file, path, u64::MAX).is_ok_and(|found| found.other.is_some()))
+}
+
 /// The second meta of a file whose first is unreadable: it lies one page size in, whatever that is.
 fn probe(file: &dyn File) -> Result<Option<std::result::Result<Meta, NotMeta>>> {
     let mut seen = None;

@@ -130,7 +130,14 @@ fn start(
     admission::warn_of_ineffective_flags(config, &listeners, logger);
     let autopilot = Arc::new(Autopilot::new(logger));
     let repairs = Arc::new(Repairs::new(config, logger));
-    let applicant = Applicant { config, logger, disk: &*disk, listeners: &listeners, autopilot: &autopilot };
+    let applicant = Applicant {
+        config,
+        logger,
+        disk: &*disk,
+        listeners: &listeners,
+        autopilot: &autopilot,
+        repairs: &repairs,
+    };
     let ((lanes, auth), remotes) = applicant.open(&mut core, |core| {
         open(&Opening { disk: &disk, core, config, logger, listeners: &listeners, repairs: &repairs }, start)
     })?;
@@ -270,6 +277,7 @@ fn open(opening: &Opening<'_>, start: Instant) -> Result<(Lanes, Authority), Fai
         repair::say(repaired, logger);
     }
     checksums::log_opened(logger, &mut recovered.db);
+    opening.repairs.consistency.open(&**disk, core, &recovered);
     defragment_at_start(config, logger, &core.db_path(), &mut recovered)?;
     let report = &recovered.report;
     lines::say_bootstrap(logger, core.db_path().display().to_string(), began.elapsed(), report);

@@ -21,7 +21,7 @@ mod founding;
 mod joining;
 pub(crate) mod rebuild;
 pub(crate) mod reconcile;
-mod second_wal;
+pub(crate) mod second_wal;
 pub(crate) mod versions;
 
 use std::path::{Path, PathBuf};
@@ -46,6 +46,7 @@ use crate::apply::request::Envelope;
 use crate::config::Config;
 use crate::membership::Cluster;
 use crate::raft::Start;
+use crate::repair::provenance::Provenance;
 
 /// Everything that the lanes of a member start from.
 #[derive(Debug)]
@@ -343,8 +344,12 @@ fn open_database(
     let path = config.db_path();
     let newest = survey.snapshots.iter().map(walpb::Snapshot::index).max().unwrap_or(0);
     let is_lost = disk.metadata(&path)?.is_none_or(|file| file.len == 0);
+    let may_rebuild = || Provenance::load(&**disk, config).map(|provenance| provenance.allows_rebuild());
     // Decided before the file is created: an empty database would look like a new member's to the next start.
-    if is_lost && newest == 0 && rebuild::complete_history(&**disk, config, survey)?.is_none() {
+    if is_lost
+        && newest == 0
+        && (!may_rebuild()? || rebuild::complete_history(&**disk, config, survey)?.is_none())
+    {
         return Err(Error::DatabaseMissing(path));
     }
     let (db, keys) = open_member_database(disk, config, &options.db)?;
@@ -361,6 +366,7 @@ fn open_database(
         received
     } else if consistent == 0
         && !has_keys(&db)?
+        && may_rebuild()?
         && let Some(history) = rebuild::complete_history(&**disk, config, survey)?
     {
         report.warnings.push(rebuild::warning(config));

@@ -138,6 +138,8 @@ pub enum RaftInput {
     /// This member's disk is full, and the others carry on without it. It takes no more entries and, if it
     /// leads, hands leadership to one of these members. `None`: it takes part again.
     Aside(Option<Vec<u64>>),
+    /// Whether this member's data differs from that of a majority. It then votes, but avoids leading and sends no snapshots.
+    Isolated(bool),
     /// Whether the applied state is so far ahead of the database file that requests of this member's clients
     /// must wait.
     HoldBack(bool),
@@ -267,6 +269,8 @@ pub enum RaftEffect {
 /// Why a leader hands over by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransferReason {
+    /// Its data differs from that of a majority.
+    Isolated,
     /// A write to its WAL does not finish.
     Stall,
     /// The successor has a higher priority.

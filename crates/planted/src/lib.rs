@@ -172,6 +172,12 @@ faults! {
     RepairForgetsVote = "repair-forgets-vote",
     /// A corrupt member stops although the others need it for a quorum.
     QuarantineWithoutQuorum = "quarantine-without-quorum",
+    /// A repair copies the database of a peer without comparing it with the others.
+    RepairCopiesAnyPeer = "repair-spreads-wrong-data",
+    /// A repair replaces a valid database that an operator has put in place.
+    RepairDiscardsRestore = "repair-undoes-restore",
+    /// A member whose data differs from the others' rebuilds its database from its own WAL.
+    OutvotedRebuilds = "outvoted-rebuilds-same-data",
     /// A start accepts pages that do not match their checksums.
     ChecksumsIgnored = "checksums-ignored",
     /// A member takes its data for corrupt if any one voter has another hash.

@@ -23,12 +23,7 @@ impl Style {
 }
 
 /// Appends a message.
-pub fn message(
-    kind: &Message,
-    bytes: &[u8],
-    style: Style,
-    out: &mut Vec<u8>,
-) -> Result<(), Malformed> {
+pub fn message(kind: &Message, bytes: &[u8], style: Style, out: &mut Vec<u8>) -> Result<(), Malformed> {
     let start = out.len();
     if !in_order(kind, bytes, style, out)? {
         out.truncate(start);

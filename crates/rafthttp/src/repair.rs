@@ -1,6 +1,6 @@
 //! The peer protocol for repairs. Upstream etcd responds to it with 404.
 //!
-//! - `GET /mainstay/repair` returns the member's health.
+//! - `GET /mainstay/repair` returns the member's health, and facts about its database in a header.
 //! - `POST /mainstay/repair` requests a database. The response never contains it, because anyone who reaches the peer
 //!   port can send this request.
 //! - `POST /mainstay/repair/database` is how the database arrives instead, at the peer URL that is registered for the
@@ -16,10 +16,11 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
 use bytes::Bytes;
 use config::value::parse_url;
+use etcdserver::repair::compare::DatabaseReport;
 use etcdserver::repair::quarantine::Health;
 use tokio::sync::mpsc;
 
-use super::call::Ask;
+use super::call::{Answer, Ask};
 use super::put;
 use super::snapshot::{self, ANSWER_TIMEOUT, PIECES, Pieces, STALL};
 
@@ -27,6 +28,8 @@ use super::snapshot::{self, ANSWER_TIMEOUT, PIECES, Pieces, STALL};
 pub const PATH: &str = "/mainstay/repair";
 /// The route on which a database arrives.
 pub const DATABASE_PATH: &str = "/mainstay/repair/database";
+/// The header that holds a [`DatabaseReport`] as JSON.
+pub const DATABASE_HEADER: &str = "x-mainstay-database";
 
 const CLUSTER_HEADER: &str = "x-etcd-cluster-id";
 const MEMBER_HEADER: &str = "x-mainstay-member";
@@ -66,17 +69,33 @@ pub fn sender_term(headers: &HeaderMap) -> Option<u64> {
     field(headers, TERM_HEADER).parse().ok()
 }
 
-/// The health of the member at this URL; `None` if it does not respond as a member of this cluster. Upstream etcd is
+/// What a member reports about itself.
+#[derive(Clone, Copy, Debug)]
+pub struct Report {
+    /// Its health.
+    pub health: Health,
+    /// Its database, if it has one and its release reports that.
+    pub database: Option<DatabaseReport>,
+    /// Whether it runs upstream etcd.
+    pub is_upstream: bool,
+}
+
+/// The report of the member at this URL; `None` if it does not respond, or belongs to another cluster. Upstream etcd is
 /// healthy if it can serve a linearizable read, which its route for downgrades does.
-pub async fn health(dialer: &Dialer, url: &str, cluster_id: u64, timeout: Duration) -> Option<Health> {
-    let mut response = Ask::get(url, PATH, timeout).send(dialer).await.ok()?;
-    let is_upstream = response.status == StatusCode::NOT_FOUND;
-    if is_upstream {
-        response = Ask::get(url, "/downgrade/enabled", timeout).send(dialer).await.ok()?;
+pub async fn report(dialer: &Dialer, url: &str, cluster_id: u64, timeout: Duration) -> Option<Report> {
+    let cluster_of = |response: &Answer| parse_hex(field(&response.headers, CLUSTER_HEADER)).ok();
+    let is_ok =
+        |response: &Answer| response.status == StatusCode::OK && cluster_of(response) == Some(cluster_id);
+    let response = Ask::get(url, PATH, timeout).send(dialer).await.ok()?;
+    if response.status != StatusCode::NOT_FOUND {
+        let database = serde_json::from_str(field(&response.headers, DATABASE_HEADER)).ok();
+        let health = Health::of_name(&response.text());
+        return is_ok(&response).then_some(Report { health, database, is_upstream: false });
     }
-    let is_member = parse_hex(field(&response.headers, CLUSTER_HEADER)).ok() == Some(cluster_id);
-    (is_member && response.status == StatusCode::OK)
-        .then(|| if is_upstream { Health::Healthy } else { Health::of_name(&response.text()) })
+    let read = Ask::get(url, "/downgrade/enabled", timeout).send(dialer).await.ok();
+    let health = if read.as_ref().is_some_and(is_ok) { Health::Healthy } else { Health::Unhealthy };
+    let is_member = read.as_ref().and_then(cluster_of).is_none_or(|id| id == cluster_id);
+    is_member.then_some(Report { health, database: None, is_upstream: true })
 }
 
 /// Why a peer does not send its database.
@@ -88,7 +107,7 @@ pub enum Declined {
     NotAMember,
     /// It is repairing another member.
     Busy,
-    /// It is unreachable, corrupt, or has no quorum.
+    /// It is unreachable, or its database is in doubt.
     Unavailable(String),
 }
 

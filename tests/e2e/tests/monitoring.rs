@@ -13,7 +13,9 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// Alerts that a busy machine raises by itself once they have no delay. The series that are made up test them.
 const OF_SLOWNESS: [&str; 3] = ["EtcdManyElections", "EtcdSlowDisk", "EtcdSlowCommits"];
 /// Metrics that exist only with a full disk, an alarm, TLS, corruption, or after a scrub. Other tests check them.
-const CONDITIONAL: [&str; 7] = [
+const CONDITIONAL: [&str; 9] = [
+    "mainstay_data_divergent",
+    "mainstay_data_divergent_peers",
     "mainstay_disk_full",
     "etcd_debugging_server_alarms",
     CERTIFICATE_EXPIRY,

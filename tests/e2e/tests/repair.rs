@@ -1,5 +1,7 @@
 //! A member whose database is corrupt or missing repairs itself, or refuses to.
 
+mod evidence;
+
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
@@ -170,9 +172,11 @@ fn post(member: &Member, path: &str, headers: &str) -> String {
 }
 
 #[test]
-fn a_repair_waits_for_quorum_and_takes_only_the_database_that_it_requested() {
+fn a_repair_waits_for_a_peer_and_takes_only_the_database_that_it_requested() {
     let scratch = tempfile::tempdir().unwrap();
     let mut cluster = start_cluster(&[&ours(); 3], scratch.path());
+    // Member 1 must have every entry in its database, because it cannot learn the commit index alone.
+    cluster.agree();
     let (cluster_id, id) = (cluster.field(0, "ClusterID").unwrap(), cluster.id(VICTIM));
     let ticket = |id: u64| {
         format!(
@@ -183,7 +187,8 @@ fn a_repair_waits_for_quorum_and_takes_only_the_database_that_it_requested() {
     let accepted = post(cluster.member(0), "/mainstay/repair", &ticket(id));
     assert!(accepted.starts_with("HTTP/1.1 202") && accepted.ends_with("\r\n\r\n"), "{accepted}");
 
-    (1..3).for_each(|i| cluster.member_mut(i).kill());
+    cluster.member_mut(VICTIM).kill();
+    (0..2).for_each(|i| assert_eq!(cluster.member_mut(i).stop(), Some(0)));
     std::fs::remove_file(database(cluster.member(VICTIM))).unwrap();
     cluster.member_mut(VICTIM).launch();
     cluster.until("the repair waits", |it| metric(it.member(VICTIM), "postponed"));
@@ -197,6 +202,7 @@ fn a_repair_waits_for_quorum_and_takes_only_the_database_that_it_requested() {
     let report = cluster.ctl(&["doctor"]).stdout;
     assert!(report.contains("Leave it running") && !report.contains("--autopilot"), "{report}");
 
+    // One peer is no quorum, but enough to copy from.
     cluster.member_mut(1).launch();
     cluster.member_mut(VICTIM).wait_until_ready();
     assert_has_round(&cluster, VICTIM, 0, &[]);
@@ -349,25 +355,4 @@ fn a_running_leader_quarantines_itself_once_the_others_have_quorum() {
     );
     cluster.agree();
     assert_eq!(cluster.member_mut(VICTIM).stop(), Some(0));
-}
-
-/// The value is changed together with the checksums, as if that had happened while upstream etcd used the directory.
-#[test]
-fn a_member_that_differs_from_a_majority_repairs_itself_without_an_alarm() {
-    let Some(upstream) = go_release("3.7") else { return };
-    let scratch = tempfile::tempdir().unwrap();
-    let mut cluster = start_cluster(&[&upstream, &ours(), &ours()], scratch.path());
-    cluster.member_mut(VICTIM).stop();
-    cluster.member(VICTIM).alter_stored(&value(0, 7));
-    for i in [1, VICTIM] {
-        let flags = [cluster.flags(i), vec!["--hash-check-interval=300ms".to_owned()]].concat();
-        cluster.member_mut(i).kill();
-        cluster.member_mut(i).set_flags(flags);
-        cluster.member_mut(i).launch();
-    }
-    cluster.until("it is repaired", |it| it.member(VICTIM).log().contains(FROM_PEER));
-    cluster.member_mut(VICTIM).wait_until_ready();
-    assert_has_round(&cluster, VICTIM, 0, &[]);
-    assert!(cluster.member(VICTIM).log().contains("differs from that of a majority"));
-    assert_eq!((cluster.ctl(&["alarm", "list"]).ok().as_str(), archived(cluster.member(1)).len()), ("", 0));
 }

@@ -53,9 +53,9 @@ pub(super) fn observe(shared: &Shared) -> Observation {
         db_bytes: state.sizes.total,
         compact_revision: state.store.view.compact_revision(),
         snapshots_received: timed(&metrics.peers.db_save).count,
-        repair_obstacle: corruption
-            .as_ref()
-            .and_then(|_| shared.repairs.refusal().or(shared.repairs.delay())),
+        repair_obstacle: corruption.as_ref().and_then(|_| {
+            shared.repairs.refusal().map(|refusal| refusal.to_string()).or(shared.repairs.delay())
+        }),
         corruption,
         corrupt_files: corrupt_files.map(|(kind, count)| (kind.name(), count.get())).collect(),
     }

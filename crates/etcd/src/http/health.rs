@@ -16,6 +16,7 @@ use telemetry::metrics;
 
 use super::query::Query;
 use super::{unless_get, verdict};
+use crate::member::consistency::ISOLATED;
 use crate::member::handle::{Shared, State};
 
 /// One check, and whether it needs a read index first.
@@ -44,11 +45,13 @@ const READY: &[Check] = &[
     local("non_learner", non_learner),
     own("disk_space", disk_space),
     DISK,
+    DATA_CONSISTENCY,
 ];
+const DATA_CONSISTENCY: Check = own("data_consistency", data_consistency);
 const DISK: Check = own("disk", disk);
 /// The checks that also fail `/health`, with its reason. `serializable=true` skips them, because that is a liveness
 /// probe and a restart would not help.
-const HEALTH: &[(Check, &str)] = &[(DISK, "DISK HUNG")];
+const HEALTH: &[(Check, &str)] = &[(DISK, "DISK HUNG"), (DATA_CONSISTENCY, "DATA DIFFERS")];
 
 /// The answer, if the path is that of a health check. The future that is returned keeps nothing of the
 /// request.
@@ -121,6 +124,10 @@ fn non_learner(_: &Shared, state: &State) -> Result<(), String> {
 
 fn disk_space(_: &Shared, state: &State) -> Result<(), String> {
     if is_aside(state) { Err(FULL.message.into()) } else { Ok(()) }
+}
+
+fn data_consistency(shared: &Shared, _: &State) -> Result<(), String> {
+    if shared.repairs.consistency.is_isolated() { Err(ISOLATED.message.into()) } else { Ok(()) }
 }
 
 fn disk(shared: &Shared, _: &State) -> Result<(), String> {

@@ -6,18 +6,23 @@ use api::ids::hex;
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
-use etcdserver::repair::quarantine::{Health, is_deadlocked};
-use rafthttp::repair::{Declined, Ticket, push};
+use etcdserver::repair::decision::{Action, Occasion, decide};
+use rafthttp::repair::{DATABASE_HEADER, Declined, Ticket, push};
 
 use super::peer::with_cluster;
-use super::{not_allowed, text};
+use super::{not_allowed, set, text};
 use crate::member::handle::Shared;
 use crate::member::repair::{self, Step};
 
 pub(super) async fn answer(shared: &Arc<Shared>, request: Request) -> Response {
     let (method, ticket) = (request.method().clone(), Ticket::of(request.headers()));
     let response = match (method, ticket) {
-        (Method::GET, _) => text(StatusCode::OK, format!("{}\n", health(shared).await.name())),
+        (Method::GET, _) => {
+            let report = repair::report(shared).await;
+            let mut response = text(StatusCode::OK, format!("{}\n", report.health.name()));
+            set(&mut response, DATABASE_HEADER, &serde_json::json!(report.database).to_string());
+            response
+        }
         (Method::POST, Some(ticket)) if ticket.cluster_id == shared.cluster_id => {
             match accept(shared, ticket).await {
                 Ok(()) => text(StatusCode::ACCEPTED, ""),
@@ -33,41 +38,30 @@ pub(super) async fn answer(shared: &Arc<Shared>, request: Request) -> Response {
     with_cluster(shared, response)
 }
 
-/// A member is healthy only if it can serve a linearizable read.
-async fn health(shared: &Shared) -> Health {
-    if repair::health(shared) == Health::Healthy && shared.read_index().await.is_err() {
-        return Health::Unhealthy;
-    }
-    repair::health(shared)
-}
-
-/// Completes when this member may send its database. The requesting member takes no part in raft, so a successful read
-/// index shows that the others form a quorum. It also makes the membership and the database current.
-async fn await_quorum_or_deadlock(shared: &Shared) -> Result<(), Declined> {
-    let deadlock = async {
-        let peers = repair::poll_peers(shared).await;
-        is_deadlocked(&shared.published.load().store.cluster, &peers)
-    };
-    tokio::select! {
-        read = shared.read_index() => {
-            read.map(drop).map_err(|status| Declined::Unavailable(format!("no quorum: {}", status.message)))
-        }
-        true = deadlock => Ok(()),
-    }
-}
-
-/// Begins to send the database.
+/// Begins to send the database. That needs no quorum, because a database holds only committed entries, and the receiver
+/// keeps its WAL.
 async fn accept(shared: &Arc<Shared>, ticket: Ticket) -> Result<(), Declined> {
-    if !shared.config.raw.is_on("auto-repair") {
-        return Err(Declined::Unsupported);
+    match decide(&repair::evidence(shared, Occasion::Requested)) {
+        Action::Send => {}
+        Action::Wait(delay) => {
+            // The requester has found no member that contradicts this one.
+            shared.repairs.consistency.outdated.notify_one();
+            return Err(Declined::Unavailable(delay.to_string()));
+        }
+        _ => return Err(Declined::Unsupported),
     }
     let turn = shared.repairs.sending.clone().try_acquire_owned().map_err(|_| Declined::Busy)?;
-    if repair::finding(shared).is_some() {
-        return Err(Declined::Unavailable("its database is corrupt too".to_owned()));
-    }
-    await_quorum_or_deadlock(shared).await?;
-    let member = shared.published.load().store.cluster.member(ticket.member_id).cloned();
-    let urls = member.filter(|member| member.id != shared.member_id).ok_or(Declined::NotAMember)?.peer_urls;
+    let is_current = repair::is_current(shared).await;
+    let cluster = shared.published.load().store.cluster.clone();
+    let urls = match cluster.member(ticket.member_id).filter(|member| member.id != shared.member_id) {
+        Some(member) => member.peer_urls.clone(),
+        None if is_current || cluster.is_removed(ticket.member_id) => return Err(Declined::NotAMember),
+        None => {
+            return Err(Declined::Unavailable(
+                "it has no quorum, and does not know the requester".to_owned(),
+            ));
+        }
+    };
     let shared = shared.clone();
     tokio::spawn(async move {
         let to = ("remote-peer-id", hex(ticket.member_id).to_string().into());

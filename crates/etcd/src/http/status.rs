@@ -89,7 +89,10 @@ async fn repair(shared: &Shared) -> Value {
         };
         entries.iter().map(describe).collect::<Vec<_>>()
     });
+    let consistency = &shared.repairs.consistency;
+    let divergence = consistency.provenance().divergence;
     json!({
+        "divergence": divergence.map(|it| json!({ "kind": it.kind, "serving": !consistency.is_isolated() })),
         "corrupt": crate::member::repair::finding(shared).is_some(),
         "automatic": shared.repairs.refusal().is_none(),
         "postponed": shared.repairs.delay(),

@@ -32,6 +32,8 @@ pub(crate) enum Mail {
     NoLeader,
     /// This member has not followed the cluster for long: watches that require a leader are ended.
     NoNews,
+    /// This member's data differs from that of a majority: watches and other open-ended calls are ended.
+    Isolated,
     /// The store was replaced by one received from the leader; the published view is of the new one.
     Replaced,
     /// The physical part of a compaction ended at this revision.

@@ -193,7 +193,7 @@ pub(crate) async fn promote(shared: Arc<Shared>) {
 /// The leader has shown that the WAL lacks entries that this member had acknowledged. Such a WAL opens without an
 /// error, so only a record keeps the next start from using the same id.
 pub(crate) fn note_lost_entries(shared: &Shared) {
-    if !may_replace(&shared.config) {
+    if !shared.repairs.may_rejoin(&*shared.disk, &shared.core) {
         return;
     }
     match Record::of(&shared.published.load().store.cluster).save(&*shared.disk, &shared.core) {

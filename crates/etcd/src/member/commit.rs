@@ -210,7 +210,10 @@ impl Committer {
             std::thread::sleep(LOCK_POLL);
             !shared.stops()
         };
-        let taken = match install::exchange(&*shared.disk, &shared.core, self.db, index) {
+        let prepared = super::consistency::before_snapshot(&shared).map_err(Into::into);
+        let taken = match prepared
+            .and_then(|()| install::exchange(&*shared.disk, &shared.core, self.db, index))
+        {
             Ok(snapshot) => {
                 when_free(|| install::open(&shared.disk, &shared.core, &options, &snapshot, before), wait)?
             }

@@ -1,96 +1,130 @@
 //! Compares this member's keys with those of its peers in the background. This finds what checksums cannot: corruption
-//! from before they were computed. It uses upstream's route for hashes, so upstream members take part.
+//! from before they were computed, and restores on only some members.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcdserver::repair::compare::{Comparisons, Verdict};
-use futures_util::future::join_all;
-use rafthttp::call;
+use etcdserver::effect::RaftInput;
+use etcdserver::member::Input;
+use etcdserver::membership::Member;
+use etcdserver::repair::compare::{Comparison, Difference, Judgment, Verdict};
+use etcdserver::repair::decision::Agreement;
+use tokio::time::{Instant, timeout_at};
 
-use crate::member::corruption::{ANSWER_WAIT, own_hash};
+use crate::mail::{Mail, MemberInput};
+use crate::member::consistency::Findings;
 use crate::member::handle::Shared;
+use crate::member::survey::{Surveyor, describe};
 
-/// Time until the next comparison while the data is not confirmed, unless the configured interval is shorter.
-const UNCONFIRMED_INTERVAL: Duration = Duration::from_secs(300);
+/// Time until unconfirmed data is compared, which lets a rolling restart move on first.
+const UNCONFIRMED_PAUSE: Duration = Duration::from_secs(60);
+/// Time until a difference is checked again. It doubles up to the second value for as long as the difference lasts.
+const DIFFERENCE_PAUSE: Duration = Duration::from_secs(2);
+const DIFFERENCE_PAUSE_MAX: Duration = Duration::from_secs(300);
+
+const REMEDY: &str = "No data has been changed. Run `etcdctl doctor`, which shows how to keep either version";
 
 /// Runs for as long as the member does.
 pub(crate) async fn run(shared: Arc<Shared>) {
-    let config = &shared.config;
-    let interval = config.raw.duration("hash-check-interval");
-    // With one of upstream's checks, the operator has chosen upstream's reaction to a mismatch.
-    let has_upstream_check = config.gate("InitialCorruptCheck")
-        || config.gate("CompactHashCheck")
-        || !config.special.corrupt_check.is_zero();
-    if interval.is_zero() || has_upstream_check {
+    let (interval, consistency) =
+        (shared.config.raw.duration("hash-check-interval"), &shared.repairs.consistency);
+    if interval.is_zero() {
         return;
     }
-    let mut comparisons = Comparisons::default();
-    let mut is_urgent = !shared.published.load().store.view.file().checksums_trusted();
+    if consistency.is_isolated() {
+        shared
+            .logger
+            .warn("this member serves no keys until a comparison with the others has succeeded", &[]);
+        apply_isolation(&shared);
+    }
+    // The number of comparisons since the findings last changed.
+    let mut repeats = 0;
     loop {
-        tokio::time::sleep(if is_urgent { interval.min(UNCONFIRMED_INTERVAL) } else { interval }).await;
-        // The member's own checksums have already decided.
-        if shared.published.load().store.view.file().corruption().is_some() {
-            continue;
+        let due_after = |repeats| Instant::now() + pause(&consistency.findings(), repeats).min(interval);
+        let mut due = due_after(repeats);
+        while timeout_at(due, consistency.outdated.notified()).await.is_ok() {
+            (repeats, due) = (0, due.min(due_after(0)));
         }
-        is_urgent = match compare(&shared, &mut comparisons).await {
-            Ok(verdict) => verdict == Verdict::Suspected,
-            Err(error) => {
-                shared
-                    .logger
-                    .warn("failed to compare hashes with the other members", &[("error", error.into())]);
-                false
-            }
-        };
+        let state = |findings: Findings| (findings.provenance, findings.differing);
+        let before = state(consistency.findings());
+        compare(&shared).await;
+        repeats = if state(consistency.findings()) == before { repeats.saturating_add(1) } else { 0 };
     }
 }
 
-async fn compare(shared: &Arc<Shared>, comparisons: &mut Comparisons) -> Result<Verdict, String> {
+/// Time until the next comparison, unless the configured interval is shorter.
+fn pause(findings: &Findings, repeats: u32) -> Duration {
+    let factor = 2u32.saturating_pow(repeats);
+    if findings.differing > 0 || findings.provenance.agreement() != Agreement::Undisputed {
+        DIFFERENCE_PAUSE.saturating_mul(factor).min(DIFFERENCE_PAUSE_MAX)
+    } else if findings.is_unconfirmed {
+        UNCONFIRMED_PAUSE.saturating_mul(factor)
+    } else {
+        Duration::MAX
+    }
+}
+
+async fn compare(shared: &Arc<Shared>) {
+    let consistency = &shared.repairs.consistency;
+    let (before, was_isolated) = (consistency.findings(), consistency.is_isolated());
     let cluster = shared.published.load().store.cluster.clone();
-    if cluster.is_sole_voter() {
-        return Ok(Verdict::Undecided);
+    let members: Vec<Member> = cluster.members().cloned().collect();
+    let comparison =
+        Surveyor::of(shared).survey(&members, cluster.conf_state().voters.len()).await.comparison;
+    // A member that has just joined does not know itself yet.
+    let Some(own) = comparison.samples.iter().find(|sample| sample.id == shared.member_id) else { return };
+    let (judgment, state) = (comparison.judge(own), shared.published.load_full());
+    consistency.observe(before.generation, &judgment);
+    let after = consistency.findings();
+    if after.generation != before.generation {
+        return;
     }
-    let own = own_hash(shared).await?;
-    // Gives the peers a round trip to apply that revision.
-    shared.read_index().await.map_err(|status| status.message.into_owned())?;
-    let voters = cluster.members().filter(|member| member.id != shared.member_id && !member.is_learner);
-    let requests = voters.map(async |member| {
-        for url in &member.peer_urls {
-            let hash =
-                call::hashkv(shared.transport.dialer(), url, shared.cluster_id, own.revision, ANSWER_WAIT);
-            if let Ok(theirs) = hash.await {
-                return (theirs.compact_revision == own.compact_revision).then_some((member.id, theirs.hash));
-            }
-        }
-        None
-    });
-    let mut peers: BTreeMap<u64, u32> = join_all(requests).await.into_iter().flatten().collect();
-    // A peer that has since compacted at this revision responds with a hash that covers other records.
-    shared.read_index().await.map_err(|status| status.message.into_owned())?;
-    let view = shared.published.load().store.view.clone();
-    if view.compact_revision() >= own.revision {
-        peers.clear();
+    if judgment.is_confirmed() {
+        state.store.view.file().trust_checksums();
     }
-    let verdict = comparisons.judge(&cluster, own.hash, &peers);
-    let finding =
-        format!("the hash of the keys at revision {} differs from that of a majority", own.revision);
-    match verdict {
-        Verdict::Confirmed => {
-            view.file().trust_checksums();
-            shared.repairs.set_mismatch(None);
-        }
-        Verdict::Outvoted => shared.repairs.set_mismatch(Some(finding)),
-        Verdict::Suspected => {
-            shared.logger.warn("found a hash mismatch; comparing again", &[("error", finding.into())]);
-        }
-        Verdict::Undecided if peers.values().any(|hash| *hash != own.hash) => {
-            let revision = ("revision", own.revision.into());
+    if consistency.is_isolated() != was_isolated {
+        apply_isolation(shared);
+    }
+    if after.provenance != before.provenance {
+        let shared = shared.clone();
+        // Not awaited, so that a hung disk does not stop the comparisons.
+        tokio::task::spawn_blocking(move || shared.repairs.consistency.save(&*shared.disk, &shared.core));
+    }
+    log(shared, &comparison, &judgment, &before);
+}
+
+/// Tells raft and the network threads. New requests check the state themselves.
+fn apply_isolation(shared: &Shared) {
+    let is_isolated = shared.repairs.consistency.is_isolated();
+    shared.member.push(MemberInput::Member(Input::Raft(RaftInput::Isolated(is_isolated))));
+    if is_isolated {
+        shared.tell_networks(|| Mail::Isolated);
+    }
+}
+
+fn log(shared: &Shared, comparison: &Comparison, judgment: &Judgment, before: &Findings) {
+    let members = || ("members", describe(comparison).into());
+    let Some(divergence) = shared.repairs.consistency.provenance().divergence else {
+        if before.provenance.divergence.is_some() {
             shared
                 .logger
-                .warn("members have different hashes, and no majority; run etcdctl doctor", &[revision]);
+                .info("the data of this member no longer differs from that of the others", &[members()]);
+        } else if matches!(judgment.verdict, Verdict::Outvoted(_) | Verdict::Disputed(_)) {
+            shared.logger.warn("found a hash mismatch; comparing again", &[members()]);
+        } else if judgment.differing > 0 {
+            shared.logger.warn("the data of another member differs", &[members(), ("remedy", REMEDY.into())]);
         }
-        Verdict::Undecided => {}
-    }
-    Ok(verdict)
+        return;
+    };
+    let reason = match divergence.kind {
+        Difference::Hash => "the keys differ at the same revision",
+        Difference::History => {
+            "the revisions differ at the same raft index, as after a restore on only some members"
+        }
+    };
+    let message = match divergence.is_outvoted {
+        true => "the data of this member differs from that of a majority; it serves no keys",
+        false => "members have different hashes, and no majority; run etcdctl doctor",
+    };
+    shared.logger.error(message, &[("reason", reason.into()), members(), ("remedy", REMEDY.into())]);
 }

@@ -246,7 +246,7 @@ async fn ask_peers(shared: &Shared, revision: i64, timeout: Duration) -> Vec<Has
 }
 
 /// The hash of this member at its newest revision.
-pub(super) async fn own_hash(shared: &Arc<Shared>) -> Result<HashKv, String> {
+async fn own_hash(shared: &Arc<Shared>) -> Result<HashKv, String> {
     let view = shared.published.load().store.view.clone();
     let hash = tokio::task::spawn_blocking(move || newest_hash(&view)).await;
     hash.map_err(|error| error.to_string())?.map_err(|error| error.to_string())

@@ -206,6 +206,7 @@ impl Shared {
 
     fn transferring_line(&self, to: u64, reason: TransferReason) {
         let reason = match reason {
+            TransferReason::Isolated => "the data of this member differs from that of a majority",
             TransferReason::Stall => "a write to this member's WAL does not finish",
             TransferReason::Priority => "the other member has a higher --leader-priority",
             TransferReason::Distance => "the other member is much closer to a quorum",

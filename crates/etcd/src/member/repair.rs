@@ -8,17 +8,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use etcdserver::repair::Refusal;
+use disk::Disk;
 use etcdserver::repair::archive::Archive;
+use etcdserver::repair::compare::DatabaseReport;
+use etcdserver::repair::decision::{Action, Agreement, Database, Evidence, Occasion, decide};
+use etcdserver::repair::diagnosis::{Symptom, diagnose};
 use etcdserver::repair::quarantine::{Health, may_quarantine};
+use etcdserver::repair::{Delay, Refusal};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use rafthttp::repair::Report;
 use telemetry::logging::{Field, Level, Logger};
 use telemetry::metrics::{Counter, Page};
 use tokio::sync::Semaphore;
 
+use crate::member::autopilot::may_replace;
+use crate::member::consistency::{Consistency, is_trusted};
 use crate::member::handle::Shared;
 use crate::member::lines::data_remedy;
+use crate::member::survey::Surveyor;
 
 /// Passes the finding to the restarted process, which might not find it again by itself. A file would outlive its cause.
 pub(crate) const FINDING_VARIABLE: &str = "MAINSTAY_REPAIR_FINDING";
@@ -27,7 +35,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Time between two polls of the peers.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait for the health of a peer.
-const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longest wait for the linearizable read in a report, which the peer must outlast.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A step of a repair. Each is one log message and one value of the metric's label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,11 +83,14 @@ pub(crate) struct Repairs {
     logger: Logger,
     steps: [Counter; Step::ALL.len()],
     /// Why this process attempts no repair, if it does not.
-    refusal: Mutex<Option<String>>,
+    refusal: Mutex<Option<Refusal>>,
+    /// Why the flags rule out repairs, if they do.
+    configured: Option<Refusal>,
+    /// Whether the flags let the member rejoin under a new id.
+    has_autopilot: bool,
     /// Why the repair waits, if it does.
-    delay: Mutex<Option<String>>,
-    /// Set while a majority of the voters has other data than this member.
-    mismatch: Mutex<Option<String>>,
+    delay: Mutex<Option<Delay>>,
+    pub(crate) consistency: Consistency,
     is_quarantined: AtomicBool,
     /// Set by SIGTERM and SIGINT, which a restart must not swallow.
     pub(crate) is_signalled: Arc<AtomicBool>,
@@ -88,17 +101,18 @@ pub(crate) struct Repairs {
 impl Repairs {
     pub(crate) fn new(config: &config::Config, logger: &Logger) -> Repairs {
         let refusal = if !config.raw.is_on("auto-repair") {
-            Some("--auto-repair is off")
+            Some(Refusal::Disabled)
         } else {
-            // A restart with this flag would remove all other members.
-            config.special.force_new_cluster.then_some("--force-new-cluster is set")
+            config.special.force_new_cluster.then_some(Refusal::ForcedNewCluster)
         };
         Repairs {
             logger: logger.clone(),
             steps: Default::default(),
-            refusal: Mutex::new(refusal.map(str::to_owned)),
+            refusal: Mutex::new(refusal),
+            configured: refusal,
+            has_autopilot: may_replace(config),
             delay: Mutex::new(None),
-            mismatch: Mutex::new(None),
+            consistency: Consistency::new(config, logger),
             is_quarantined: AtomicBool::new(false),
             is_signalled: Arc::default(),
             sending: Arc::new(Semaphore::new(1)),
@@ -123,25 +137,67 @@ impl Repairs {
     }
 
     /// Why this process attempts no repair, if it does not.
-    pub(crate) fn refusal(&self) -> Option<String> {
-        self.refusal.lock().clone()
+    pub(crate) fn refusal(&self) -> Option<Refusal> {
+        *self.refusal.lock()
     }
 
     /// Ends all attempts of this process, so that it does not restart again and again.
-    pub(crate) fn refuse(&self, reason: String, config: &etcdserver::Config) {
-        self.record(Step::Refused, &[("reason", (&reason).into()), ("remedy", data_remedy(config).into())]);
-        *self.refusal.lock() = Some(reason);
+    pub(crate) fn refuse(&self, refusal: Refusal, error: Option<String>, config: &etcdserver::Config) {
+        if self.refusal.lock().replace(refusal) != Some(refusal) {
+            self.log_refusal(refusal, error, config);
+        }
+    }
+
+    /// Lets a member that has rejoined with an empty directory repair itself again, unless its flags forbid that.
+    pub(crate) fn forget_refusal(&self) {
+        *self.refusal.lock() = self.configured;
+    }
+
+    fn log_refusal(&self, refusal: Refusal, error: Option<String>, config: &etcdserver::Config) {
+        let mut fields =
+            vec![("reason", refusal.to_string().into()), ("remedy", remedy(refusal, config).into())];
+        fields.extend(error.map(|error| ("error", error.into())));
+        self.record(Step::Refused, &fields);
+    }
+
+    /// The evidence of the data directory and the flags, for a member that cannot continue.
+    pub(crate) fn diagnose(
+        &self,
+        disk: &dyn Disk,
+        config: &etcdserver::Config,
+        symptom: Symptom<'_>,
+    ) -> Option<Evidence> {
+        match diagnose(disk, config, symptom) {
+            Ok(evidence) => {
+                Some(Evidence { obstacle: self.configured, may_rejoin: self.has_autopilot, ..evidence })
+            }
+            Err(error) => {
+                self.refuse(Refusal::Failed, Some(error.to_string()), config);
+                None
+            }
+        }
+    }
+
+    /// Whether a member that has lost entries may give up its id. Logs why not, if its flags would allow it.
+    pub(crate) fn may_rejoin(&self, disk: &dyn Disk, config: &etcdserver::Config) -> bool {
+        let evidence =
+            self.has_autopilot.then(|| self.diagnose(disk, config, Symptom::LostEntries)).flatten();
+        let action = evidence.as_ref().map(decide);
+        if let Some(Action::Refuse(refusal)) = action {
+            self.log_refusal(refusal, None, config);
+        }
+        matches!(action, Some(Action::Rejoin(_)))
     }
 
     /// Why the repair waits, if it does.
     pub(crate) fn delay(&self) -> Option<String> {
-        self.delay.lock().clone()
+        self.delay.lock().map(|delay| delay.to_string())
     }
 
     /// Notes why the repair waits, and logs that with `details` unless it is the same reason as before.
-    pub(crate) fn postpone(&self, reason: String, details: &[Field<'_>]) {
-        if self.delay.lock().replace(reason.clone()).as_ref() != Some(&reason) {
-            self.record(Step::Postponed, &[&[("reason", reason.into())], details].concat());
+    pub(crate) fn postpone(&self, delay: Delay, details: &[Field<'_>]) {
+        if self.delay.lock().replace(delay) != Some(delay) {
+            self.record(Step::Postponed, &[&[("reason", delay.to_string().into())], details].concat());
         }
     }
 
@@ -150,32 +206,86 @@ impl Repairs {
         *self.delay.lock() = None;
     }
 
-    /// Notes the result of a comparison of hashes.
-    pub(super) fn set_mismatch(&self, finding: Option<String>) {
-        *self.mismatch.lock() = finding;
-    }
-
     /// Adds the metrics. They exist only once something has happened, so that the page otherwise has upstream's.
     pub(crate) fn put_metrics(&self, page: &mut Page, is_corrupt: bool) {
         if is_corrupt {
             page.value("mainstay_database_corrupt", 1.0);
         }
+        self.consistency.put_metrics(page);
         for (step, count) in Step::ALL.iter().zip(&self.steps).filter(|(_, count)| count.get() > 0) {
             page.labelled("mainstay_repair_steps_total", &[("step", step.describe().0)], count.get() as f64);
         }
     }
 }
 
-/// The first corruption that any thread has found in the database, or else a mismatch with the other members.
+/// What an operator can do about a refusal.
+pub(crate) fn remedy(refusal: Refusal, config: &etcdserver::Config) -> String {
+    let general = data_remedy(config);
+    let choice = format!(
+        "To take the data of the other members instead, move {} out of the data directory and start the member again",
+        config.db_path().display()
+    );
+    match refusal {
+        Refusal::NoSpace => {
+            "Free some disk space without deleting the member's files, and start it again".to_owned()
+        }
+        Refusal::Placed => format!(
+            "To finish a restore, stop all members, and run `etcdutl snapshot restore` with the same snapshot for each. {choice}"
+        ),
+        Refusal::Divergent => format!("{general}. {choice}"),
+        _ => general,
+    }
+}
+
+/// The first corruption that any thread has found in the database.
 pub(crate) fn finding(shared: &Shared) -> Option<String> {
-    let found = shared.published.load().store.view.file().corruption().map(ToString::to_string);
-    found.or_else(|| shared.repairs.mismatch.lock().clone())
+    shared.published.load().store.view.file().corruption().map(ToString::to_string)
+}
+
+/// The evidence that a running member has without querying its peers.
+pub(crate) fn evidence(shared: &Shared, occasion: Occasion) -> Evidence {
+    Evidence {
+        occasion,
+        database: if finding(shared).is_some() { Database::Degraded } else { Database::Intact },
+        agreement: shared.repairs.consistency.provenance().agreement(),
+        obstacle: shared.repairs.refusal(),
+        ..Evidence::default()
+    }
+}
+
+/// Whether a linearizable read succeeds promptly.
+pub(crate) async fn is_current(shared: &Shared) -> bool {
+    shared.published.load().role.leader != 0
+        && matches!(tokio::time::timeout(READ_TIMEOUT, shared.read_index()).await, Ok(Ok(())))
+}
+
+/// What this member reports to its peers. It is healthy only if it can serve a linearizable read.
+pub(crate) async fn report(shared: &Shared) -> Report {
+    let is_current = is_current(shared).await;
+    let (state, provenance) = (shared.published.load(), shared.repairs.consistency.provenance());
+    let view = &state.store.view;
+    let database = DatabaseReport {
+        member_id: shared.member_id,
+        revision: view.revision(),
+        compact_revision: view.compact_revision(),
+        keys: view.live_keys(),
+        is_current,
+        is_trusted: is_trusted(&shared.core, view.file()),
+        is_outvoted: provenance.agreement() == Agreement::Outvoted,
+        copy_of: provenance.copy_of,
+    };
+    let health = match health(shared) {
+        Health::Healthy if !is_current => Health::Unhealthy,
+        health => health,
+    };
+    Report { health, database: Some(database), is_upstream: false }
 }
 
 /// What this member's own state says about its health. A finding shows here before [`await_quarantine`] polls the peers.
 pub(crate) fn health(shared: &Shared) -> Health {
     match finding(shared) {
         _ if shared.repairs.is_quarantined.load(Ordering::Acquire) => Health::Repairing,
+        _ if shared.repairs.consistency.is_isolated() => Health::Unhealthy,
         Some(_) if shared.repairs.refusal().is_none() => Health::Corrupt,
         Some(_) => Health::Unhealthy,
         None if shared.disk_health.is_hung() => Health::Unhealthy,
@@ -209,42 +319,34 @@ pub(crate) async fn await_quarantine(shared: &Shared) -> String {
         if repairs.refusal().is_some() {
             continue;
         }
-        match Archive::of(&*shared.disk, &shared.core).allows_repair(shared.now()) {
-            Ok(true) => {}
-            Ok(false) => {
-                repairs.refuse(Refusal::TooManyRepairs.to_string(), &shared.core);
-                continue;
-            }
+        let obstacle = match Archive::of(&*shared.disk, &shared.core).allows_repair(shared.now()) {
+            Ok(allows) => (!allows).then_some(Refusal::TooManyRepairs),
             Err(error) => {
-                repairs.refuse(error.to_string(), &shared.core);
+                repairs.refuse(Refusal::Failed, Some(error.to_string()), &shared.core);
                 continue;
             }
-        }
+        };
         let peers = poll_peers(shared).await;
-        match may_quarantine(&shared.published.load().store.cluster, &peers) {
-            Ok(()) => {
+        let needed = may_quarantine(&shared.published.load().store.cluster, &peers).err();
+        match decide(&Evidence { obstacle, needed, ..evidence(shared, Occasion::Running) }) {
+            Action::Quarantine => {
                 repairs.is_quarantined.store(true, Ordering::Release);
                 repairs.record(Step::Quarantined, &[]);
                 return finding;
             }
-            Err(delay) => repairs.postpone(delay.to_string(), &[]),
+            Action::Wait(delay) => repairs.postpone(delay, &[]),
+            Action::Isolate => repairs.postpone(Delay::Disagreement, &[]),
+            Action::Refuse(refusal) => repairs.refuse(refusal, None, &shared.core),
+            _ => {}
         }
     }
 }
 
 /// The health of each other member that responds.
-pub(crate) async fn poll_peers(shared: &Shared) -> BTreeMap<u64, Health> {
-    let cluster = shared.published.load().store.cluster.clone();
-    let polls = cluster.members().filter(|member| member.id != shared.member_id).map(async |member| {
-        for url in &member.peer_urls {
-            let health =
-                rafthttp::repair::health(shared.transport.dialer(), url, shared.cluster_id, HEALTH_TIMEOUT);
-            if let Some(health) = health.await {
-                return Some((member.id, health));
-            }
-        }
-        None
-    });
+async fn poll_peers(shared: &Shared) -> BTreeMap<u64, Health> {
+    let (cluster, surveyor) = (shared.published.load().store.cluster.clone(), Surveyor::of(shared));
+    let others = cluster.members().filter(|member| member.id != shared.member_id);
+    let polls = others.map(async |member| Some((member.id, surveyor.reach(member).await?.1.health)));
     join_all(polls).await.into_iter().flatten().collect()
 }
 

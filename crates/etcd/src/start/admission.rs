@@ -28,6 +28,7 @@ use crate::http::status_response;
 use crate::http::waiting::{Pages, Server};
 use crate::member::autopilot::{Autopilot, Step as Logged, id_value, may_replace};
 use crate::member::handle::now_since;
+use crate::member::repair::Repairs;
 
 /// The pause between two surveys grows from the first value to the second: a first boot should be quick, and a long
 /// wait cheap.
@@ -50,6 +51,7 @@ pub(super) struct Applicant<'a> {
     pub(super) disk: &'a dyn Disk,
     pub(super) listeners: &'a Listeners,
     pub(super) autopilot: &'a Arc<Autopilot>,
+    pub(super) repairs: &'a Repairs,
 }
 
 /// What the HTTP routes show while the member waits.
@@ -89,7 +91,7 @@ impl Applicant<'_> {
         let mut others =
             prepared.inspect_err(|failure| lines::say_bootstrap_failed(self.logger, failure.text()))?;
         let opened = match open(core) {
-            Err(Failure::Data(error)) if may_replace(self.config) => {
+            Err(Failure::Data(error)) if self.repairs.may_rejoin(self.disk, core) => {
                 let directory = Directory::corrupt(self.disk, core).map_err(|error| error.to_string())?;
                 others = self.admit(core, directory)?.ok_or(Failure::Data(error))?;
                 open(core)?
@@ -117,7 +119,9 @@ impl Applicant<'_> {
         }
         let directory = match Directory::inspect(self.disk, core).map_err(|error| error.to_string())? {
             None => return Ok(Vec::new()),
-            Some(Directory::Unusable(_)) if !may_replace(self.config) => return Ok(Vec::new()),
+            Some(Directory::Unusable(_)) if !self.repairs.may_rejoin(self.disk, core) => {
+                return Ok(Vec::new());
+            }
             Some(directory) => directory,
         };
         if directory == Directory::Empty {

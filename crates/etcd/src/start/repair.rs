@@ -4,11 +4,15 @@ use std::fmt::Display;
 
 use disk::Disk;
 use etcdserver::bootstrap::Error;
+use etcdserver::repair::Refusal;
+use etcdserver::repair::decision::Action;
 use etcdserver::{Config, raft};
 use telemetry::logging::Logger;
 
 use super::join::Failure;
+use super::replace::Unopened;
 use crate::member::lines::data_remedy;
+use crate::member::repair::remedy;
 
 /// Logs in etcd's words that the log was repaired and why, and where the copy from before the repair is.
 pub(super) fn say(repair: &wal::Repair, logger: &Logger) {
@@ -23,7 +27,8 @@ pub(super) fn say(repair: &wal::Repair, logger: &Logger) {
 }
 
 /// Logs why the data directory could not be opened, and returns the final error.
-pub(super) fn say_failed(error: &Error, disk: &dyn Disk, config: &Config, logger: &Logger) -> Failure {
+pub(super) fn say_failed(unopened: &Unopened, disk: &dyn Disk, config: &Config, logger: &Logger) -> Failure {
+    let error = &*unopened.error;
     if let Some(repair) = error.repair() {
         say(repair, logger);
     }
@@ -31,10 +36,13 @@ pub(super) fn say_failed(error: &Error, disk: &dyn Disk, config: &Config, logger
         let fields = [("adjusted-commit-index", (*commit).into()), ("last-wal-entry-index", (*last).into())];
         logger.error("adjusted commit index is ahead of the last WAL entry", &fields);
     }
-    if error.is_data_fault() {
-        Failure::Data(with_remedy(error, disk, config))
-    } else {
-        Failure::Start(error.to_string())
+    match unopened.action {
+        Some(Action::Rejoin(_)) => Failure::Data(with_remedy(error, disk, config)),
+        Some(Action::Refuse(refusal @ (Refusal::NoSpace | Refusal::Divergent))) => {
+            Failure::Start(format!("{error}, and {refusal}. {}", remedy(refusal, config)))
+        }
+        _ if error.is_data_fault() => Failure::Start(with_remedy(error, disk, config)),
+        _ => Failure::Start(error.to_string()),
     }
 }
 

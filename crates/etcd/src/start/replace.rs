@@ -1,43 +1,26 @@
 //! Opens the data directory, and first replaces the database if that is corrupt or missing: from the WAL if possible,
 //! and otherwise from a peer. `etcdserver::repair` decides what is safe.
 
-use std::cell::Cell;
-use std::rc::Rc;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+mod fetch;
 
-use api::ids::hex;
-use axum::body::Body;
-use axum::extract::Request;
-use axum::http::{Method, StatusCode};
-use axum::response::Response;
+use std::sync::Arc;
+use std::time::Instant;
+
 use disk::Disk;
 use etcdserver::bootstrap::{self, Recovered, StorageOptions};
-use etcdserver::repair::quarantine::Health;
-use etcdserver::repair::{self, Refusal, Repair, Repaired, is_database_fault};
+use etcdserver::repair::decision::{Action, Database, Evidence, Wal, decide};
+use etcdserver::repair::diagnosis::Symptom;
+use etcdserver::repair::{self, Refusal, Repair};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
-use rafthttp::repair::{DATABASE_PATH, Declined, Download, PATH, Ticket, sender_term};
 use telemetry::logging::Logger;
 use telemetry::metrics::Page;
-use tokio::sync::oneshot;
-use transport::http::response::{set, text};
-use wal::snap::ReceivedDb;
 
+use self::fetch::{Expected, respond};
 use super::{Listeners, directory, waiting};
 use crate::http::waiting::{Pages, Server};
 use crate::member::handle::now_since;
-use crate::member::lines::data_remedy;
 use crate::member::repair::{FINDING_VARIABLE, Repairs, Step};
-
-/// Time between two rounds of requests to the peers.
-const ROUND_INTERVAL: Duration = Duration::from_secs(1);
-/// Longest wait for a database that a peer has promised.
-const PUSH_TIMEOUT: Duration = Duration::from_secs(30);
-/// Each transfer that fails doubles the time until the next round, up to this, because it costs the peer much.
-const BACKOFF_MAX: Duration = Duration::from_secs(300);
-/// Rounds after which a member whose database still opens starts with it. The others may need its vote.
-const OPTIONAL_ROUNDS: u32 = 3;
 
 /// What opening the directory needs.
 pub(super) struct Opening<'a> {
@@ -47,6 +30,13 @@ pub(super) struct Opening<'a> {
     pub(super) logger: &'a Logger,
     pub(super) listeners: &'a Listeners,
     pub(super) repairs: &'a Arc<Repairs>,
+}
+
+/// A directory that does not open, and what to do about it.
+pub(super) struct Unopened {
+    pub(super) error: Box<bootstrap::Error>,
+    /// `None` if the files are not at fault, or nothing could be decided.
+    pub(super) action: Option<Action>,
 }
 
 /// Why the database was not replaced.
@@ -61,161 +51,87 @@ impl<T: Into<repair::Error>> From<T> for Failure {
     }
 }
 
-/// A database that is arriving.
-struct Push {
-    body: Body,
-    term: u64,
-    /// Told whether the body has arrived in full.
-    arrived: oneshot::Sender<bool>,
-}
-
-/// The request whose database is expected, and where that goes.
-type Expected = Rc<Cell<Option<(Ticket, oneshot::Sender<Push>)>>>;
-
-/// The result of a request to one peer.
-enum Attempt {
-    Repaired(Repaired),
-    Declined(Declined),
-    /// The transfer failed, or the database was rejected.
-    Broken(String),
-}
-
 impl Opening<'_> {
-    /// As [`directory::recover`]. If the database cannot be repaired, the result is that of opening it unchanged.
-    pub(super) fn recover(&self, options: &StorageOptions) -> Result<Recovered, bootstrap::Error> {
+    /// As [`directory::recover`]. If the database is not replaced, the result is that of opening it unchanged.
+    pub(super) fn recover(&self, options: &StorageOptions) -> Result<Recovered, Unopened> {
         let open = || directory::recover(self.disk, self.core, options, self.logger);
-        let opened = open();
+        self.repairs.forget_refusal();
+        let mut opened = open();
         if opened.as_ref().is_ok_and(|recovered| recovered.report.is_rebuilt) {
             [Step::Detected, Step::Rebuilt].into_iter().for_each(|step| self.repairs.count(step));
         }
-        if self.repairs.refusal().is_some() {
-            return opened;
+        let Some(mut evidence) = self.diagnose(&opened) else {
+            return opened.map_err(|error| Unopened { error: error.into(), action: None });
+        };
+        let mut details = None;
+        if !matches!(decide(&evidence), Action::Rejoin(_) | Action::Refuse(_)) {
+            drop(opened);
+            match self.replace(options, &mut evidence) {
+                Ok(()) => evidence = Evidence::default(),
+                Err(Failure::Repair(error)) => {
+                    evidence.add_failure(&error);
+                    details = (!matches!(error, repair::Error::Refused(_))).then(|| error.to_string());
+                }
+                Err(Failure::Other(error)) => {
+                    (evidence.obstacle, details) = (Some(Refusal::Failed), Some(error))
+                }
+            }
+            self.repairs.resume();
+            opened = open();
         }
-        let is_quarantined = std::env::var_os(FINDING_VARIABLE).is_some();
+        let action = decide(&evidence);
+        if let (Action::Rejoin(refusal) | Action::Refuse(refusal), false) =
+            (action, evidence.database == Database::Intact)
+        {
+            self.repairs.refuse(refusal, details, self.core);
+        }
+        opened.map_err(|error| Unopened { error: error.into(), action: Some(action) })
+    }
+
+    /// The evidence, if there is anything to decide.
+    fn diagnose(&self, opened: &Result<Recovered, bootstrap::Error>) -> Option<Evidence> {
+        let is_enabled = self.repairs.refusal().is_none();
+        let is_quarantined = is_enabled && std::env::var_os(FINDING_VARIABLE).is_some();
         if is_quarantined {
             self.repairs.count(Step::Quarantined);
         }
-        let rounds = match opened {
-            Err(error) if is_database_fault(&error) => {
-                self.repairs.record(Step::Detected, &[("error", error.to_string().into())]);
-                None
-            }
-            Ok(recovered) if is_quarantined && !recovered.report.is_new => {
-                self.repairs.count(Step::Detected);
-                Some(OPTIONAL_ROUNDS)
-            }
-            opened => return opened,
+        let symptom = match opened {
+            Err(error) if error.is_data_fault() => Symptom::StartFailed(error),
+            Ok(recovered) if is_quarantined && !recovered.report.is_new => Symptom::Quarantined,
+            _ => return None,
         };
-        self.replace(options, rounds).unwrap_or_else(|failure| {
-            let reason = match failure {
-                Failure::Repair(error) => error.to_string(),
-                Failure::Other(reason) => reason,
-            };
-            self.repairs.refuse(reason, self.core);
-        });
-        self.repairs.resume();
-        open()
+        let evidence = self.repairs.diagnose(&**self.disk, self.core, symptom)?;
+        match (opened, evidence.database) {
+            (Err(error), Database::Corrupt | Database::Missing) if is_enabled => {
+                self.repairs.record(Step::Detected, &[("error", error.to_string().into())]);
+            }
+            (Ok(_), _) => self.repairs.count(Step::Detected),
+            (Err(_), _) => {}
+        }
+        Some(evidence)
     }
 
-    fn replace(&self, options: &StorageOptions, rounds: Option<u32>) -> Result<(), Failure> {
+    fn replace(&self, options: &StorageOptions, evidence: &mut Evidence) -> Result<(), Failure> {
         let began = Instant::now();
         let repair = Repair::begin(self.disk, self.core, options, now_since(began))?;
         let expected = Expected::default();
         let server = self.server(&repair, expected.clone());
         let repair = Arc::new(Mutex::new(repair));
         let work = async {
-            if let Some(repaired) =
-                on_worker(&repair, move |repair| repair.rebuild(now_since(began))).await??
+            if decide(evidence) == Action::Rebuild
+                && let Some(repaired) =
+                    on_worker(&repair, move |repair| repair.rebuild(now_since(began))).await??
             {
                 return Ok((Step::Rebuilt, repaired));
             }
-            self.fetch(&repair, &expected, rounds).await.map(|repaired| (Step::Installed, repaired))
+            evidence.wal = Wal::Partial;
+            self.fetch(&repair, &expected, evidence).await.map(|repaired| (Step::Installed, repaired))
         };
         let (step, repaired) = waiting::run(self.listeners, server, work).map_err(Failure::Other)??;
         let kept = ("old-database-dir", repaired.archived.display().to_string().into());
         self.repairs
             .record(step, &[("index", repaired.index.into()), kept, ("took", began.elapsed().into())]);
         Ok(())
-    }
-
-    /// Requests a database from one peer after the other, for `rounds` rounds or without limit.
-    async fn fetch(
-        &self,
-        repair: &Arc<Mutex<Repair>>,
-        expected: &Expected,
-        rounds: Option<u32>,
-    ) -> Result<Repaired, Failure> {
-        let urls = repair.lock().peers()?.concat();
-        let mut pause = ROUND_INTERVAL;
-        for _ in 0..rounds.unwrap_or(u32::MAX) {
-            let (mut responses, mut unsupported) = (Vec::new(), 0);
-            let mut reason = "no member of a healthy quorum can send its database";
-            for url in &urls {
-                match self.attempt(repair, expected, url).await? {
-                    Attempt::Repaired(repaired) => return Ok(repaired),
-                    Attempt::Declined(Declined::NotAMember) => return Err(Refusal::NotAMember.into()),
-                    // All members try their peers in the same order, so waiting here repairs one at a time.
-                    Attempt::Declined(Declined::Busy) => {
-                        reason = "another member is repaired first";
-                        break;
-                    }
-                    Attempt::Declined(declined) => {
-                        unsupported += usize::from(declined == Declined::Unsupported);
-                        responses.push(format!("{url}: {declined}"));
-                    }
-                    Attempt::Broken(error) => {
-                        let fields = [("remote-peer-url", url.into()), ("error", error.into())];
-                        self.logger.warn("failed to receive a database from a peer", &fields);
-                        pause = (pause * 2).min(BACKOFF_MAX);
-                    }
-                }
-            }
-            if unsupported == urls.len() {
-                return Err(Refusal::NoCapablePeer.into());
-            }
-            let remedy =
-                format!("Start the other members, or else stop this one. {}", data_remedy(self.core));
-            self.repairs
-                .postpone(reason.to_owned(), &[("peers", responses.into()), ("remedy", remedy.into())]);
-            tokio::time::sleep(pause).await;
-        }
-        Err(Failure::Other("no peer has sent its database".to_owned()))
-    }
-
-    async fn attempt(
-        &self,
-        repair: &Arc<Mutex<Repair>>,
-        expected: &Expected,
-        url: &str,
-    ) -> Result<Attempt, Failure> {
-        let token = telemetry::system::random_u64().map_err(|error| Failure::Other(error.to_string()))?;
-        let ticket = {
-            let repair = repair.lock();
-            Ticket { cluster_id: repair.cluster_id(), member_id: repair.member_id(), token }
-        };
-        let (sender, push) = oneshot::channel();
-        expected.set(Some((ticket, sender)));
-        let timeout = Duration::from_nanos(self.core.request_timeout_ns()) + ROUND_INTERVAL;
-        if let Err(declined) = rafthttp::repair::request(&self.listeners.dialer, url, ticket, timeout).await {
-            expected.set(None);
-            return Ok(Attempt::Declined(declined));
-        }
-        self.repairs.resume();
-        self.repairs.record(Step::Requested, &[("remote-peer-url", url.into())]);
-        let Ok(Ok(Push { body, term, arrived })) = tokio::time::timeout(PUSH_TIMEOUT, push).await else {
-            expected.set(None);
-            return Ok(Attempt::Broken(
-                "the database did not arrive; check this member's peer URL".to_owned(),
-            ));
-        };
-        let (download, feed) = Download::new(body);
-        let (disk, dir) = (self.disk.clone(), self.core.snap_dir());
-        let installed = on_worker(repair, move |repair| {
-            install(repair, ReceivedDb::create(&*disk, &dir)?, download, term)
-        });
-        // The peer may have closed the connection.
-        let (installed, _told) = tokio::join!(installed, feed.map(|is_complete| arrived.send(is_complete)));
-        installed?
     }
 
     fn server(&self, repair: &Repair, expected: Expected) -> Server {
@@ -254,49 +170,4 @@ async fn on_worker<T: Send + 'static>(
     let repair = repair.clone();
     let worker = tokio::task::spawn_blocking(move || step(&mut repair.lock()));
     worker.await.map_err(|error| Failure::Other(error.to_string()))
-}
-
-fn install(
-    repair: &mut Repair,
-    mut file: ReceivedDb<'_>,
-    mut download: Download,
-    term: u64,
-) -> Result<Attempt, Failure> {
-    loop {
-        match download.next_bytes() {
-            Ok(Some(bytes)) => file.write(&bytes)?,
-            Ok(None) => break,
-            Err(error) => return Ok(Attempt::Broken(error)),
-        }
-    }
-    match repair.install(file, term, now_since(Instant::now())) {
-        Ok(repaired) => Ok(Attempt::Repaired(repaired)),
-        Err(error @ (repair::Error::Invalid(_) | repair::Error::Outdated { .. })) => {
-            Ok(Attempt::Broken(error.to_string()))
-        }
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// The peer port during a repair.
-async fn respond(request: Request, cluster_id: u64, expected: Expected) -> Option<Response> {
-    if (request.method(), request.uri().path()) == (&Method::GET, PATH) {
-        let mut response = text(StatusCode::OK, format!("{}\n", Health::Repairing.name()));
-        set(&mut response, "x-etcd-cluster-id", &hex(cluster_id).to_string());
-        return Some(response);
-    }
-    if (request.method(), request.uri().path()) != (&Method::POST, DATABASE_PATH) {
-        return None;
-    }
-    let (ticket, term) = (Ticket::of(request.headers()), sender_term(request.headers()));
-    let (sender, term) = match (expected.take(), term) {
-        (Some((wanted, sender)), Some(term)) if ticket == Some(wanted) => (sender, term),
-        (waiting, _) => {
-            expected.set(waiting);
-            return Some(text(StatusCode::FORBIDDEN, "this member has not requested that database\n"));
-        }
-    };
-    let (arrived, is_complete) = oneshot::channel();
-    sender.send(Push { body: request.into_body(), term, arrived }).ok()?;
-    is_complete.await.ok()?.then(|| text(StatusCode::NO_CONTENT, ""))
 }

@@ -57,6 +57,9 @@ impl Services {
             Mail::NoNews => {
                 self.end_calls(clients, &ErrorCode::NoLeader.into(), Waiting::needs_news);
             }
+            Mail::Isolated => {
+                self.end_calls(clients, &crate::member::consistency::ISOLATED, Waiting::is_endless);
+            }
             Mail::Replaced => self.store_replaced(clients),
             Mail::CompactionFinished(revision) => self.deliver_compaction(revision, clients),
             Mail::Done(to, done) => self.deliver_done(to, done, clients),

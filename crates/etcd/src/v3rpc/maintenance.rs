@@ -298,6 +298,9 @@ fn status_of(shared: &Shared, state: &State) -> pb::StatusResponse {
     if state.standing == Standing::Aside {
         status.errors.push(FULL.message.into());
     }
+    if shared.repairs.consistency.is_isolated() {
+        status.errors.push(crate::member::consistency::ISOLATED.message.into());
+    }
     let alarms = store.alarms.list(etcdserver::apply::alarm::NONE);
     status.errors.extend(alarms.iter().map(|alarm| alarm_text(alarm.member_id, alarm.alarm)));
     if shared.config.emulated_minor >= 6 {

@@ -70,6 +70,7 @@ use transport::http::unread::Account;
 
 use crate::auth::Credentials;
 use crate::mail::{Door, MemberInput};
+use crate::member::consistency::ISOLATED;
 use crate::member::handle::{Shared, State};
 use client::{Calls, Client};
 use sink::{on_stream, sink_method};
@@ -331,6 +332,9 @@ impl Handler<'_> {
         if meta.client_api_version().is_some_and(|version| std::str::from_utf8(version).is_err()) {
             return Err(ErrorCode::InvalidClientApiVersion.into());
         }
+        if self.services.shared.repairs.consistency.is_isolated() && !is_for_operators(row.method) {
+            return Err(ISOLATED);
+        }
         // While the member stands aside, it would tell no news.
         let has_news = state.standing != Standing::Aside
             || !matches!(row.method, Method::Watch | Method::ElectionObserve);
@@ -433,6 +437,15 @@ impl Handler<'_> {
             | Method::AuthRoleRevokePermission => self.auth(call, method, message),
         }
     }
+}
+
+/// Whether an operator needs this method to examine an isolated member, to save its data, or to replace it.
+fn is_for_operators(method: Method) -> bool {
+    matches!(method, Method::Authenticate | Method::AuthStatus)
+        || matches!(
+            method.service_and_name().0,
+            "etcdserverpb.Maintenance" | "etcdserverpb.Cluster" | "grpc.health.v1.Health"
+        )
 }
 
 /// The method with this number.

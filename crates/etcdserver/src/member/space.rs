@@ -199,6 +199,7 @@ impl Member {
         (self.space.settings.compacts || Fault::CompactionUnasked.is_on())
             && self.leader != 0
             && !self.is_aside()
+            && !self.node.is_isolated()
             && !self.applier.alarms().any(CORRUPT)
             && self.decides_on_history()
     }

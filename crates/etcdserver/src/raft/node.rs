@@ -206,6 +206,7 @@ impl Node {
             RaftInput::Gone(id) => self.gone(id),
             RaftInput::Connected { id, is_connected } => self.connected(id, is_connected),
             RaftInput::Aside(successors) => self.stand_aside(successors.as_deref()),
+            RaftInput::Isolated(is_isolated) => self.placement.is_isolated = is_isolated,
             RaftInput::HoldBack(behind) => self.proposals.is_held_back = behind,
             RaftInput::TransferLeader { to } => self.transfer_leader(to),
         }
@@ -394,6 +395,7 @@ impl Node {
         let raft = &self.raft.raft;
         raft.state == StateRole::Leader
             || (!self.is_aside
+                && !self.defers_to_others()
                 && raft.raft_log.applied + 1 >= raft.raft_log.first_index()
                 && (!self.is_lone_voter() || self.is_durable_to_the_end()))
     }

@@ -34,7 +34,7 @@ pub(super) struct PeerStatus {
     /// Its `--leader-priority`.
     #[prost(uint32, tag = "5")]
     pub(super) priority: u32,
-    /// Its disk is slow or full.
+    /// Its disk is slow or full, or it is isolated.
     #[prost(bool, tag = "6")]
     pub(super) is_unfit: bool,
     /// How long it takes to hear back from a quorum.
@@ -169,7 +169,7 @@ impl Node {
         let takes_entries = !self.is_aside && !self.log_is_full();
         PeerStatus {
             priority: self.placement.priority.into(),
-            is_unfit: self.is_aside || self.wal_is_behind(),
+            is_unfit: self.is_aside || self.is_isolated() || self.wal_is_behind(),
             quorum_rtt_ns: self.quorum_rtt_ns(),
             quota: Some(self.peers.own_quota),
             largest_quota: self.role.is_leader.then(|| self.largest_quota()).flatten(),

@@ -2,7 +2,8 @@
 //!
 //! Rules:
 //! 1. Leadership moves only to a member that is known to be better: it has a higher priority, it is much closer to a
-//!    quorum, or it has written what this member's stalled WAL has not.
+//!    quorum, or it has written what this member's stalled WAL has not. Any member that keeps up is better than an
+//!    isolated one.
 //! 2. Priority and distance count only after they have favored the same member at every tick for a while.
 //! 3. They do not count at all for a long time after any transfer. That leaves an operator's `move-leader` alone, and
 //!    limits automatic transfers to six per hour at the default election timeout.
@@ -22,6 +23,8 @@ use crate::limits::{FAR_RTT_NS, STALL_ELECTIONS, TRANSFER_HOLD_ELECTIONS, TRANSF
 #[derive(Debug, Default)]
 pub(crate) struct Placement {
     pub(super) priority: LeaderPriority,
+    /// Whether this member's data differs from that of a majority.
+    pub(super) is_isolated: bool,
     /// When this member last began or witnessed a transfer.
     pub(super) transferred_ns: Option<u64>,
     /// The member that would be a better leader, and since when.
@@ -55,6 +58,16 @@ impl Node {
         if is_campaign || is_successor || message.msg_type == MessageType::MsgTimeoutNow {
             self.placement.transferred_ns = Some(self.now.mono_ns);
         }
+    }
+
+    /// Whether this member's data differs from that of a majority.
+    pub fn is_isolated(&self) -> bool {
+        self.placement.is_isolated
+    }
+
+    /// An isolated member campaigns last. It must be able to, because it may have the only complete log of a quorum.
+    pub(super) fn defers_to_others(&self) -> bool {
+        self.is_isolated() && self.raft.raft.election_elapsed < 2 * self.election_ticks
     }
 
     fn is_on_hold(&self) -> bool {
@@ -110,9 +123,13 @@ impl Node {
         self.raft.raft.prs().get(id).map_or(0, |progress| progress.matched)
     }
 
+    fn keeps_up(&self, id: u64) -> bool {
+        self.is_fit(id) && self.responds(id) && self.matched(id) >= self.placement.committed_before
+    }
+
     /// Why a member would be a better leader than this one, if it would.
     fn advantage_of(&self, id: u64) -> Option<TransferReason> {
-        if !self.is_fit(id) || !self.responds(id) || self.matched(id) < self.placement.committed_before {
+        if !self.keeps_up(id) {
             return None;
         }
         let (own, theirs) = (u32::from(self.placement.priority), self.priority_of(id));
@@ -149,6 +166,8 @@ impl Node {
             // Everything that this member applies stays in memory until its WAL has it.
             let persisted = self.raft.raft.raft_log.persisted;
             self.best_successor_among(|id| self.matched(id) > persisted).map(|id| (id, TransferReason::Stall))
+        } else if may_transfer && self.is_isolated() {
+            self.best_successor_among(|id| self.keeps_up(id)).map(|id| (id, TransferReason::Isolated))
         } else if may_transfer && !self.is_on_hold() {
             self.steady_candidate()
         } else {

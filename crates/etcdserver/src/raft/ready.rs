@@ -190,7 +190,9 @@ impl Node {
                         | MessageType::MsgReadIndex
                         | MessageType::MsgTransferLeader
                 );
-            if message.msg_type == MessageType::MsgSnapshot {
+            if message.msg_type == MessageType::MsgSnapshot && self.is_isolated() {
+                self.snapshot_done(message.to, false);
+            } else if message.msg_type == MessageType::MsgSnapshot {
                 // This member was replaced in the same turn. Databases of a former term are not sent, and nobody would
                 // report the end of the transfer.
                 let Some(leading) = self.leading.as_mut().filter(|_| led_term == Some(message.term)) else {

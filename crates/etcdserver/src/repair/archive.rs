@@ -108,6 +108,12 @@ impl<'a> Archive<'a> {
         Ok(entry)
     }
 
+    /// Moves a member's database into its archive. The checksums go with it, so that they can never be taken for those of its
+    /// replacement.
+    pub fn store_database(disk: &dyn Disk, config: &Config, now: Now) -> disk::Result<PathBuf> {
+        Archive::of(disk, config).store(now, &[&[config.db_path()][..], &config.checksum_paths()].concat())
+    }
+
     fn prune(&self, now: Now, older: &[Entry], spared: Option<usize>) -> disk::Result<()> {
         let mut bytes: u64 = 0;
         for (at, entry) in older.iter().enumerate().rev().filter(|(at, _)| Some(*at) != spared) {

@@ -19,13 +19,14 @@ use api::raftpb::{self, ConfChange, EntryType, HardState};
 use api::walpb;
 use disk::Disk;
 use mvcc::Store;
-use mvcc::schema::{self, Bucket};
 use planted::Fault;
 use prost::Message;
 use wal::snap::ReceivedDb;
 use wal::{Replay, Wal};
 
 use super::archive::Archive;
+use super::diagnosis::applied_index;
+use super::provenance::Provenance;
 use super::{Error, Refusal};
 use crate::apply::{self, Applier, Settings};
 use crate::bootstrap::{self, Report, StorageOptions, open_and_read, rebuild, versions};
@@ -34,22 +35,22 @@ use crate::membership::{Cluster, Member, V2Membership};
 use crate::now::Now;
 use crate::snapshot;
 
-/// Whether a start failed because of the database alone. If the database and the WAL merely contradict each other,
-/// either may be the wrong one, and an operator must decide.
-pub fn is_database_fault(error: &bootstrap::Error) -> bool {
-    use bootstrap::Error as E;
-    let cause = error.cause();
-    cause.is_data_fault()
-        && matches!(
-            cause,
-            E::Database(_)
-                | E::Store(_)
-                | E::Membership(_)
-                | E::Record { .. }
-                | E::DatabaseMissing(_)
-                | E::SnapshotDatabase { .. }
-                | E::SnapshotMismatch { .. }
-        )
+/// The other members, as far as the WAL knows them.
+#[derive(Clone, Debug)]
+pub struct Peers {
+    /// In an order that all members share.
+    pub members: Vec<Member>,
+    /// The number of voters, which may include this member.
+    pub voters: usize,
+}
+
+/// The peer that has sent a database.
+#[derive(Clone, Copy, Debug)]
+pub struct Sender {
+    /// A raft term that it had after it applied the last entry in that database.
+    pub term: u64,
+    /// Its id, or that of the member whose unconfirmed copy it has.
+    pub origin: u64,
 }
 
 /// The result of a repair.
@@ -127,27 +128,35 @@ impl Repair {
         let Some(history) = rebuild::complete_history(&*self.disk, &self.config, &self.survey)? else {
             return Ok(None);
         };
-        let rebuilt = rebuild::build(&self.disk, &self.config, &self.options, history)?;
-        let archived = self.archive(now)?;
+        let rebuilt = match rebuild::build(&self.disk, &self.config, &self.options, history) {
+            // A peer may still have the database.
+            Err(bootstrap::Error::Rebuild(_)) => return Ok(None),
+            rebuilt => rebuilt?,
+        };
+        let archived = Archive::store_database(&*self.disk, &self.config, now)?;
         self.put_in_place(&rebuilt)?;
         Ok(Some(Repaired { archived, index: self.start.index() }))
     }
 
-    /// The peer URLs of each member to ask for its database, in an order that all members share. The WAL may be out of
-    /// date or hold changes that were rejected, which is harmless: a peer checks the request against its own state.
-    pub fn peers(&self) -> Result<Vec<Vec<String>>, Error> {
-        let Some(members) = self.members()? else {
-            let others = self.config.initial_cluster.iter().filter(|(name, _)| *name != self.config.name);
-            let urls: Vec<_> = others.map(|(_, urls)| urls.clone()).collect();
-            return if urls.is_empty() { Err(Refusal::NeededForQuorum.into()) } else { Ok(urls) };
-        };
+    /// The members to ask for a database. The WAL may be out of date or hold changes that were rejected, which is harmless:
+    /// a peer checks the request against its own state.
+    pub fn peers(&self) -> Result<Peers, Error> {
+        let mut members = self.members()?.unwrap_or_else(|| self.initial_members());
         let voters = members.iter().filter(|member| !member.is_learner).count();
-        let others: Vec<Member> =
-            members.into_iter().filter(|member| member.id != self.member_id()).collect();
-        if others.iter().filter(|member| !member.is_learner).count() <= voters / 2 {
-            return Err(Refusal::NeededForQuorum.into());
+        members.retain(|member| member.id != self.member_id());
+        if members.iter().all(|member| member.is_learner) {
+            return Err(Refusal::NoOtherVoter.into());
         }
-        Ok(others.into_iter().map(|member| member.peer_urls).collect())
+        Ok(Peers { members, voters })
+    }
+
+    /// The members in the flags. The others have provisional ids until they report their own.
+    fn initial_members(&self) -> Vec<Member> {
+        let members = self.config.initial_cluster.iter().zip(1..).map(|((name, urls), number)| {
+            let id = if *name == self.config.name { self.member_id() } else { number };
+            Member { id, peer_urls: urls.clone(), ..Member::default() }
+        });
+        members.collect()
     }
 
     /// The members at the end of the WAL, or `None` if the newest `.snap` file is lost too.
@@ -173,14 +182,8 @@ impl Repair {
         Ok(Some(membership.members.into_values().collect::<Vec<_>>()).filter(|members| !members.is_empty()))
     }
 
-    /// Verifies a peer's database and makes it this member's. `sender_term` is a raft term that the peer had after it
-    /// applied the last entry in that database.
-    pub fn install(
-        &mut self,
-        received: ReceivedDb<'_>,
-        sender_term: u64,
-        now: Now,
-    ) -> Result<Repaired, Error> {
+    /// Verifies a peer's database and makes it this member's.
+    pub fn install(&mut self, received: ReceivedDb<'_>, sender: Sender, now: Now) -> Result<Repaired, Error> {
         let snapshot = self.verify(received.path()).map_err(|error| match error {
             bootstrap::Error::Disk(_) | bootstrap::Error::Database(bolt::Error::Disk(_)) => {
                 Error::Failed(error)
@@ -198,9 +201,12 @@ impl Repair {
         if wal::snap::received_db(&*self.disk, &snap_dir, index)?.is_some() {
             wal::snap::remove_dbs(&*self.disk, &snap_dir, &[index])?;
         }
+        let mut provenance = Provenance::load(&*self.disk, &self.config)?;
+        provenance.replace_with(Some(sender.origin));
+        provenance.store(&*self.disk, &self.config)?;
         let received = received.finish(index)?;
-        let archived = self.archive(now)?;
-        let mut state = self.hard_state_in(sender_term.max(at.term()));
+        let archived = Archive::store_database(&*self.disk, &self.config, now)?;
+        let mut state = self.hard_state_in(sender.term.max(at.term()));
         if !is_in_wal && !Fault::RepairAheadOfWal.is_on() {
             snapshot::save_received(&*self.disk, &snap_dir, &mut self.wal, &snapshot)?;
             state.commit = Some(index);
@@ -254,12 +260,6 @@ impl Repair {
         }
     }
 
-    /// The checksums go with the database, so that they can never be taken for those of its replacement.
-    fn archive(&self, now: Now) -> disk::Result<PathBuf> {
-        let files = [&[self.config.db_path()][..], &self.config.checksum_paths()].concat();
-        Archive::of(&*self.disk, &self.config).store(now, &files)
-    }
-
     fn put_in_place(&self, replacement: &Path) -> disk::Result<()> {
         self.disk.rename(replacement, &self.config.db_path())?;
         self.disk.sync_dir(&self.config.snap_dir())
@@ -276,10 +276,4 @@ fn is_wal_intact(disk: &dyn Disk, config: &Config, survey: &wal::Survey) -> Resu
     let reached =
         snapshots.filter(|index| !uninstalled.contains(index)).chain(applied_index(disk, config)).max();
     Ok(reached.unwrap_or(0) <= survey.highest_index && rebuild::has_unused_tail(disk, survey)?)
-}
-
-/// The consistent index of the corrupt database, if that part of it can still be read.
-fn applied_index(disk: &dyn Disk, config: &Config) -> Option<u64> {
-    let value = bolt::read_value(disk, &config.db_path(), Bucket::Meta.name(), schema::CONSISTENT_INDEX);
-    schema::read_u64(&value.ok()??)
 }

@@ -1,14 +1,18 @@
-//! Automatic repair of a member whose database is corrupt or missing.
+//! Automatic repair of a member whose database is corrupt or missing, and isolation of one whose data differs.
 //!
-//! Reading order: `compare.rs` (what other members' hashes say),
-//! `quarantine.rs` (when a running member stops for a repair), `database.rs` (how the database is
-//! replaced before raft starts), `archive.rs` (where the old files go).
+//! Reading order: `decision.rs` (the one function from evidence to action); the sources of evidence, which are
+//! `diagnosis.rs` (the member's files), `compare.rs` (hashes and revisions), `provenance.rs` (earlier comparisons) and
+//! `quarantine.rs` (the health of the peers); `database.rs` (how the database is replaced before raft starts) and
+//! `archive.rs` (where the old files go).
 
 pub mod archive;
 pub mod compare;
 mod database;
+pub mod decision;
+pub mod diagnosis;
 mod error;
+pub mod provenance;
 pub mod quarantine;
 
-pub use database::{Repair, Repaired, is_database_fault};
-pub use error::{Error, Refusal};
+pub use database::{Peers, Repair, Repaired, Sender};
+pub use error::{Delay, Error, Refusal};

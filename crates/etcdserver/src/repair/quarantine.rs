@@ -1,14 +1,14 @@
-//! Decides when a running member with a corrupt database stops for a repair.
+//! Finds out whether the cluster can spare a running member while its database is repaired.
 //!
 //! A member reports [`Health::Corrupt`] before it polls the others, and counts only healthy voters. So of two members that
 //! find corruption at the same time, at least one sees the other, and they never both leave a quorum that needs one of
 //! them. Until it may leave, a member keeps serving, and only requests that read corrupt data fail.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use planted::Fault;
 
+use super::Delay;
 use crate::membership::Cluster;
 
 /// What a member reports to its peers.
@@ -43,24 +43,6 @@ impl Health {
     }
 }
 
-/// Why a corrupt member keeps serving.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Delay {
-    /// The healthy voters among the others are no quorum.
-    NoQuorum,
-    /// This member is being repaired, or goes first.
-    OtherMember(u64),
-}
-
-impl fmt::Display for Delay {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Delay::NoQuorum => f.write_str("the other members do not form a healthy quorum"),
-            Delay::OtherMember(id) => write!(f, "member {id:x} is repaired first"),
-        }
-    }
-}
-
 /// Whether this member, whose database is corrupt, may stop for a repair. `peers` holds the responses to a poll that began
 /// after it first reported [`Health::Corrupt`]; members that did not respond are left out.
 pub fn may_quarantine(cluster: &Cluster, peers: &BTreeMap<u64, Health>) -> Result<(), Delay> {
@@ -74,13 +56,6 @@ pub fn may_quarantine(cluster: &Cluster, peers: &BTreeMap<u64, Health>) -> Resul
         **health == Health::Repairing || (**health == Health::Corrupt && **id < own)
     };
     peers.iter().find(goes_first).map_or(Ok(()), |(id, _)| Err(Delay::OtherMember(*id)))
-}
-
-/// Whether so many voters wait for a database that the others can never form a quorum. A member then sends its database
-/// although it has no leader. That is safe, because a database holds only committed entries, and the receiver keeps its WAL.
-pub fn is_deadlocked(cluster: &Cluster, peers: &BTreeMap<u64, Health>) -> bool {
-    let voters = || cluster.members().filter(|member| !member.is_learner);
-    2 * voters().filter(|voter| peers.get(&voter.id) == Some(&Health::Repairing)).count() >= voters().count()
 }
 
 #[cfg(test)]
@@ -100,16 +75,6 @@ mod tests {
 
     fn decide(voters: u64, peers: &[(u64, Health)]) -> Result<(), Delay> {
         may_quarantine(&cluster(voters), &peers.iter().copied().collect())
-    }
-
-    #[test]
-    fn only_voters_that_wait_for_a_database_make_a_deadlock() {
-        let stuck = |voters, peers: &[_]| is_deadlocked(&cluster(voters), &peers.iter().copied().collect());
-        assert!(stuck(3, &[(1, Repairing), (3, Repairing)]));
-        assert!(stuck(4, &[(1, Repairing), (3, Repairing), (4, Healthy)]));
-        assert!(!stuck(3, &[(1, Repairing)]), "the third may return");
-        assert!(!stuck(3, &[(1, Repairing), (3, Corrupt), (4, Repairing)]));
-        assert!(!stuck(5, &[(1, Repairing), (3, Repairing)]));
     }
 
     #[test]

@@ -177,6 +177,8 @@ static FAMILIES: &[Family] = &[
     family("mainstay_client_work_total", Kind::Counter, "Work of a client's reads, in about the number of keys examined. Only with --usage-metrics.").with(&["address", "certificate", "user"]),
     family("mainstay_client_writes_total", Kind::Counter, "Requests of a client to change keys. Only with --usage-metrics.").with(&["address", "certificate", "user"]),
     family("mainstay_corrupt_files_total", Kind::Counter, "Files in use that were found corrupt (database, wal or snap); absent until then.").with(&["file"]),
+    family("mainstay_data_divergent", Kind::Gauge, "1 while this member's data differs from that of a majority, or from another voter's with no majority; otherwise absent."),
+    family("mainstay_data_divergent_peers", Kind::Gauge, "Members whose data differed from this member's in the last comparison; absent if there were none."),
     family("mainstay_database_corrupt", Kind::Gauge, "1 while this member knows that its database is corrupt or missing; otherwise absent."),
     family("mainstay_disk_full", Kind::Gauge, "1 while this member's disk is full; otherwise absent."),
     family("mainstay_disk_stalled_seconds", Kind::Gauge, "Age of this member's oldest unfinished disk operation; 0 if there is none."),

@@ -4,6 +4,8 @@
 //! refuses to repair itself, or finds no quorum for long, that image is put back: it stands for the operator, and is safe
 //! because the member has not run since. The usual checks of every start then judge the result of a repair.
 
+mod divergence;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 
@@ -12,11 +14,15 @@ use disk::mem::MemDisk;
 use disk::{Disk, OpenMode};
 use etcdserver::bootstrap;
 use etcdserver::now::SECOND;
-use etcdserver::repair::compare::{Comparisons, Verdict};
-use etcdserver::repair::quarantine::{Health, is_deadlocked, may_quarantine};
-use etcdserver::repair::{self, Repair, is_database_fault};
+use etcdserver::repair::compare::Sample;
+use etcdserver::repair::decision::{Action, Database, Evidence, Occasion, Wal, decide};
+use etcdserver::repair::diagnosis::{Symptom, diagnose};
+use etcdserver::repair::provenance::Provenance;
+use etcdserver::repair::quarantine::{Health, may_quarantine};
+use etcdserver::repair::{self, Repair, Sender};
 use mvcc::schema::{self, Bucket};
 
+use self::divergence::Divergence;
 use super::{Event, World};
 use crate::failure::{Checker, ensure, fail};
 use crate::member::{Died, disk_of};
@@ -35,7 +41,7 @@ enum Damage {
     BitFlip,
     /// A page is written to the place of another one.
     MisdirectedWrite,
-    /// All writes since an earlier state of the file are lost.
+    /// An earlier state of the file is back, as after lost writes or when an operator has copied a backup over it.
     LostWrites,
     /// The database is deleted, and a sector in the middle of the WAL is zeroed. No repair may succeed.
     WalHole,
@@ -58,12 +64,13 @@ pub(super) struct Corruption {
     damaged: BTreeMap<usize, Damaged>,
     /// The database of each member when it was last damaged.
     earlier: BTreeMap<usize, Vec<u8>>,
+    divergence: Divergence,
 }
 
 impl Corruption {
     pub(super) fn new(seed: u64) -> Corruption {
-        let (findings, damaged, earlier) = Default::default();
-        Corruption { random: Random::new(seed, 20), findings, damaged, earlier }
+        let (findings, damaged, earlier, divergence) = Default::default();
+        Corruption { random: Random::new(seed, 20), findings, damaged, earlier, divergence }
     }
 }
 
@@ -86,7 +93,7 @@ impl World {
                 return;
             }
             let member = self.corruption.random.pick(&running);
-            self.compare_hashes_with(member);
+            self.diverge_and_compare();
             if self.corruption.random.per_mille(500) {
                 self.stop_and_damage(member);
             } else {
@@ -94,28 +101,6 @@ impl World {
                 self.corruption.findings.insert((member, boot));
                 self.after(self.tick_ns(), Event::Quarantine { member, boot });
             }
-        }
-    }
-
-    /// Every running member judges the hashes that it would receive if one member's data differed from that of the others.
-    fn compare_hashes_with(&self, differing: usize) {
-        let hash_of = |member: usize| u32::from(member == differing);
-        for member in self.running().into_iter().filter(|member| *member != differing) {
-            let cluster = self.members[member].run.as_ref().expect("it runs").member.applier().cluster();
-            let voters = cluster.conf_state().voters;
-            // A learner has nothing but the sole voter to compare with.
-            if voters.len() == 1 {
-                continue;
-            }
-            let hashes =
-                self.poll_health(member).into_keys().map(|id| (id, hash_of(self.by_id[&id]))).collect();
-            let mut comparisons = Comparisons::default();
-            let verdicts = [(); 2].map(|()| comparisons.judge(cluster, hash_of(member), &hashes));
-            ensure!(
-                !verdicts.contains(&Verdict::Outvoted),
-                Hash,
-                "member {member} takes its intact data for corrupt, because member {differing} has another hash"
-            );
         }
     }
 
@@ -146,7 +131,10 @@ impl World {
     pub(super) fn consider_quarantine(&mut self, member: usize) {
         let Some(run) = self.members[member].run.as_ref().filter(|_| !self.is_healed) else { return };
         let cluster = run.member.applier().cluster().clone();
-        if may_quarantine(&cluster, &self.poll_health(member)).is_err() {
+        let needed = may_quarantine(&cluster, &self.poll_health(member)).err();
+        let agreement = self.corruption.divergence.provenance(member).agreement();
+        let evidence = Evidence { database: Database::Degraded, agreement, needed, ..Evidence::default() };
+        if decide(&evidence) != Action::Quarantine {
             let boot = self.members[member].boot;
             return self.after(RETRY_TICKS * self.tick_ns(), Event::Quarantine { member, boot });
         }
@@ -186,6 +174,7 @@ impl World {
     /// Damages the files. Returns the damage, which is a deletion if the wanted one is impossible, and the terms in the WAL.
     fn damage(&mut self, member: usize, wanted: Damage) -> Result<(Damage, BTreeMap<u64, u64>), Died> {
         let (disk, config) = (&self.members[member].disk, &self.members[member].config);
+        self.corruption.divergence.provenance(member).store(disk, config)?;
         let random = &mut self.corruption.random;
         let survey = wal::survey(disk, &config.wal_path())?;
         let start = survey.snapshots.iter().max_by_key(|record| record.index()).cloned().unwrap_or_default();
@@ -266,12 +255,25 @@ impl World {
         let this = &self.members[member];
         let (disk, now) = (disk_of(this), this.now(self.now));
         let has_hole = self.corruption.damaged[&member].damage == Damage::WalHole;
+        let mut evidence = Evidence::default();
         if !has_hole {
-            match bootstrap::bootstrap(&disk, &this.config, &this.options) {
+            let error = match bootstrap::bootstrap(&disk, &this.config, &this.options) {
+                Ok(recovered) if recovered.report.is_rebuilt => return Ok(self.rebuilt(member)),
                 Ok(_) => return Ok(Attempt::Done),
-                Err(error) if is_database_fault(&error) => {}
+                Err(error) if error.is_data_fault() => error,
                 Err(error) => return Err(error.into()),
+            };
+            evidence = diagnose(&*disk, &this.config, Symptom::StartFailed(&error))?;
+            if evidence.wal == Wal::Unreliable {
+                return Err(error.into());
             }
+            let is_backup = self.corruption.damaged[&member].damage == Damage::LostWrites
+                && matches!(error, bootstrap::Error::SnapshotDatabase { consistent: 1.., .. })
+                && bolt::has_both_meta_pages(&*disk, &this.config.db_path());
+            if let Action::Refuse(_) = decide(&evidence) {
+                return Ok(Attempt::Refused);
+            }
+            ensure!(!is_backup, Recovery, "member {member} replaces a valid database that was put in place");
         }
         let mut repair = match Repair::begin(&disk, &this.config, &this.options, now) {
             Ok(repair) => repair,
@@ -283,31 +285,41 @@ impl World {
         };
         ensure!(!has_hole, Durability, "member {member} keeps its identity with a WAL that has lost records");
         // The WAL often holds the entire history in a run as short as this one, which would leave few repairs to peers.
-        if self.corruption.random.per_mille(300) && repair.rebuild(now)?.is_some() {
-            self.trace.note(self.now, member, "rebuilt", 0, 0);
-            self.counts.repairs += 1;
-            return Ok(Attempt::Done);
+        let rebuilds = decide(&evidence) == Action::Rebuild && self.corruption.random.per_mille(300);
+        if rebuilds && repair.rebuild(now)?.is_some() {
+            return Ok(self.rebuilt(member));
         }
-        match repair.peers() {
-            Ok(_) => self.repair_from_peer(member, repair),
-            Err(repair::Error::Refused(_)) => Ok(Attempt::Refused),
-            Err(error) => Err(error.into()),
+        let comparison = match repair.peers() {
+            Ok(peers) => self.survey(member, peers.members.iter(), peers.voters),
+            Err(repair::Error::Refused(_)) => return Ok(Attempt::Refused),
+            Err(error) => return Err(error.into()),
+        };
+        let ((source, senders), has_waited) =
+            (comparison.sources(), self.corruption.damaged[&member].attempts > 2);
+        if decide(&Evidence { wal: Wal::Partial, source, has_waited, ..evidence }) != Action::Fetch {
+            return Ok(Attempt::Later);
         }
+        let sender = self.corruption.random.pick(&senders);
+        self.check_sender(member, sender, &comparison);
+        self.repair_from_peer(member, repair, sender)
     }
 
-    fn may_donate(&self, donor: usize, health: Health) -> bool {
-        let Some(run) = &self.members[donor].run else { return false };
-        let is_stuck = || is_deadlocked(run.member.applier().cluster(), &self.poll_health(donor));
-        health == Health::Healthy || (health == Health::Unhealthy && is_stuck())
+    fn rebuilt(&mut self, member: usize) -> Attempt {
+        self.trace.note(self.now, member, "rebuilt", 0, 0);
+        self.counts.repairs += 1;
+        self.corruption.divergence.rebuilt(member);
+        Attempt::Done
     }
 
-    /// The database and the term of a peer that may send it. Unlike a real peer's, the file may lack the latest entries,
-    /// so that it is as often behind the member's WAL as ahead of it.
-    fn donation(&mut self, member: usize) -> Option<(Vec<u8>, u64)> {
-        let peers = self.poll_health(member).into_iter().map(|(id, health)| (self.by_id[&id], health));
-        let donors: Vec<usize> =
-            peers.filter(|(at, health)| self.may_donate(*at, *health)).map(|(at, _)| at).collect();
-        let donor = (!donors.is_empty()).then(|| self.corruption.random.pick(&donors))?;
+    /// The database and the term of a peer, if it agrees to send them. Unlike a real peer's, the file may lack the latest
+    /// entries, so that it is as often behind the member's WAL as ahead of it.
+    fn donation(&mut self, donor: usize) -> Option<(Vec<u8>, u64)> {
+        let agreement = self.corruption.divergence.provenance(donor).agreement();
+        if decide(&Evidence { occasion: Occasion::Requested, agreement, ..Evidence::default() })
+            != Action::Send
+        {
+            return None;
+        }
         let run = self.members[donor].run.as_ref()?;
         match run.copy_database() {
             Ok(bytes) => Some((bytes, run.member.node().status().term)),
@@ -318,8 +330,14 @@ impl World {
         }
     }
 
-    fn repair_from_peer(&mut self, member: usize, mut repair: Repair) -> Result<Attempt, Died> {
-        let Some((mut bytes, term)) = self.donation(member) else { return Ok(Attempt::Later) };
+    fn repair_from_peer(
+        &mut self,
+        member: usize,
+        mut repair: Repair,
+        sender: &Sample,
+    ) -> Result<Attempt, Died> {
+        let donor = self.by_id[&sender.id];
+        let Some((mut bytes, term)) = self.donation(donor) else { return Ok(Attempt::Later) };
         if !self.is_healed && self.corruption.random.per_mille(100) {
             bytes.truncate(self.corruption.random.below(3 * PAGE) as usize);
         }
@@ -338,13 +356,14 @@ impl World {
         {
             this.promise.last = None;
         }
-        match repair.install(received, term, this.now(self.now)) {
+        match repair.install(received, Sender { term, origin: sender.origin() }, this.now(self.now)) {
             Ok(_) => drop(repair),
             Err(repair::Error::Invalid(_) | repair::Error::Outdated { .. }) => return Ok(Attempt::Later),
             Err(error) => return Err(error.into()),
         }
         self.trace.note(self.now, member, "repaired", index, term);
         self.counts.repairs += 1;
+        self.corruption.divergence.copied(member, donor, Provenance::load(&*disk, &this.config)?);
         let state: raftpb::HardState =
             bootstrap::bootstrap(&disk, &this.config, &this.options)?.start.hard_state;
         ensure!(

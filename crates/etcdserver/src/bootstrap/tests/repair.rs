@@ -3,7 +3,9 @@
 use super::*;
 use crate::now::Now;
 use crate::repair::archive::Archive;
-use crate::repair::{self, Refusal, Repair, Repaired, is_database_fault};
+use crate::repair::decision::{Action, Evidence, decide};
+use crate::repair::diagnosis::{Symptom, diagnose};
+use crate::repair::{self, Refusal, Repair, Repaired};
 
 fn settings() -> Config {
     Config { snapshot_count: 10, ..named("server") }
@@ -44,11 +46,17 @@ fn install(disk: &MemDisk, bytes: &[u8], term: u64) -> Result<Repaired, repair::
     let mut repair = begin(disk)?;
     let mut received = wal::snap::ReceivedDb::create(disk, &settings().snap_dir())?;
     received.write(bytes)?;
-    repair.install(received, term, Now::default())
+    repair.install(received, repair::Sender { term, origin: 2 }, Now::default())
 }
 
 fn open(disk: &MemDisk) -> Result<Recovered, Error> {
     bootstrap(&(Arc::new(disk.snapshot_after_kill()) as Arc<dyn Disk>), &settings(), &options())
+}
+
+/// What a member with autopilot does first after its start has failed.
+fn action(disk: &MemDisk) -> Action {
+    let evidence = diagnose(disk, &settings(), Symptom::StartFailed(&open(disk).unwrap_err())).unwrap();
+    decide(&Evidence { may_rejoin: true, ..evidence })
 }
 
 fn live_keys(disk: &MemDisk) -> u64 {
@@ -60,7 +68,7 @@ fn a_corrupt_database_is_rebuilt_from_a_complete_wal_and_kept() {
     for keys in [2, 30] {
         let disk = corrupted(&after_puts(&MemDisk::new(), 0..keys));
         let old = database(&disk);
-        assert!(is_database_fault(&open(&disk).unwrap_err()));
+        assert_eq!(action(&disk), Action::Rebuild);
         begin(&disk).unwrap().rebuild(Now::default()).unwrap().unwrap();
         assert_eq!(live_keys(&disk), u64::from(keys));
         assert!(Archive::of(&disk, &settings()).entries().unwrap()[0].bytes >= old.len() as u64);
@@ -122,7 +130,7 @@ fn a_repair_that_is_killed_at_any_step_is_finished_or_repeated() {
             Ok(recovered) if recovered.start.hard_state.term() == 2 => assert_eq!(live_keys(&disk), 20),
             Ok(_) => assert_eq!(live_keys(&disk), 50, "operation {nth}"),
             Err(error) => {
-                assert!(is_database_fault(&error), "operation {nth}: {error}");
+                assert_eq!(action(&disk), Action::Rebuild, "operation {nth}: {error}");
                 install(&disk, &peer, 3).unwrap_or_else(|error| panic!("operation {nth}: {error}"));
                 assert_eq!(live_keys(&disk), 50, "operation {nth}");
             }
@@ -153,10 +161,48 @@ fn a_member_whose_wal_may_have_lost_records_is_not_repaired() {
 #[test]
 fn a_single_member_has_no_peer_and_few_repairs_per_hour() {
     let mut disk = after_puts(&MemDisk::new(), 0..20);
-    assert!(matches!(begin(&disk).unwrap().peers(), Err(repair::Error::Refused(Refusal::NeededForQuorum))));
+    assert!(matches!(begin(&disk).unwrap().peers(), Err(repair::Error::Refused(Refusal::NoOtherVoter))));
     for _ in 0..repair::archive::REPAIRS_PER_HOUR {
         disk = corrupted(&disk);
         begin(&disk).unwrap().rebuild(Now::default()).unwrap().unwrap();
     }
     assert!(matches!(begin(&disk), Err(repair::Error::Refused(Refusal::TooManyRepairs))));
+}
+
+#[test]
+fn a_valid_database_that_does_not_fit_the_wal_is_kept() {
+    let old = after_puts(&MemDisk::new(), 0..2);
+    let new = after_puts(&old, 2..40);
+    let with_database = |disk: &MemDisk, bytes: &[u8]| {
+        let disk = disk.snapshot_after_kill();
+        disk.open(&settings().db_path(), OpenMode::Truncate, 0).unwrap().write_all_at(bytes, 0).unwrap();
+        action(&disk)
+    };
+    assert_eq!(with_database(&new, &database(&old)), Action::Refuse(Refusal::Placed));
+    let snapshot_file = [database(&new), vec![7; 32]].concat();
+    assert_eq!(with_database(&old, &snapshot_file), Action::Refuse(Refusal::Placed));
+    assert_eq!(
+        with_database(&old, &database(&new)),
+        Action::Rejoin(Refusal::WalNotIntact),
+        "a truncated WAL"
+    );
+    let mut without_meta = database(&old);
+    without_meta[..4096].fill(0);
+    assert_eq!(with_database(&new, &without_meta), Action::Rebuild);
+}
+
+#[test]
+fn a_member_keeps_its_id_if_a_repair_fails_on_its_own_disk() {
+    let own = after_puts(&MemDisk::new(), 0..20);
+    for (kind, refusal) in
+        [(io::ErrorKind::StorageFull, Refusal::NoSpace), (io::ErrorKind::Other, Refusal::Failed)]
+    {
+        let disk = corrupted(&own);
+        let mut evidence =
+            diagnose(&disk, &settings(), Symptom::StartFailed(&open(&disk).unwrap_err())).unwrap();
+        let mut repair = begin(&disk).unwrap();
+        disk.fail_from(1, kind);
+        evidence.add_failure(&repair.rebuild(Now::default()).unwrap_err());
+        assert_eq!(decide(&Evidence { may_rejoin: true, ..evidence }), Action::Refuse(refusal));
+    }
 }

@@ -264,3 +264,37 @@ fn expired_leases_keep_to_upstreams_rate_only_beside_upstream_members() {
         assert_eq!(sim.members[&leader].app.leases.len(), left);
     }
 }
+
+#[test]
+fn an_isolated_member_leads_only_until_another_one_has_its_entries() {
+    let (mut sim, isolated, others) = three();
+    sim.step(isolated, RaftInput::Isolated(true));
+    sim.tick(ALL, 5);
+    let leader = sim.leader().unwrap();
+    assert_ne!(leader, isolated);
+    let behind = others.into_iter().find(|id| *id != leader).unwrap();
+    sim.crash(behind, usize::MAX);
+    assert!(writes_at_once(&mut sim, leader, 1), "the isolated member completes the quorum");
+    sim.crash(leader, usize::MAX);
+    sim.start(behind);
+    sim.tick(&[isolated, behind], 80);
+    assert_eq!(sim.leader(), Some(behind));
+    assert!(writes_at_once(&mut sim, behind, 2));
+}
+
+#[test]
+fn an_isolated_leader_sends_no_snapshot() {
+    let mut sim = Sim::new(Config { catch_up_entries: 10, ..Config::default() }, 3);
+    sim.tick(ALL, 35);
+    let leader = sim.leader().unwrap();
+    let others: Vec<u64> = sim.ids().into_iter().filter(|id| *id != leader).collect();
+    sim.crash(others[0], usize::MAX);
+    assert!((0..300).all(|stream| writes_at_once(&mut sim, leader, stream)));
+    sim.crash(others[1], usize::MAX);
+    sim.start(others[0]);
+    for is_isolated in [true, false] {
+        sim.step(leader, RaftInput::Isolated(is_isolated));
+        sim.tick(&[leader, others[0]], 100);
+        assert_eq!(sim.told.iter().any(|told| matches!(told, Told::SnapshotSent(..))), !is_isolated);
+    }
+}
