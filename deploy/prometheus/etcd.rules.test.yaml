@@ -60,6 +60,15 @@ tests:
         exp_samples:
           - { labels: '{alertname="EtcdNoSpaceAlarm", server_id="1"}', value: 1 }
           - { labels: '{alertname="EtcdCorruptionAlarm", server_id="2"}', value: 1 }
+  - interval: 1m
+    input_series:
+      - { series: 'mainstay_data_divergent{job="etcd", instance="a"}', values: '1x5' }
+      - { series: 'mainstay_data_divergent_peers{job="etcd-mixed", instance="b"}', values: '1x5' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="EtcdMembersDiffer"}', value: 2 }
   # A database that is repaired in time raises no alert.
   - interval: 1m
     input_series:

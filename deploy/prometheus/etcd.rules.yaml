@@ -68,6 +68,14 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has a CORRUPT alarm for member {{ $labels.server_id }}"
           description: The data of the members differs. Run `etcdctl doctor` to find the member to replace before you disarm the alarm.
+      # An upstream member that differs has no such metric, so its peers report it.
+      - alert: EtcdMembersDiffer
+        expr: max by (job) (mainstay_data_divergent{job=~".*etcd.*"} or mainstay_data_divergent_peers{job=~".*etcd.*"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Members of {{ $labels.job }} have different data"
+          description: Run `etcdctl doctor`. It shows each member's revision and key count, and how to keep either version.
       # A repair normally takes seconds.
       - alert: EtcdDatabaseCorrupt
         expr: mainstay_database_corrupt{job=~".*etcd.*"} == 1
