@@ -246,7 +246,13 @@ impl Node {
         let needed_after = self.needed_after().unwrap_or(u64::MAX);
         let bytes_max = if self.is_alone() { limits::LOG_BYTES_ALONE } else { self.buffers.log };
         let (entries, hard_max) = (self.catch_up_entries, self.buffers.log_hard);
+        let has_several_learners = self.raft.raft.prs().conf().learners().len() > 1;
         let log = self.raft.mut_store();
+        // A new member that replayed this history with a lower `--max-learners` would reject a learner, and later count too
+        // few voters. Without the first entry it gets a snapshot, as from upstream, which drops that entry early.
+        if has_several_learners {
+            log.keep_last(0, needed_after.min(1));
+        }
         // Upstream compacts the raft log with every snapshot (`snapshotIfNeededAndCompactRaftLog`), so a small
         // `--snapshot-count` forces a snapshot on a follower that lags. Our snapshots are written in the background;
         // counting separately keeps the result independent of the disk's speed.
