@@ -165,13 +165,7 @@ fn start(
         transport,
         cluster_id: lanes.cluster_id,
         member_id: lanes.member_id,
-        state: State {
-            store: lanes.applier.publish(),
-            role: lanes.node.role(),
-            committed: lanes.node.status().committed,
-            sizes: lanes.db.sizes(),
-            standing: Standing::Room,
-        },
+        state: lanes.state(),
         core,
         disk: monitored,
         network_threads: network_threads(),
@@ -256,6 +250,18 @@ struct Lanes {
     db: bolt::Db,
     /// Index of the newest snapshot on disk.
     snapshot_index: u64,
+}
+
+impl Lanes {
+    fn state(&self) -> State {
+        State {
+            store: self.applier.publish(),
+            role: self.node.role(),
+            committed: self.node.status().committed,
+            sizes: self.db.sizes(),
+            standing: Standing::Room,
+        }
+    }
 }
 
 /// Opens the directory and builds the lanes.

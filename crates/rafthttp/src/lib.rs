@@ -33,6 +33,7 @@ mod received;
 pub mod repair;
 pub mod snapshot;
 mod stream;
+pub mod survey;
 mod transport;
 
 use api::version::{MIN_CLUSTER, Minor, Version};

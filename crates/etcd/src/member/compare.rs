@@ -9,12 +9,13 @@ use etcdserver::member::Input;
 use etcdserver::membership::Member;
 use etcdserver::repair::compare::{Comparison, Difference, Judgment, Verdict};
 use etcdserver::repair::decision::Agreement;
+use rafthttp::survey::describe;
 use tokio::time::{Instant, timeout_at};
 
 use crate::mail::{Mail, MemberInput};
 use crate::member::consistency::Findings;
 use crate::member::handle::Shared;
-use crate::member::survey::{Surveyor, describe};
+use crate::member::repair::surveyor;
 
 /// Time until unconfirmed data is compared, which lets a rolling restart move on first.
 const UNCONFIRMED_PAUSE: Duration = Duration::from_secs(60);
@@ -69,8 +70,7 @@ async fn compare(shared: &Arc<Shared>) {
     let (before, was_isolated) = (consistency.findings(), consistency.is_isolated());
     let cluster = shared.published.load().store.cluster.clone();
     let members: Vec<Member> = cluster.members().cloned().collect();
-    let comparison =
-        Surveyor::of(shared).survey(&members, cluster.conf_state().voters.len()).await.comparison;
+    let comparison = surveyor(shared).survey(&members, cluster.conf_state().voters.len()).await.comparison;
     // A member that has just joined does not know itself yet.
     let Some(own) = comparison.samples.iter().find(|sample| sample.id == shared.member_id) else { return };
     let (judgment, state) = (comparison.judge(own), shared.published.load_full());

@@ -20,9 +20,6 @@ use transport::http::client::Dialer;
 
 use crate::member::handle::Shared;
 
-/// Longest wait for the hash of one member, which has to read all its keys.
-pub(super) const ANSWER_WAIT: Duration = Duration::from_secs(60);
-
 /// The answer of another member.
 struct HashAnswer {
     id: u64,
@@ -163,7 +160,7 @@ pub(crate) async fn check_periodically(shared: Arc<Shared>) {
 
 async fn check_now(shared: &Arc<Shared>) -> Result<(), String> {
     let first = own_hash(shared).await?;
-    let heard = ask_peers(shared, first.revision, ANSWER_WAIT).await;
+    let heard = ask_peers(shared, first.revision, rafthttp::survey::HASH_TIMEOUT).await;
     shared.read_index().await.map_err(|status| status.message.into_owned())?;
     let second = own_hash(shared).await?;
     let followers: Vec<(u64, PeerHash)> =

@@ -40,7 +40,6 @@ pub(crate) mod recorder;
 pub(crate) mod repair;
 pub(crate) mod room;
 mod space;
-pub(crate) mod survey;
 pub(crate) mod usage;
 pub(crate) mod versions;
 pub(crate) mod waiting;

@@ -15,9 +15,10 @@ use etcdserver::repair::decision::{Action, Agreement, Database, Evidence, Occasi
 use etcdserver::repair::diagnosis::{Symptom, diagnose};
 use etcdserver::repair::quarantine::{Health, may_quarantine};
 use etcdserver::repair::{Delay, Refusal};
-use futures_util::future::join_all;
+use futures_util::future::{LocalBoxFuture, join_all};
 use parking_lot::Mutex;
 use rafthttp::repair::Report;
+use rafthttp::survey::{LocalMember, Surveyor};
 use telemetry::logging::{Field, Level, Logger};
 use telemetry::metrics::{Counter, Page};
 use tokio::sync::Semaphore;
@@ -26,7 +27,6 @@ use crate::member::autopilot::may_replace;
 use crate::member::consistency::{Consistency, is_trusted};
 use crate::member::handle::Shared;
 use crate::member::lines::data_remedy;
-use crate::member::survey::Surveyor;
 
 /// Passes the finding to the restarted process, which might not find it again by itself. A file would outlive its cause.
 pub(crate) const FINDING_VARIABLE: &str = "MAINSTAY_REPAIR_FINDING";
@@ -34,8 +34,6 @@ pub(crate) const FINDING_VARIABLE: &str = "MAINSTAY_REPAIR_FINDING";
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Time between two polls of the peers.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Longest wait for the health of a peer.
-pub(super) const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest wait for the linearizable read in a report, which the peer must outlast.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -342,9 +340,32 @@ pub(crate) async fn await_quarantine(shared: &Shared) -> String {
     }
 }
 
+/// A survey in which this member takes part.
+pub(super) fn surveyor(shared: &Shared) -> Surveyor<'_> {
+    Surveyor { dialer: shared.transport.dialer(), cluster_id: shared.cluster_id, local: Some(shared) }
+}
+
+impl LocalMember for Shared {
+    fn id(&self) -> u64 {
+        self.member_id
+    }
+
+    fn own_report(&self) -> LocalBoxFuture<'_, Report> {
+        Box::pin(report(self))
+    }
+
+    fn view(&self) -> mvcc::View {
+        self.published.load().store.view.clone()
+    }
+
+    fn logger(&self) -> &Logger {
+        &self.logger
+    }
+}
+
 /// The health of each other member that responds.
 async fn poll_peers(shared: &Shared) -> BTreeMap<u64, Health> {
-    let (cluster, surveyor) = (shared.published.load().store.cluster.clone(), Surveyor::of(shared));
+    let (cluster, surveyor) = (shared.published.load().store.cluster.clone(), surveyor(shared));
     let others = cluster.members().filter(|member| member.id != shared.member_id);
     let polls = others.map(async |member| Some((member.id, surveyor.reach(member).await?.1.health)));
     join_all(polls).await.into_iter().flatten().collect()

@@ -39,17 +39,7 @@ impl Services {
                     self.deliver_lease_times(question, times, clients);
                 }
             }
-            Mail::Refused(refused) => {
-                for (to, status) in refused {
-                    self.with_call(to, clients, |_, waiting, replies, call| {
-                        let status = match waiting {
-                            Some(Waiting::Alarm) => ErrorCode::NoSpace.into(),
-                            _ => status,
-                        };
-                        replies.reply_status(call, status.code, &status.message);
-                    });
-                }
-            }
+            Mail::Refused(refused) => self.deliver_refusals(refused, clients),
             Mail::Events(batches) => self.deliver_events(&batches, clients),
             Mail::NoLeader => {
                 self.end_calls(clients, &ErrorCode::NoLeader.into(), Waiting::needs_leader);
@@ -85,6 +75,18 @@ impl Services {
             Mail::TokenKnown(to) => self.release(to, clients),
             Mail::Inside(order) => self.take_order(order, clients),
             Mail::Stop => {}
+        }
+    }
+
+    fn deliver_refusals(&mut self, refused: Vec<(ReplyTo, Status)>, clients: &mut Clients) {
+        for (to, status) in refused {
+            self.with_call(to, clients, |_, waiting, replies, call| {
+                let status = match waiting {
+                    Some(Waiting::Alarm) => ErrorCode::NoSpace.into(),
+                    _ => status,
+                };
+                replies.reply_status(call, status.code, &status.message);
+            });
         }
     }
 

@@ -18,6 +18,7 @@ use etcdserver::repair::{self, Delay, Refusal, Repair, Repaired, Sender};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use rafthttp::repair::{DATABASE_PATH, Declined, Download, PATH, Ticket, sender_term};
+use rafthttp::survey::{Surveyor, describe};
 use tokio::sync::oneshot;
 use transport::http::response::{set, text};
 use wal::snap::ReceivedDb;
@@ -26,7 +27,6 @@ use super::{Failure, Opening, on_worker};
 use crate::member::handle::now_since;
 use crate::member::lines::data_remedy;
 use crate::member::repair::Step;
-use crate::member::survey::{Surveyor, describe};
 
 /// Time between two rounds of requests to the peers.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);

@@ -9,7 +9,7 @@ use self::Step::{Add, AddVoter, Promote, Publish, Remove, Snapshot};
 use super::*;
 use crate::apply::policy::field;
 use crate::membership::ConfContext;
-use crate::repair::{Repair, is_database_fault};
+use crate::repair::Repair;
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
@@ -120,7 +120,10 @@ fn a_database_is_not_rebuilt_from_an_ambiguous_history() {
         let disk: Arc<dyn Disk> = Arc::new(without_database(&written(1, steps).0));
         for config in [1, 2].map(limited) {
             let error = bootstrap(&disk, &config, &options()).unwrap_err();
-            assert!(is_database_fault(&error), "{steps:?}: {error}");
+            assert!(
+                matches!(error, Error::DatabaseMissing(_) | Error::SnapshotDatabase { consistent: 0, .. }),
+                "{steps:?}: {error}"
+            );
             let now = crate::Now::default();
             let mut repair = Repair::begin(&disk, &config, &options(), now).unwrap();
             assert!(repair.rebuild(now).unwrap().is_none(), "{steps:?}");

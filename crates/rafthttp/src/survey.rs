@@ -5,37 +5,51 @@
 
 use std::time::{Duration, Instant};
 
+use ::transport::http::client::Dialer;
 use etcdserver::membership::Member;
 use etcdserver::repair::compare::{Comparison, Reading, Sample};
 use etcdserver::repair::quarantine::Health;
-use futures_util::future::join_all;
+use futures_util::future::{LocalBoxFuture, join_all};
 use mvcc::HashKv;
-use rafthttp::call::{self, HashError, PeerHash};
-use rafthttp::repair::Report;
-use transport::http::client::Dialer;
+use telemetry::logging::Logger;
 
-use crate::member::corruption::ANSWER_WAIT;
-use crate::member::handle::Shared;
-use crate::member::repair::{self, HEALTH_TIMEOUT};
+use super::call::{self, HashError, PeerHash};
+use super::repair::{self, Report};
 
+/// Longest wait for the report of a member.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longest wait for the hash of a member, which has to read all its keys.
+pub const HASH_TIMEOUT: Duration = Duration::from_secs(60);
 /// Requests the hash at whichever revision a member has.
 const LATEST: i64 = 0;
 
+/// The member that makes a survey. It may be unable to reach its own peer URL.
+pub trait LocalMember {
+    /// Its id.
+    fn id(&self) -> u64;
+    /// What it would report to a peer.
+    fn own_report(&self) -> LocalBoxFuture<'_, Report>;
+    /// Its current keys.
+    fn view(&self) -> mvcc::View;
+    /// Where it logs.
+    fn logger(&self) -> &Logger;
+}
+
 /// Who surveys the members.
-pub(crate) struct Surveyor<'a> {
-    pub(crate) dialer: &'a Dialer,
-    pub(crate) cluster_id: u64,
+pub struct Surveyor<'a> {
+    pub dialer: &'a Dialer,
+    pub cluster_id: u64,
     /// This member, if it runs.
-    pub(crate) local: Option<&'a Shared>,
+    pub local: Option<&'a dyn LocalMember>,
 }
 
 /// The result of a survey.
-pub(crate) struct Survey {
-    pub(crate) comparison: Comparison,
+pub struct Survey {
+    pub comparison: Comparison,
     /// For each sample, the peer URL that has responded. It is empty for this member.
-    pub(crate) urls: Vec<String>,
+    pub urls: Vec<String>,
     /// How long the members took to compute their hashes.
-    pub(crate) cost: Duration,
+    pub cost: Duration,
 }
 
 /// A member that has responded.
@@ -73,27 +87,22 @@ impl Respondent {
     }
 }
 
-impl<'a> Surveyor<'a> {
-    pub(crate) fn of(shared: &'a Shared) -> Surveyor<'a> {
-        Surveyor { dialer: shared.transport.dialer(), cluster_id: shared.cluster_id, local: Some(shared) }
-    }
-
+impl Surveyor<'_> {
     /// The report of a member, and the first of its URLs that returns one.
-    pub(crate) async fn reach(&self, member: &Member) -> Option<(String, Report)> {
-        if let Some(shared) = self.local.filter(|shared| shared.member_id == member.id) {
-            return Some((String::new(), repair::report(shared).await));
+    pub async fn reach(&self, member: &Member) -> Option<(String, Report)> {
+        if let Some(local) = self.local.filter(|local| local.id() == member.id) {
+            return Some((String::new(), local.own_report().await));
         }
         for url in &member.peer_urls {
-            if let Some(report) =
-                rafthttp::repair::report(self.dialer, url, self.cluster_id, HEALTH_TIMEOUT).await
-            {
+            if let Some(report) = repair::report(self.dialer, url, self.cluster_id, REPORT_TIMEOUT).await {
                 return Some((url.clone(), report));
             }
         }
         None
     }
 
-    pub(crate) async fn survey(&self, members: &[Member], voters: usize) -> Survey {
+    /// Compares these members of a cluster with this number of voters.
+    pub async fn survey(&self, members: &[Member], voters: usize) -> Survey {
         let reached = members.iter().map(async |member| {
             let (url, report) = self.reach(member).await?;
             let sample = Sample { id: member.id, is_voter: !member.is_learner, ..Sample::default() };
@@ -156,7 +165,7 @@ impl<'a> Surveyor<'a> {
         cost
     }
 
-    fn as_local(&self, respondent: &Respondent) -> Option<&Shared> {
+    fn as_local(&self, respondent: &Respondent) -> Option<&dyn LocalMember> {
         self.local.filter(|_| respondent.url.is_empty())
     }
 
@@ -164,8 +173,8 @@ impl<'a> Surveyor<'a> {
         let polls = all.iter_mut().map(async |it| {
             (it.round, it.is_current) = (it.round + 1, false);
             let report = match self.as_local(it) {
-                Some(shared) => Some(repair::report(shared).await),
-                None => rafthttp::repair::report(self.dialer, &it.url, self.cluster_id, HEALTH_TIMEOUT).await,
+                Some(local) => Some(local.own_report().await),
+                None => repair::report(self.dialer, &it.url, self.cluster_id, REPORT_TIMEOUT).await,
             };
             report.into_iter().for_each(|report| it.take_report(report));
         });
@@ -176,8 +185,8 @@ impl<'a> Surveyor<'a> {
     async fn hash_all(&self, respondents: impl Iterator<Item = &mut Respondent>, requested: i64) {
         let requests = respondents.filter(|it| it.has_data()).map(async |it| {
             let response = match self.as_local(it) {
-                Some(shared) => local_hash(shared, requested).await,
-                None => call::hashkv(self.dialer, &it.url, self.cluster_id, requested, ANSWER_WAIT).await,
+                Some(local) => local_hash(local, requested).await,
+                None => call::hashkv(self.dialer, &it.url, self.cluster_id, requested, HASH_TIMEOUT).await,
             };
             it.lacks_revision = matches!(response, Err(HashError::FutureRevision | HashError::Compacted));
             (it.requested, it.sample.hash) = (requested, None);
@@ -191,8 +200,8 @@ impl<'a> Surveyor<'a> {
     }
 }
 
-async fn local_hash(shared: &Shared, requested: i64) -> Result<PeerHash, HashError> {
-    let view = shared.published.load().store.view.clone();
+async fn local_hash(local: &dyn LocalMember, requested: i64) -> Result<PeerHash, HashError> {
+    let view = local.view();
     let current = view.revision();
     let error = match tokio::task::spawn_blocking(move || view.hash_kv(requested)).await {
         Ok(Ok(HashKv { hash, compact_revision, revision })) => {
@@ -203,12 +212,12 @@ async fn local_hash(shared: &Shared, requested: i64) -> Result<PeerHash, HashErr
         Ok(Err(error)) => error.to_string(),
         Err(error) => error.to_string(),
     };
-    shared.logger.warn("failed to compare hashes with the other members", &[("error", (&error).into())]);
+    local.logger().warn("failed to compare hashes with the other members", &[("error", (&error).into())]);
     Err(HashError::Other(error))
 }
 
 /// The revision, key count and hash of each member, for a log message.
-pub(crate) fn describe(comparison: &Comparison) -> Vec<String> {
+pub fn describe(comparison: &Comparison) -> Vec<String> {
     let describe = |sample: &Sample| {
         let facts = [
             sample.readings.last().map(|reading| format!("revision {}", reading.revision)),
