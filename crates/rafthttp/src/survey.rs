@@ -162,6 +162,10 @@ impl Surveyor<'_> {
         if is_compacted(all, revision) {
             all.iter_mut().filter(|it| it.requested == revision).for_each(|it| it.sample.hash = None);
         }
+        // Without any key, upstream's hash depends on how far its compaction has come (`mvcc/src/hash.rs`).
+        if all.iter().filter_map(|it| it.sample.database).any(|it| it.keys == 0 && it.compact_revision > 0) {
+            all.iter_mut().filter(|it| it.sample.database.is_none()).for_each(|it| it.sample.hash = None);
+        }
         cost
     }
 

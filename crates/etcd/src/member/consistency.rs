@@ -40,7 +40,7 @@ pub(super) struct Findings {
 /// The results of comparisons.
 pub(crate) struct Consistency {
     logger: Logger,
-    /// Without comparisons nothing could end an isolation, so there is none.
+    /// Without comparisons nothing could end a divergence, so it is dismissed.
     is_compared: bool,
     findings: Mutex<Findings>,
     /// Follows `findings`, so that requests take no lock.
@@ -73,18 +73,26 @@ impl Consistency {
         if recovered.report.is_new {
             self.save(disk, config);
         }
-        let provenance = Provenance::load(disk, config).unwrap_or_else(|error| {
+        let mut provenance = Provenance::load(disk, config).unwrap_or_else(|error| {
             self.logger.warn(
                 "failed to read the results of earlier comparisons",
                 &[("error", error.to_string().into())],
             );
             Provenance::default()
         });
+        let is_dismissed = !self.is_compared && provenance.divergence.take().is_some();
         // An empty database has trusted checksums, but the others may have been restored from a snapshot.
         let is_unconfirmed = recovered.report.consistent_index == 0
             || provenance.copy_of.is_some()
             || !is_trusted(config, &recovered.db.reader().view());
         self.change(|findings| *findings = Findings { provenance, is_unconfirmed, ..*findings });
+        if is_dismissed {
+            self.logger.warn(
+                "serving data that differed from that of other members, because --hash-check-interval is 0",
+                &[],
+            );
+            self.save(disk, config);
+        }
     }
 
     pub(super) fn findings(&self) -> Findings {
@@ -115,7 +123,7 @@ impl Consistency {
         let mut findings = self.findings.lock();
         change(&mut findings);
         let action = decide(&Evidence { agreement: findings.provenance.agreement(), ..Evidence::default() });
-        self.is_isolated.store(self.is_compared && action == Action::Isolate, Ordering::Release);
+        self.is_isolated.store(action == Action::Isolate, Ordering::Release);
     }
 
     /// Writes the file. If that fails, the findings last as long as the process.
@@ -156,7 +164,8 @@ pub(super) fn before_snapshot(shared: &Shared) -> disk::Result<()> {
     consistency.save(&*shared.disk, &shared.core);
     consistency.outdated.notify_one();
     if consistency.provenance().divergence.is_some() {
-        let kept = Archive::store_database(&*shared.disk, &shared.core, shared.now())?;
+        let kept =
+            Archive::of_divergent(&*shared.disk, &shared.core).store_database(&shared.core, shared.now())?;
         shared.logger.warn(
             "a snapshot from the leader replaces a database that differs from those of other members",
             &[("old-database-dir", kept.display().to_string().into())],

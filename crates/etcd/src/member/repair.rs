@@ -220,7 +220,8 @@ impl Repairs {
 pub(crate) fn remedy(refusal: Refusal, config: &etcdserver::Config) -> String {
     let general = data_remedy(config);
     let choice = format!(
-        "To take the data of the other members instead, move {} out of the data directory and start the member again",
+        "To take the data of the other members instead, move {} out of the data directory and start the member again. \
+         That needs a peer that runs Mainstay; otherwise remove this member and add it again",
         config.db_path().display()
     );
     match refusal {

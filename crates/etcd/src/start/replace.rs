@@ -73,7 +73,7 @@ impl Opening<'_> {
                     details = (!matches!(error, repair::Error::Refused(_))).then(|| error.to_string());
                 }
                 Err(Failure::Other(error)) => {
-                    (evidence.obstacle, details) = (Some(Refusal::Failed), Some(error))
+                    (evidence.obstacle, details) = (Some(Refusal::Failed), Some(error));
                 }
             }
             self.repairs.resume();

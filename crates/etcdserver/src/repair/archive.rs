@@ -108,10 +108,15 @@ impl<'a> Archive<'a> {
         Ok(entry)
     }
 
-    /// Moves a member's database into its archive. The checksums go with it, so that they can never be taken for those of its
-    /// replacement.
-    pub fn store_database(disk: &dyn Disk, config: &Config, now: Now) -> disk::Result<PathBuf> {
-        Archive::of(disk, config).store(now, &[&[config.db_path()][..], &config.checksum_paths()].concat())
+    /// The archive of databases that differed from those of other members. Each may be the only copy of its data, so their
+    /// size is not limited, and repairs do not displace them.
+    pub fn of_divergent(disk: &'a dyn Disk, config: &Config) -> Archive<'a> {
+        Archive { disk, dir: config.derived_dir().join("divergent"), older_bytes_max: u64::MAX }
+    }
+
+    /// Stores a member's database. The checksums go with it, so that they can never be taken for those of its replacement.
+    pub fn store_database(&self, config: &Config, now: Now) -> disk::Result<PathBuf> {
+        self.store(now, &[&[config.db_path()][..], &config.checksum_paths()].concat())
     }
 
     fn prune(&self, now: Now, older: &[Entry], spared: Option<usize>) -> disk::Result<()> {

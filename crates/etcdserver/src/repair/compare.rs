@@ -149,6 +149,8 @@ impl Judgment {
 struct Group {
     voters: usize,
     witnesses: usize,
+    /// Whether none of them reports on its database.
+    is_upstream: bool,
     is_trusted: bool,
 }
 
@@ -228,6 +230,9 @@ impl Comparison {
     fn prevails(&self, group: Group, rival: Group, kind: Difference) -> bool {
         match kind {
             Difference::History => self.is_majority(group.voters),
+            // Members that run the same code share its bugs, so together they prove nothing against verified data.
+            Difference::Hash if group.is_upstream && rival.is_trusted => false,
+            Difference::Hash if rival.is_upstream && self.is_majority(rival.voters) => false,
             Difference::Hash => self.is_majority(group.witnesses) || (group.is_trusted && !rival.is_trusted),
         }
     }
@@ -244,6 +249,7 @@ impl Comparison {
         Group {
             voters: voters().count(),
             witnesses: lineages.len(),
+            is_upstream: voters().all(|voter| voter.database.is_none()),
             is_trusted: voters().any(Sample::is_trusted),
         }
     }
@@ -256,7 +262,8 @@ mod tests {
     use super::*;
 
     /// One word for each member, from id 1: a letter for its data, `-` if it is down, or `_` if it waits for a database.
-    /// Marks: `!` trusted, `#` outvoted before, `+` a higher revision, `?` no quorum, `L` learner, a digit for its origin.
+    /// Marks: `!` trusted, `#` outvoted before, `+` a higher revision, `?` no quorum, `L` learner, `U` upstream, and
+    /// a digit for its origin.
     fn comparison(members: &str) -> Comparison {
         let sample = |(id, word): (u64, &str)| {
             let revision = if word.contains('+') { 20 } else { 10 };
@@ -269,7 +276,7 @@ mod tests {
                 is_voter,
                 can_send: true,
                 health: if is_current { Health::Healthy } else { Health::Unhealthy },
-                database: Some(DatabaseReport {
+                database: (!word.contains('U')).then(|| DatabaseReport {
                     is_trusted: word.contains('!'),
                     is_outvoted: word.contains('#'),
                     copy_of: word.chars().find_map(|mark| mark.to_digit(10)).map(u64::from),
@@ -296,6 +303,8 @@ mod tests {
             ("a _ -", Inconclusive),
             ("a b b", Outvoted(Hash)),
             ("a! b b", Outvoted(Hash)),
+            ("a bU bU", Outvoted(Hash)),
+            ("a! bU bU", Disputed(Hash)),
             ("a b b2", Disputed(Hash)),
             ("a b3 b2", Disputed(Hash)),
             ("a b9 b9", Disputed(Hash)),

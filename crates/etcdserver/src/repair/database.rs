@@ -133,7 +133,7 @@ impl Repair {
             Err(bootstrap::Error::Rebuild(_)) => return Ok(None),
             rebuilt => rebuilt?,
         };
-        let archived = Archive::store_database(&*self.disk, &self.config, now)?;
+        let archived = Archive::of(&*self.disk, &self.config).store_database(&self.config, now)?;
         self.put_in_place(&rebuilt)?;
         Ok(Some(Repaired { archived, index: self.start.index() }))
     }
@@ -205,7 +205,7 @@ impl Repair {
         provenance.replace_with(Some(sender.origin));
         provenance.store(&*self.disk, &self.config)?;
         let received = received.finish(index)?;
-        let archived = Archive::store_database(&*self.disk, &self.config, now)?;
+        let archived = Archive::of(&*self.disk, &self.config).store_database(&self.config, now)?;
         let mut state = self.hard_state_in(sender.term.max(at.term()));
         if !is_in_wal && !Fault::RepairAheadOfWal.is_on() {
             snapshot::save_received(&*self.disk, &snap_dir, &mut self.wal, &snapshot)?;

@@ -58,7 +58,7 @@ impl fmt::Display for Refusal {
                 f.write_str("the WAL does not hold the entire history, and the cluster has no other voter")
             }
             Refusal::NoCapablePeer => f.write_str(
-                "the WAL does not hold the entire history, and no other member supports sending its database",
+                "the WAL cannot rebuild the database, and no other member supports sending its database",
             ),
             Refusal::NotAMember => f.write_str("the member has been removed from the cluster"),
         }

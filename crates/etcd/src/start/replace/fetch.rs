@@ -83,8 +83,8 @@ impl Opening<'_> {
         let mut requests = Requests { pause: ROUND_INTERVAL, ..Requests::default() };
         let (mut waiting_since, mut is_conflicting) = (Instant::now(), false);
         loop {
-            evidence.has_waited = waiting_since.elapsed() >= GRACE_PERIOD;
             let mut survey = surveyor.survey(&peers.members, peers.voters).await;
+            evidence.has_waited = waiting_since.elapsed() >= GRACE_PERIOD;
             let samples = &mut survey.comparison.samples;
             samples.iter_mut().for_each(|peer| peer.can_send &= !requests.unsupported.contains(&peer.id));
             if samples.len() == peers.members.len() && samples.iter().all(|peer| !peer.can_send) {
@@ -126,7 +126,10 @@ impl Opening<'_> {
             };
             self.repairs
                 .postpone(delay, &[("peers", requests.responses.clone().into()), ("remedy", remedy.into())]);
-            tokio::time::sleep(requests.pause.max(survey.cost * SURVEY_REST_FACTOR).min(BACKOFF_MAX)).await;
+            // A member that can run, or is about to get a database, must not withhold its vote for long.
+            let is_brief = evidence.database == Database::Degraded || delay == Delay::Unconfirmed;
+            let pause = requests.pause.max(survey.cost * SURVEY_REST_FACTOR);
+            tokio::time::sleep(pause.min(if is_brief { GRACE_PERIOD } else { BACKOFF_MAX })).await;
             // The grace period begins with the first peer that could send, because others may be starting beside it.
             if evidence.database != Database::Degraded && source == Source::Unavailable {
                 waiting_since = Instant::now();

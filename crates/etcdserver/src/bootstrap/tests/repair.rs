@@ -171,7 +171,8 @@ fn a_single_member_has_no_peer_and_few_repairs_per_hour() {
 
 #[test]
 fn a_valid_database_that_does_not_fit_the_wal_is_kept() {
-    let old = after_puts(&MemDisk::new(), 0..2);
+    // Two runs, so that both meta pages describe a state with keys.
+    let old = after_puts(&after_puts(&MemDisk::new(), 0..1), 1..2);
     let new = after_puts(&old, 2..40);
     let with_database = |disk: &MemDisk, bytes: &[u8]| {
         let disk = disk.snapshot_after_kill();
