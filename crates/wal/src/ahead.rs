@@ -158,9 +158,13 @@ impl Ahead {
         self.offset.store(end, Ordering::Release);
     }
 
-    /// Must be called when the reserved room of the current segment has grown.
-    pub(crate) fn grown(&self, limit: u64) {
-        self.state.lock().limit = limit;
+    /// Extends the reserved space of the current segment. It holds the lock, because an attempt to create the next segment
+    /// takes all free space for a moment before it fails, and the disk would then seem to be full.
+    pub(crate) fn grow(&self, tail: &dyn File, from: u64, to: u64) -> disk::Result<()> {
+        let mut state = self.state.lock();
+        tail.allocate(from, to - from)?;
+        state.limit = to;
+        Ok(())
     }
 
     /// Makes the next segment the current one, and creates it first if no job has. The log is about to write

@@ -361,10 +361,9 @@ impl Wal {
                 return Ok(());
             }
             let grown = end.next_multiple_of(GROW);
-            match self.tail().file.allocate(self.reserved, grown - self.reserved) {
+            match self.ahead.grow(&*self.tail().file, self.reserved, grown) {
                 Ok(()) => {
                     self.reserved = grown;
-                    self.ahead.grown(grown);
                     return Ok(());
                 }
                 Err(error) if Fault::NoRoomIsFatal.is_on() => return self.or_fail(Err(error)),
