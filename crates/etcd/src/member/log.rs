@@ -160,7 +160,8 @@ impl Lane {
                 Ok(batch) => written.add(&batch, append),
                 Err(wal::Error::NoSpace(_)) if done > 0 => break,
                 Err(error @ wal::Error::NoSpace(_)) => {
-                    written.add(&wait_for_room(shared, wal, append, &error), append);
+                    let write = || wal.write(&append.entries, append.hard_state.as_ref());
+                    written.add(&retry(shared, &error, write), append);
                 }
                 Err(error) => fail(shared, &error),
             }
@@ -359,26 +360,30 @@ fn remove_unused_databases(shared: &Shared, index: u64) {
 /// stop. The member itself looks only at the disk of the database. If the log has another one, the member would
 /// take the alarm back while the log is still short of room.
 fn tell_while_short(shared: &Shared, job: &wal::PrepareJob, error: &wal::Error) {
-    loop {
-        shared.member.push(no_space(error.to_string()));
-        std::thread::sleep(NO_SPACE_RETRY);
-        match job.is_short() {
-            Ok(true) if !shared.stops() => {}
-            Ok(_) => return,
-            Err(error) => fail(shared, &error),
-        }
-    }
+    wait_for_space(shared, error, || match job.is_short() {
+        Ok(is_short) => (!is_short || shared.stops()).then_some(()),
+        Err(error) => fail(shared, &error),
+    });
 }
 
-/// Retries a batch that found no space, until there is some or the process is told to stop.
-fn wait_for_room(shared: &Shared, wal: &mut wal::Wal, append: &Append, error: &wal::Error) -> wal::Written {
+/// Retries a write that found no space, until there is some or the process is told to stop.
+fn retry<T>(shared: &Shared, error: &wal::Error, mut write: impl FnMut() -> Result<T, wal::Error>) -> T {
+    wait_for_space(shared, error, || match write() {
+        Ok(written) => Some(written),
+        Err(wal::Error::NoSpace(_)) if !shared.stops() => None,
+        Err(error) => fail(shared, &error),
+    })
+}
+
+/// Reports a shortage to the member until `attempt` returns a result.
+fn wait_for_space<T>(shared: &Shared, error: &wal::Error, mut attempt: impl FnMut() -> Option<T>) -> T {
+    shared.member.push(MemberInput::Member(Input::WalWaitBegan));
     loop {
         shared.member.push(no_space(error.to_string()));
         std::thread::sleep(NO_SPACE_RETRY);
-        match wal.write(&append.entries, append.hard_state.as_ref()) {
-            Ok(written) => return written,
-            Err(wal::Error::NoSpace(_)) if !shared.stops() => {}
-            Err(error) => fail(shared, &error),
+        if let Some(result) = attempt() {
+            shared.member.push(MemberInput::Member(Input::WalWaitEnded));
+            return result;
         }
     }
 }
@@ -395,14 +400,10 @@ fn fail(shared: &Shared, error: &wal::Error) -> ! {
 
 /// Records a snapshot that the leader sent, before the entries that follow it.
 fn received_snapshot(shared: &Shared, wal: &mut wal::Wal, received: &raftpb::Snapshot) {
-    loop {
-        match snapshot::save_received(&*shared.disk, &shared.core.snap_dir(), wal, received) {
-            Ok(()) => return,
-            Err(error @ wal::Error::NoSpace(_)) if !shared.stops() => {
-                shared.member.push(no_space(error.to_string()));
-                std::thread::sleep(NO_SPACE_RETRY);
-            }
-            Err(error) => fail(shared, &error),
-        }
+    let mut save = || snapshot::save_received(&*shared.disk, &shared.core.snap_dir(), wal, received);
+    match save() {
+        Ok(()) => {}
+        Err(error @ wal::Error::NoSpace(_)) if !shared.stops() => retry(shared, &error, save),
+        Err(error) => fail(shared, &error),
     }
 }

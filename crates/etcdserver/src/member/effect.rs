@@ -46,6 +46,11 @@ pub enum Input {
     /// There was no space to write to the log or to record a snapshot. Says what failed, for log lines. For as
     /// long as the log lacks room, it must be said again at least once a second.
     DiskFull(String),
+    /// A thread has begun to wait for space for the WAL. The shortage lasts at least until [`Input::WalWaitEnded`], even if
+    /// that thread is too late to repeat [`Input::DiskFull`].
+    WalWaitBegan,
+    /// That thread has found space, or has given up.
+    WalWaitEnded,
     /// A database from the leader, of this many bytes, was refused because it does not fit beside the present
     /// one.
     NoRoomForCopy(u64),

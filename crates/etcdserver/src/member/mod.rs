@@ -200,6 +200,8 @@ impl Member {
             }
             Input::CommitNow => self.file.wanted = Some(self.applier.applied().0),
             Input::DiskFull(what) => self.no_space(now, what)?,
+            Input::WalWaitBegan => self.room.wal_waits += 1,
+            Input::WalWaitEnded => self.room.wal_waits -= 1,
             Input::NoRoomForCopy(bytes) => self.no_room_for_copy(now, bytes)?,
             Input::Room(others) => self.others_stand(now, &others)?,
             Input::Free(bytes) => {

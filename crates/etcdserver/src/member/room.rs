@@ -128,6 +128,8 @@ pub(super) struct Room {
     taken_back: Option<u64>,
     /// How many bytes were waiting for a batch when free space was last checked.
     looked_at: usize,
+    /// The number of threads that wait for space for the WAL.
+    pub(super) wal_waits: usize,
 }
 
 impl Default for Room {
@@ -143,6 +145,7 @@ impl Default for Room {
             proposed: None,
             taken_back: None,
             looked_at: 0,
+            wal_waits: 0,
         }
     }
 }
@@ -151,7 +154,7 @@ impl Room {
     /// Starts over with a received database, which has replaced the one that had no space.
     pub(super) fn restart(&mut self) {
         let lack = self.lack.take().map(|lack| Lack { copy: None, ..lack });
-        *self = Room { lack, is_raised: self.is_raised, ..Room::default() };
+        *self = Room { lack, is_raised: self.is_raised, wal_waits: self.wal_waits, ..Room::default() };
     }
 
     /// An operator has raised this member's alarm, so it stays when the disk has space again.
@@ -457,6 +460,7 @@ impl Member {
         }
         let is_over = self.room.lack.as_ref().is_some_and(|lack| {
             self.room.retry_at.is_none()
+                && self.room.wal_waits == 0
                 && now.mono_ns >= lack.last + LOOK_NS
                 && room >= wanted + ROOM_BYTES
                 && lack.copy.is_none_or(|(at, bytes)| free > bytes || now.mono_ns >= at + COPY_NEEDED_NS)

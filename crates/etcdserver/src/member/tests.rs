@@ -615,3 +615,17 @@ fn an_operators_alarm_stays_when_the_disk_has_space_again() {
     assert_eq!((follower.member.standing(), follower.proposed.len()), (Standing::Room, 0));
     assert_eq!(follower.pass(60), 0);
 }
+
+/// After a pause of the process, free space on the database's disk ended a shortage on the WAL's.
+#[test]
+fn a_shortage_lasts_while_a_thread_waits_for_space_for_the_wal() {
+    let mut follower = Follower::start();
+    follower.say(Input::WalWaitBegan);
+    follower.fill_disk();
+    follower.now.mono_ns += 5 * crate::now::SECOND;
+    follower.say(Input::Free(1 << 40));
+    assert_eq!(follower.member.standing(), Standing::Full);
+    follower.say(Input::WalWaitEnded);
+    follower.say(Input::Free(1 << 40));
+    assert_eq!(follower.member.standing(), Standing::Room);
+}
