@@ -131,6 +131,8 @@ pub(crate) struct OnMember<T> {
 /// A report, and the counters of the one before it.
 struct Interval<'a> {
     report: &'a Report,
+    /// A member that is not available may have other keys than the cluster.
+    is_available: bool,
     seconds: Option<f64>,
     prefixes: BTreeMap<&'a Key, &'a Prefix>,
     clients: BTreeMap<&'a ClientId, &'a Client>,
@@ -148,6 +150,7 @@ impl<'a> Interval<'a> {
         let earlier = || previous.into_iter().map(|previous| &previous.value);
         Some(Interval {
             report,
+            is_available: data.member.is_some_and(|member| member.is_available),
             seconds: previous.map(|previous| (*at - previous.at).as_secs_f64()),
             prefixes: earlier().flat_map(|report| &report.prefixes).map(|row| (&row.prefix, row)).collect(),
             clients: earlier().flat_map(|report| &report.clients).map(|row| (&row.id, row)).collect(),
@@ -293,8 +296,9 @@ fn member_row(data: &MemberData<'_>) -> MemberRow {
 }
 
 fn prefix_rows(intervals: &[Interval<'_>]) -> Vec<PrefixRow> {
-    let newest =
-        intervals.iter().max_by_key(|interval| (interval.seconds.is_some(), interval.report.revision));
+    let newest = intervals
+        .iter()
+        .max_by_key(|interval| (interval.is_available, interval.seconds.is_some(), interval.report.revision));
     let Some(newest) = newest else { return Vec::new() };
     let mut rows: BTreeMap<&[u8], PrefixRow> = BTreeMap::new();
     for row in &newest.report.prefixes {

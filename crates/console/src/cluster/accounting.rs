@@ -43,7 +43,10 @@ pub(crate) struct PrefixUsage {
 
 pub(crate) fn prefixes(cluster: &Cluster) -> Vec<PrefixUsage> {
     // Sizes and writes are the same on all members, while reads and watchers add up.
-    let Some(newest) = reports(cluster).max_by_key(|one| one.latest.revision) else { return Vec::new() };
+    let Some(newest) = reports(cluster).max_by_key(|one| (one.member.is_available, one.latest.revision))
+    else {
+        return Vec::new();
+    };
     let new = |row: &Prefix| PrefixUsage {
         stored: Prefix { watchers: 0, ..row.clone() },
         ..PrefixUsage::default()

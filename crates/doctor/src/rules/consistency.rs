@@ -42,6 +42,12 @@ fn outlier(cluster: &Cluster, member: &Member) -> Finding {
         ));
     }
     let finding = Finding::new(Severity::Error, Kind::DataDiffers, what).about(member);
+    let keys = |seen: &Observation| seen.metrics().keys;
+    let mut others = cluster.responders().filter(|one| one.member.id != member.id);
+    // People tend to follow the first remedy, which should not be the one that leaves an empty cluster.
+    if seen.and_then(keys).is_some_and(|keys| keys > 0) && others.all(|one| keys(one.seen) == Some(0)) {
+        return offer_restore(finding, cluster, member, None).remedy_if(KEEP_MAJORITY, steps);
+    }
     offer_restore(finding.remedy_if(KEEP_MAJORITY, steps), cluster, member, None)
 }
 

@@ -109,7 +109,7 @@ fn restore(cluster: &Cluster, source: &Member, member: &Member, voters: &[&Membe
         directories.wal.as_ref().map(|wal| format!(" --wal-dir={}", for_shell(wal))).unwrap_or_default();
     Step::run(
         format!(
-            "{}, restore a copy of the snapshot, as the user that runs etcd:",
+            "{}, copy the snapshot file into the working directory, and restore it as the user that runs etcd:",
             location(member, &directories)
         ),
         format!(

@@ -41,6 +41,10 @@ pub(super) fn say_failed(unopened: &Unopened, disk: &dyn Disk, config: &Config, 
         Some(Action::Refuse(refusal @ (Refusal::NoSpace | Refusal::Divergent))) => {
             Failure::Start(format!("{error}, and {refusal}. {}", remedy(refusal, config)))
         }
+        Some(Action::Refuse(Refusal::Placed)) => Failure::Start(format!(
+            "{}. A backup cannot be copied into place; restore it with `etcdutl snapshot restore`",
+            with_remedy(error, disk, config)
+        )),
         _ if error.is_data_fault() => Failure::Start(with_remedy(error, disk, config)),
         _ => Failure::Start(error.to_string()),
     }

@@ -131,8 +131,10 @@ impl Diagnosis {
                 }
                 if matches!(start, Start::Fails(Failure::DatabaseBehind)) {
                     let (index, last) = (database.applied.index, directory.log.last_index());
-                    let message =
-                        format!("{shown} is an older copy: it ends at entry {index}, the WAL at {last}");
+                    let message = format!(
+                        "{shown} is an older copy: it ends at entry {index}, the WAL at {last}. If it is a backup that you want to return to, \
+                         use `etcdutl snapshot restore` on every member instead of the steps below"
+                    );
                     self.error(Kind::DatabaseStale, message);
                 }
             }
