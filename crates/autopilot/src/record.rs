@@ -6,18 +6,15 @@
 use std::path::PathBuf;
 
 use api::etcdserverpb::Metadata;
-use disk::{Disk, OpenMode};
+use disk::Disk;
 use mvcc::schema::{self, Bucket};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use super::protocol::{Peer, overlap};
-use etcdserver::bootstrap::DIR_MODE;
 use etcdserver::membership::{Cluster, Member, V2Membership};
 use etcdserver::repair::archive::Archive;
-use etcdserver::{Config, Now};
-
-const FILE_BYTES_MAX: u64 = 1 << 20;
+use etcdserver::{Config, Now, derived};
 
 /// The state of a data directory with which a member cannot start.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,23 +97,12 @@ impl Record {
 
     /// Reads the file. One that is corrupt or unreadable still shows that the member has joined before.
     fn load(disk: &dyn Disk, config: &Config) -> disk::Result<Option<Record>> {
-        let path = Record::path(config);
-        let Some(found) = disk.metadata(&path)? else { return Ok(None) };
-        let mut bytes = vec![0; found.len.min(FILE_BYTES_MAX) as usize];
-        disk::read_skipping_unreadable(&*disk.open(&path, OpenMode::Read, 0)?, &mut bytes, 0)?;
-        Ok(Some(serde_json::from_slice(&bytes).unwrap_or_default()))
+        derived::load(disk, &Record::path(config))
     }
 
     /// Writes the file durably. From now on, a start with autopilot does not use the old id.
     pub fn save(&self, disk: &dyn Disk, config: &Config) -> disk::Result<()> {
-        let (dir, path) = (config.derived_dir(), Record::path(config));
-        disk::create_dir_durable(disk, &dir, DIR_MODE)?;
-        let temporary = path.with_extension("tmp");
-        let file = disk.open(&temporary, OpenMode::Truncate, 0o600)?;
-        file.write_all_at(&serde_json::to_vec(self).expect("a record has only numbers and strings"), 0)?;
-        file.sync_all()?;
-        disk.rename(&temporary, &path)?;
-        disk.sync_dir(&dir)
+        derived::store(disk, &Record::path(config), self)
     }
 
     /// Saves the record, and moves the WAL and the database aside. Returns the directories that hold them now.
@@ -148,11 +134,7 @@ impl Record {
 
     /// Removes the file, if there is one.
     pub fn remove(disk: &dyn Disk, config: &Config) -> disk::Result<()> {
-        if disk.metadata(&Record::path(config))?.is_some() {
-            disk.remove_file(&Record::path(config))?;
-            disk.sync_dir(&config.derived_dir())?;
-        }
-        Ok(())
+        derived::remove(disk, &Record::path(config))
     }
 }
 

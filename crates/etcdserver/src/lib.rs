@@ -17,6 +17,7 @@ pub mod apply;
 pub mod auth;
 pub mod bootstrap;
 pub mod config;
+pub mod derived;
 pub mod effect;
 pub mod fair;
 pub mod install;

@@ -80,7 +80,7 @@ impl Consistency {
             );
             Provenance::default()
         });
-        let is_dismissed = !self.is_compared && provenance.divergence.take().is_some();
+        let is_dismissed = !self.is_compared && provenance.dismiss();
         // An empty database has trusted checksums, but the others may have been restored from a snapshot.
         let is_unconfirmed = recovered.report.consistent_index == 0
             || provenance.copy_of.is_some()

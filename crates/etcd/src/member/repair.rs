@@ -178,13 +178,22 @@ impl Repairs {
 
     /// Whether a member that has lost entries may give up its id. Logs why not, if its flags would allow it.
     pub(crate) fn may_rejoin(&self, disk: &dyn Disk, config: &etcdserver::Config) -> bool {
-        let evidence =
-            self.has_autopilot.then(|| self.diagnose(disk, config, Symptom::LostEntries)).flatten();
-        let action = evidence.as_ref().map(decide);
-        if let Some(Action::Refuse(refusal)) = action {
-            self.log_refusal(refusal, None, config);
+        self.rejoin_refusal(disk, config).is_none()
+    }
+
+    /// Why a member that has lost entries may not give up its id, if it may not.
+    pub(crate) fn rejoin_refusal(&self, disk: &dyn Disk, config: &etcdserver::Config) -> Option<Refusal> {
+        if !self.has_autopilot {
+            return Some(Refusal::Disabled);
         }
-        matches!(action, Some(Action::Rejoin(_)))
+        match self.diagnose(disk, config, Symptom::LostEntries).as_ref().map(decide) {
+            Some(Action::Rejoin(_)) => None,
+            Some(Action::Refuse(refusal)) => {
+                self.log_refusal(refusal, None, config);
+                Some(refusal)
+            }
+            _ => Some(Refusal::Failed),
+        }
     }
 
     /// Why the repair waits, if it does.

@@ -14,6 +14,7 @@ use config::Config;
 use disk::Disk;
 use etcdserver::bootstrap::Founding;
 use etcdserver::membership::Member;
+use etcdserver::repair::Refusal as Refused;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use rafthttp::autopilot::STATUS_PATH;
@@ -28,7 +29,7 @@ use crate::http::status_response;
 use crate::http::waiting::{Pages, Server};
 use crate::member::autopilot::{Autopilot, Step as Logged, id_value, may_replace};
 use crate::member::handle::now_since;
-use crate::member::repair::Repairs;
+use crate::member::repair::{Repairs, remedy};
 
 /// The pause between two surveys grows from the first value to the second: a first boot should be quick, and a long
 /// wait cheap.
@@ -38,6 +39,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
 
 const INCOMPATIBLE: &str = "incompatible with current running cluster";
+const LOST: &str = "this member has lost entries of its WAL, so it cannot start under its old ID";
 const REMOVED: &str = "the member has been permanently removed from the cluster, and does not rejoin while its old \
                        files are in the data directory. To add it again, start it on an empty directory";
 
@@ -117,13 +119,19 @@ impl Applicant<'_> {
             }
             return join::before_first_start(self.config, &self.listeners.dialer, self.logger, core);
         }
-        let directory = match Directory::inspect(self.disk, core).map_err(|error| error.to_string())? {
-            None => return Ok(Vec::new()),
-            Some(Directory::Unusable(_)) if !self.repairs.may_rejoin(self.disk, core) => {
-                return Ok(Vec::new());
-            }
-            Some(directory) => directory,
+        let Some(directory) = Directory::inspect(self.disk, core).map_err(|error| error.to_string())? else {
+            return Ok(Vec::new());
         };
+        if matches!(directory, Directory::Unusable(_)) {
+            match self.repairs.rejoin_refusal(self.disk, core) {
+                None => {}
+                // A restore uses the old id again, and without autopilot the operator decides.
+                Some(Refused::Placed | Refused::Disabled) => return Ok(Vec::new()),
+                Some(refusal) => {
+                    return Err(format!("{LOST}, and {refusal}. {}", remedy(refusal, core)).into());
+                }
+            }
+        }
         if directory == Directory::Empty {
             join::find_initial_members(self.config, self.logger, core)?;
         }

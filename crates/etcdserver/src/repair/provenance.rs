@@ -5,16 +5,14 @@
 
 use std::path::PathBuf;
 
-use disk::{Disk, OpenMode};
+use disk::Disk;
 use planted::Fault;
 use serde::{Deserialize, Serialize};
 
 use super::compare::{Difference, Judgment, Verdict};
 use super::decision::Agreement;
-use crate::bootstrap::DIR_MODE;
 use crate::config::Config;
-
-const FILE_BYTES_MAX: u64 = 4096;
+use crate::derived;
 
 /// A difference from other members that two comparisons have shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +60,12 @@ impl Provenance {
         self.wal_differs |= self.divergence.is_some();
     }
 
+    /// Ends a divergence at an operator's request, and returns whether there was one. The WAL still leads to that data.
+    pub fn dismiss(&mut self) -> bool {
+        self.wal_differs |= self.divergence.is_some();
+        self.divergence.take().is_some()
+    }
+
     /// Adds the result of a comparison.
     pub fn observe(&mut self, judgment: &Judgment) {
         // Silence does not clear a member that was outvoted. It must match a majority.
@@ -83,29 +87,16 @@ impl Provenance {
 
     /// Reads the file. One that is corrupt is treated as missing.
     pub fn load(disk: &dyn Disk, config: &Config) -> disk::Result<Provenance> {
-        let path = path(config);
-        let Some(found) = disk.metadata(&path)? else { return Ok(Provenance::default()) };
-        let mut bytes = vec![0; found.len.min(FILE_BYTES_MAX) as usize];
-        disk::read_skipping_unreadable(&*disk.open(&path, OpenMode::Read, 0)?, &mut bytes, 0)?;
-        Ok(serde_json::from_slice(&bytes).unwrap_or_default())
+        Ok(derived::load(disk, &path(config))?.unwrap_or_default())
     }
 
     /// Writes the file durably, or removes it if there is nothing to record.
     pub fn store(&self, disk: &dyn Disk, config: &Config) -> disk::Result<()> {
-        let (dir, path) = (config.derived_dir(), path(config));
-        if (Provenance { is_suspected: false, ..*self }) != Provenance::default() {
-            disk::create_dir_durable(disk, &dir, DIR_MODE)?;
-            let temporary = path.with_extension("tmp");
-            let file = disk.open(&temporary, OpenMode::Truncate, 0o600)?;
-            file.write_all_at(&serde_json::to_vec(self).expect("it has only numbers and names"), 0)?;
-            file.sync_all()?;
-            disk.rename(&temporary, &path)?;
-        } else if disk.metadata(&path)?.is_some() {
-            disk.remove_file(&path)?;
+        if (Provenance { is_suspected: false, ..*self }) == Provenance::default() {
+            derived::remove(disk, &path(config))
         } else {
-            return Ok(());
+            derived::store(disk, &path(config), self)
         }
-        disk.sync_dir(&dir)
     }
 }
 
@@ -148,6 +139,8 @@ mod tests {
         let divergence = Some(Divergence { kind: Difference::History, is_outvoted: true });
         let mut provenance = Provenance { divergence, ..Provenance::default() };
         assert!(!provenance.allows_rebuild());
+        let mut dismissed = provenance;
+        assert!(dismissed.dismiss() && !dismissed.dismiss() && !dismissed.allows_rebuild());
         provenance.replace_with(Some(2));
         provenance.observe(&Judgment { verdict: Verdict::Confirmed, matches_majority: true, differing: 0 });
         assert_eq!((provenance.allows_rebuild(), provenance.copy_of), (false, None));

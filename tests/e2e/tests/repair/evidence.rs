@@ -149,3 +149,24 @@ fn autopilot_does_not_discard_a_restored_member() {
     }
     assert!(member.log().contains("To finish a restore") && archived(member).is_empty(), "{}", member.log());
 }
+
+/// When the rejoin was refused because its data differed, the member started under the ID that it had given up.
+#[test]
+fn a_member_that_may_not_rejoin_does_not_use_its_old_id() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut cluster =
+        Cluster::start(&[&ours()], scratch.path(), &["--autopilot", "--autopilot-allow-insecure"]);
+    let id = cluster.id(0);
+    let member = cluster.member_mut(0);
+    member.stop();
+    let dir = member.data_dir().join("member/mainstay");
+    std::fs::write(dir.join("rejoin"), format!(r#"{{"member_id":{id},"peer_urls":[]}}"#)).unwrap();
+    std::fs::write(dir.join("provenance"), r#"{"divergence":{"kind":"hash","is_outvoted":true}}"#).unwrap();
+    member.launch();
+    assert_eq!(member.wait(PATIENCE), Some(1));
+    assert!(
+        member.log().contains("cannot start under its old ID") && archived(member).is_empty(),
+        "{}",
+        member.log()
+    );
+}
