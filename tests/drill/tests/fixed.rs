@@ -45,3 +45,11 @@ fn a_server_that_forgets_its_data_is_caught_and_the_sequence_is_shrunk() {
         "{text}"
     );
 }
+
+/// A new member with a lower `--max-learners` rejected a learner while it replayed the history, and counted too few voters.
+#[test]
+fn a_new_member_with_a_lower_learner_limit_counts_all_voters() {
+    let plan = "--replay=voters=1 +max-learners add-learner:1,2 promote toggle:0@max-learners replace:0";
+    let Some((code, text)) = drill(&[plan, "--shrink=0"]) else { return };
+    assert_eq!(code, 0, "{text}");
+}

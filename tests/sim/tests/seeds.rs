@@ -1,8 +1,5 @@
-//! The part of the simulator that every test run includes: fixed seeds, a few new ones each time, and one run
+//! The part of the simulator that every test run includes: fixed seeds, a few that `PROPERTY_SEED` selects, and one run
 //! that is repeated.
-#![allow(clippy::disallowed_methods, reason = "new seeds come from the clock; what they lead to does not")]
-
-use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Seeds that once failed, each with its story. What a seed leads to changes with the product's behaviour, so
 /// the rule behind each story also has a test or a planted fault.
@@ -130,8 +127,7 @@ fn fixed_seeds_are_clean() {
 
 #[test]
 fn new_seeds_are_clean() {
-    let from = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
-    check(from..from + NEW);
+    check(property::seeds(1_000..1_000 + NEW));
 }
 
 /// The hash covers everything that happens, with its time.
