@@ -254,6 +254,9 @@ fn member_row(data: &MemberData<'_>) -> MemberRow {
         _ => "follower",
     };
     let (state, coverage) = match &data.usage {
+        Ok(_) if data.member.is_some_and(|member| !member.is_available) => {
+            ("unhealthy", Some(Coverage::Usage))
+        }
         Ok(_) => ("ok", Some(Coverage::Usage)),
         Err(Unavailable::Unsupported) => ("unsupported", Some(Coverage::Status)),
         Err(Unavailable::NoCredentials | Unavailable::LoginFailed | Unavailable::Forbidden) => {
