@@ -341,6 +341,8 @@ fn a_running_leader_quarantines_itself_once_the_others_have_quorum() {
     let backup = scratch.path().join("backup.db");
     assert_ne!(cluster.ctl_on(VICTIM, &["snapshot", "save", backup.to_str().unwrap()]).code, 0);
     cluster.until("the repair waits", |it| metric(it.member(VICTIM), "postponed"));
+    // It could not send a snapshot to the member that it waits for.
+    cluster.until("it hands over", |it| it.leader() != VICTIM);
     assert_eq!(cluster.member(VICTIM).http("/readyz").unwrap().0, 200);
     let read = cluster.ctl_on(VICTIM, &["get", "victim", "--print-value-only"]);
     assert!(read.code != 0 || read.stdout == "found-while-running\n", "{read:?}");

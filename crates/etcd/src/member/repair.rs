@@ -23,7 +23,8 @@ use telemetry::logging::{Field, Level, Logger};
 use telemetry::metrics::{Counter, Page};
 use tokio::sync::Semaphore;
 
-use crate::member::autopilot::may_replace;
+use crate::mail::MemberInput;
+use crate::member::autopilot::{id_value, may_replace};
 use crate::member::consistency::{Consistency, is_trusted};
 use crate::member::handle::Shared;
 use crate::member::lines::data_remedy;
@@ -238,7 +239,8 @@ pub(crate) fn remedy(refusal: Refusal, config: &etcdserver::Config) -> String {
             "Free some disk space without deleting the member's files, and start it again".to_owned()
         }
         Refusal::Placed => format!(
-            "To finish a restore, stop all members, and run `etcdutl snapshot restore` with the same snapshot for each. {choice}"
+            "To finish a restore, stop all members, move their data directories aside, and run `etcdutl snapshot restore` \
+             with the same snapshot for each. {choice}"
         ),
         Refusal::Divergent => format!("{general}. {choice}"),
         _ => general,
@@ -307,7 +309,7 @@ pub(crate) fn health(shared: &Shared) -> Health {
 /// Completes when the database is corrupt and this member may stop for a repair. Returns the finding.
 pub(crate) async fn await_quarantine(shared: &Shared) -> String {
     let repairs = &shared.repairs;
-    let mut is_reported = false;
+    let (mut is_reported, mut handed_over_in) = (false, None);
     loop {
         tokio::time::sleep(if is_reported { POLL_INTERVAL } else { CHECK_INTERVAL }).await;
         // A snapshot from the leader also ends a finding.
@@ -342,11 +344,29 @@ pub(crate) async fn await_quarantine(shared: &Shared) -> String {
                 repairs.record(Step::Quarantined, &[]);
                 return finding;
             }
-            Action::Wait(delay) => repairs.postpone(delay, &[]),
+            Action::Wait(delay) => {
+                repairs.postpone(delay, &[]);
+                hand_over(shared, &peers, &mut handed_over_in);
+            }
             Action::Isolate => repairs.postpone(Delay::Disagreement, &[]),
             Action::Refuse(refusal) => repairs.refuse(refusal, None, &shared.core),
             _ => {}
         }
+    }
+}
+
+/// Transfers leadership to a healthy voter, at most once per term. A corrupt leader sends no snapshot, so it would wait
+/// forever for a member that needs one.
+fn hand_over(shared: &Shared, peers: &BTreeMap<u64, Health>, last_term: &mut Option<u64>) {
+    let state = shared.published.load();
+    let mut voters = state.store.cluster.members().filter(|member| !member.is_learner);
+    if state.role.is_leader
+        && let Some(successor) = voters.find(|member| peers.get(&member.id) == Some(&Health::Healthy))
+        && last_term.replace(state.role.term) != Some(state.role.term)
+    {
+        let fields = [("transferee-member-id", id_value(successor.id))];
+        shared.logger.warn("transferring leadership, because the database is corrupt", &fields);
+        shared.member.push(MemberInput::TransferLeader(successor.id));
     }
 }
 

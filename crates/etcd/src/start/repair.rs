@@ -42,8 +42,9 @@ pub(super) fn say_failed(unopened: &Unopened, disk: &dyn Disk, config: &Config, 
             Failure::Start(format!("{error}, and {refusal}. {}", remedy(refusal, config)))
         }
         Some(Action::Refuse(Refusal::Placed)) => Failure::Start(format!(
-            "{}. A backup cannot be copied into place; restore it with `etcdutl snapshot restore`",
-            with_remedy(error, disk, config)
+            "{}. That does not apply to a backup that was put in place. {}",
+            with_remedy(error, disk, config),
+            remedy(Refusal::Placed, config)
         )),
         _ if error.is_data_fault() => Failure::Start(with_remedy(error, disk, config)),
         _ => Failure::Start(error.to_string()),
