@@ -3,6 +3,7 @@
 //! The members of a run share one limit, or they would rightly disagree, and they soon purge their WALs. So the run's
 //! history is written to a disk of its own.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api::error::ErrorCode;
@@ -22,12 +23,28 @@ use super::{Died, Machine, shared};
 use crate::failure::{Checker, fail};
 use crate::model::Model;
 
+/// The index of the first entry that adds a learner for the second time, or the end of the history. The WAL does not show which
+/// of the two requests was accepted, so a rebuild rightly refuses.
+fn first_repeated_learner(model: &Model) -> u64 {
+    let mut added = BTreeSet::new();
+    let is_repeated = |index: &u64| {
+        let entry = model.entry(*index).expect("it was applied");
+        entry.kind == raftpb::EntryType::EntryConfChange
+            && raftpb::ConfChange::decode(entry.data.clone()).is_ok_and(|change| {
+                change.r#type() == raftpb::ConfChangeType::ConfChangeAddLearnerNode
+                    && !added.insert(change.node_id())
+            })
+    };
+    (1..=model.last()).find(is_repeated).unwrap_or(model.last() + 1)
+}
+
 impl Machine {
     /// Rebuilds a database with the lowest limit and a high one. The history ends where the cluster last lost its only
     /// learner, so that both limits allow a start.
     pub(crate) fn check_rebuilds(&self, model: &Model) {
         let learners = |index| model.cluster_at(index).learners();
-        let Some(last) = (1..=model.last()).rfind(|index| learners(index - 1) > 0 && learners(*index) == 0)
+        let Some(last) = (1..first_repeated_learner(model))
+            .rfind(|index| learners(index - 1) > 0 && learners(*index) == 0)
         else {
             return;
         };
