@@ -42,6 +42,8 @@ pub struct Config {
     pub election_ms: u64,
     /// Whether a member first asks the others, in a pre-vote, whether it could win an election.
     pub pre_vote: bool,
+    /// Whether a silent leader may be replaced before the election timeout.
+    pub fast_failover: bool,
     /// How much this member is preferred as the leader.
     pub leader_priority: LeaderPriority,
     /// Entries between two snapshots on disk.
@@ -116,6 +118,7 @@ impl Default for Config {
             heartbeat_ms: 100,
             election_ms: 1_000,
             pre_vote: true,
+            fast_failover: true,
             leader_priority: LeaderPriority::default(),
             snapshot_count: limits::SNAPSHOT_COUNT_DEFAULT,
             catch_up_entries: limits::CATCH_UP_ENTRIES_DEFAULT,

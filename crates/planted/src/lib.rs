@@ -56,6 +56,10 @@ faults! {
     DatabaseAheadOfWal = "database-ahead-of-wal",
     /// A request that a former leader has got is proposed again.
     ProposedAgain = "write-applied-twice",
+    /// A member appends or passes on a fenced write after its term.
+    FenceIgnored = "fenced-write-applied-late",
+    /// A write is proposed again although a snapshot may contain it.
+    RepeatedAfterSnapshot = "write-repeated-after-snapshot",
     /// A leader hands over by itself right after a transfer.
     LeadershipFlaps = "leadership-flaps",
     /// Lease revokes of a deposed leader go into the log of the next leader.

@@ -137,10 +137,10 @@ fn check_shape(m: &raftpb::Message, msg_type: eraftpb::MessageType) -> Result<()
     if let Some(number) = numbers.into_iter().find(|number| *number > NUMBER_MAX) {
         return Err(Dropped::Number(number));
     }
-    // These two have no term, because a member that does not lead passes them on. The crate treats any other
+    // Proposals and reads have no term, because a member that does not lead passes them on. The crate treats any other
     // message without a term as one that this member sent to itself.
-    let is_passed_on = matches!(msg_type, MsgPropose | MsgReadIndex);
-    if is_passed_on != (m.term() == 0) {
+    // A proposal with a term is fenced, see `fencing.rs`.
+    if msg_type != MsgPropose && (msg_type == MsgReadIndex) != (m.term() == 0) {
         return Err(Dropped::Term);
     }
     match msg_type {

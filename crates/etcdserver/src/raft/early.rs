@@ -32,6 +32,8 @@ struct Lost {
     leader: u64,
     /// It was removed. Messages of it may still be on their way.
     is_removed: bool,
+    /// It still sends heartbeats, but hears nobody.
+    is_deaf: bool,
     since_ns: u64,
     /// When this member asks for votes next.
     next_ns: u64,
@@ -42,7 +44,7 @@ struct Lost {
 pub(crate) struct Early {
     /// Whether `--pre-vote` is on. Without it a campaign would disturb a leader that others still hear.
     is_on: bool,
-    heard_ns: u64,
+    pub(super) heard_ns: u64,
     lost: Option<Lost>,
 }
 
@@ -53,7 +55,7 @@ impl Early {
 }
 
 impl Node {
-    /// All connections with a member are closed, and its addresses refuse new ones.
+    /// A member refuses connections, or a quorum agrees that it is silent (`silence.rs`).
     pub(super) fn gone(&mut self, id: u64) {
         self.lose(id, false);
     }
@@ -78,7 +80,7 @@ impl Node {
         let before_us = voters.iter().filter(|voter| **voter != id && **voter < self.id).count() as u64;
         let behind_all = if self.placement.priority.is_low() { voters.len() as u64 + 4 } else { 0 };
         let next_ns = now_ns + (before_us + behind_all) * self.heartbeat_ns / 2;
-        self.early.lost = Some(Lost { leader: id, is_removed, since_ns: now_ns, next_ns });
+        self.early.lost = Some(Lost { leader: id, is_removed, is_deaf: false, since_ns: now_ns, next_ns });
     }
 
     /// Whether this member has lost the leader: it was removed, or its connections are closed and its heartbeats are
@@ -93,7 +95,7 @@ impl Node {
             self.early.lost = None;
             return false;
         }
-        lost.is_removed || self.now.mono_ns >= self.early.heard_ns + self.heartbeat_ns * 5 / 4
+        lost.is_removed || lost.is_deaf || self.now.mono_ns >= self.early.heard_ns + self.heartbeat_ns * 5 / 4
     }
 
     /// Whether this member was the leader until it was removed.
@@ -124,6 +126,9 @@ impl Node {
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot
                 if message.term >= self.raft.raft.term && !self.is_removed_leader(message.from) =>
             {
+                if (message.from, message.term) == (self.role.leader, self.role.term) {
+                    self.observe_lateness(now_ns.saturating_sub(self.early.heard_ns + self.heartbeat_ns));
+                }
                 self.early.heard_ns = now_ns;
                 self.early.lost = None;
             }
@@ -148,6 +153,27 @@ impl Node {
                 }
             }
             _ => {}
+        }
+    }
+
+    /// Lets the election for a lost leader begin although its heartbeats are not overdue.
+    pub(super) fn disregard_heartbeats(&mut self) {
+        if let Some(lost) = &mut self.early.lost {
+            lost.is_deaf = true;
+        }
+    }
+
+    /// Responds to a pre-vote. If its sender cannot win this member's vote, this member need not wait for its own turn.
+    pub(super) fn take_pre_vote(&mut self, request: Message) {
+        let is_behind = !self.raft.raft.raft_log.is_up_to_date(request.index, request.log_term);
+        self.raft_step(request);
+        if is_behind
+            && self.leader_is_out_of_reach()
+            && !self.placement.priority.is_low()
+            && let Some(lost) = &mut self.early.lost
+        {
+            lost.next_ns = self.now.mono_ns;
+            self.campaign_early();
         }
     }
 

@@ -27,8 +27,7 @@ use crate::effect::{Committed, LeaseChange, RaftEffect};
 pub(crate) struct Handover {
     snapshot: Option<raftpb::Snapshot>,
     backlog: VecDeque<Entry>,
-    /// Last index and bytes of each batch that apply has not reported as applied.
-    handed: VecDeque<(u64, u64)>,
+    handed: VecDeque<Batch>,
     handed_bytes: u64,
     /// Index of the last entry that has entered the backlog.
     queued: u64,
@@ -36,6 +35,15 @@ pub(crate) struct Handover {
     durable: u64,
     /// The member is stopping, so its WAL may never get further entries.
     is_stopping: bool,
+}
+
+/// Entries that apply has got, and has not reported as applied.
+#[derive(Debug)]
+struct Batch {
+    last_index: u64,
+    /// 0 for a snapshot without entries.
+    last_term: u64,
+    bytes: u64,
 }
 
 impl Handover {
@@ -106,7 +114,8 @@ impl Node {
         }
         let snapshot_index = committed.snapshot.as_ref().map(index_of);
         if let Some(last) = committed.entries.last().map(raftpb::Entry::index).or(snapshot_index) {
-            self.handover.handed.push_back((last, bytes));
+            let last_term = committed.entries.last().map_or(0, raftpb::Entry::term);
+            self.handover.handed.push_back(Batch { last_index: last, last_term, bytes });
             self.handover.handed_bytes += bytes;
             self.effects.push(RaftEffect::Apply(committed));
         }
@@ -123,7 +132,10 @@ impl Node {
             return;
         }
         self.applied = index;
-        while let Some((_, bytes)) = self.handover.handed.pop_front_if(|(last, _)| *last <= index) {
+        while let Some(Batch { last_term, bytes, .. }) =
+            self.handover.handed.pop_front_if(|batch| batch.last_index <= index)
+        {
+            self.fencing.applied_term = last_term;
             self.handover.handed_bytes -= bytes;
             self.bytes_since_snapshot += bytes;
         }

@@ -137,7 +137,12 @@ impl Node {
         if let Some(error) = self.contradiction(&message) {
             return Err(error);
         }
+        if self.is_from_deaf_leader(&message) {
+            return Ok(());
+        }
         self.notice_transfer(&message);
+        self.notice_fencing(&message);
+        self.notice_response(&message);
         let raft = &self.raft.raft;
         match message.msg_type {
             eraftpb::MessageType::MsgHeartbeat
@@ -187,6 +192,7 @@ impl Node {
                 self.take_heartbeat(message);
             }
             eraftpb::MessageType::MsgAppend => self.take_append(message),
+            eraftpb::MessageType::MsgRequestPreVote => self.take_pre_vote(message),
             _ => self.raft_step(message),
         }
         Ok(())
@@ -250,6 +256,9 @@ impl Node {
 
     /// Takes requests that another member has passed on.
     fn take_forwarded(&mut self, mut message: eraftpb::Message) {
+        if self.is_fenced_out(&message) {
+            return;
+        }
         let raft = &self.raft.raft;
         let leads = raft.state == StateRole::Leader;
         let is_change = changes_members(&message);
@@ -271,7 +280,7 @@ impl Node {
         }
         let is_own_end = leads && message.entries.iter().any(|entry| self.removes_itself(entry));
         // The leader may be the member that it came from, which takes nothing that seems to be its own.
-        message.from = self.id;
+        (message.from, message.term) = (self.id, 0);
         self.raft_step(message);
         if let Some(leading) = &mut self.leading {
             leading.is_leaving |= is_own_end;

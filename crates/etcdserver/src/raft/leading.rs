@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use raft::eraftpb;
+use raft::eraftpb::{self, MessageType};
+
+use super::node::Node;
 
 /// The state of a leader in its term.
 #[derive(Debug)]
@@ -23,6 +25,8 @@ pub(super) struct Leading {
     pub(super) catching_up: BTreeMap<u64, CatchUp>,
     /// More leases have expired than one batch revokes. The next one follows once this index is applied.
     pub(super) next_revokes_at: Option<u64>,
+    /// When each follower last responded in this term.
+    responded_ns: BTreeMap<u64, u64>,
 }
 
 /// A follower that gets a snapshot, or goes on from one.
@@ -44,6 +48,32 @@ impl Leading {
             unconfirmed_since_ns: None,
             catching_up: BTreeMap::new(),
             next_revokes_at: None,
+            responded_ns: BTreeMap::new(),
         }
+    }
+}
+
+impl Node {
+    /// Notes whether a message shows that its sender still follows this leader.
+    pub(super) fn notice_response(&mut self, message: &eraftpb::Message) {
+        if let Some(leading) = &mut self.leading
+            && matches!(message.msg_type, MessageType::MsgHeartbeatResponse | MessageType::MsgAppendResponse)
+            && message.term == self.raft.raft.term
+            && self.raft.raft.prs().get(message.from).is_some()
+        {
+            leading.responded_ns.insert(message.from, self.now.mono_ns);
+        }
+    }
+
+    /// Whether this member leads, and a quorum has elected it or responded to it so recently.
+    pub(super) fn has_heard_quorum_within(&self, span_ns: u64) -> bool {
+        let Some(leading) = &self.leading else { return false };
+        let (mut voters, mut heard) = (0, 0);
+        for id in self.raft.raft.prs().conf().voters().ids().iter() {
+            let at_ns = leading.responded_ns.get(&id).copied().unwrap_or(self.leader_since_ns);
+            voters += 1;
+            heard += usize::from(id == self.id || self.now.mono_ns < at_ns + span_ns);
+        }
+        heard > voters / 2
     }
 }

@@ -10,6 +10,8 @@
 //!    an expired lease waits until the revoke is applied or leadership is lost. It takes no place of others.
 //! 4. While upstream members may be present, revokes keep to upstream's rate, which they can apply. Otherwise the next
 //!    batch follows as soon as one is applied, so that clients wait behind one batch at most.
+//! 5. A leader that has not heard from a quorum for most of an election timeout is not the primary lessor. An upstream
+//!    successor extends leases by only one election timeout, so it would not honor a later renewal.
 
 use std::collections::BTreeSet;
 
@@ -129,9 +131,11 @@ impl Node {
         self.refuse(refused, ErrorCode::TooManyRequests);
     }
 
-    /// Whether this member may renew and revoke now (rule 1).
+    /// Whether this member may renew and revoke now (rules 1 and 5).
     fn is_confirmed_primary(&self) -> bool {
-        self.role.is_leader && self.leases.is_primary() && !self.is_unconfirmed()
+        self.leases.is_primary()
+            && !self.is_unconfirmed()
+            && self.has_heard_quorum_within(self.election_ns * 3 / 4)
     }
 
     /// Lets deadlines begin once this leader has applied an entry of its own term.

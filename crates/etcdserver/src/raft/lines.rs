@@ -102,6 +102,22 @@ impl Lines {
         });
     }
 
+    /// Adds the message about a leader that a quorum suspects.
+    pub(crate) fn leader_is_silent(&self, leader: u64, term: u64) {
+        let text = format!(
+            "a quorum has lost contact with leader {leader:x} at term {term}; starting an early election"
+        );
+        self.push(LineLevel::Warn, text);
+    }
+
+    /// Adds the message about a leader that was replaced although it was only slow.
+    pub(crate) fn false_alarm(&self, former: u64, suspension_ns: u64) {
+        let seconds = suspension_ns / crate::now::SECOND;
+        let text =
+            format!("former leader {former:x} was only delayed; suspending --fast-failover for {seconds}s");
+        self.push(LineLevel::Warn, text);
+    }
+
     /// The crate does not mention the vote that a candidate gives itself; etcd does.
     fn own_vote(&self, kind: &str, term: &str) {
         let id = self.id;

@@ -7,13 +7,14 @@
 //! election as soon as the leader's process has ended); `log.rs`, `convert.rs`, `timeouts.rs` (the boundary to
 //! the raft crate); `reads.rs`, `waiting.rs`, `window.rs`, `lease_clock.rs` (small state machines of their own); `lines.rs`
 //! (the crate's log lines in etcd's words); `alarms.rs` (requests that a leader drops); `handover.rs` (what apply gets,
-//! and when); `peers.rs` and `placement.rs` (the health of other members, and who should lead); `stranded.rs` (requests
-//! of a former leader).
+//! and when); `peers.rs` and `placement.rs` (the health of other members, and who should lead); `fencing.rs` (writes
+//! during an election); `silence.rs` (a leader that hangs).
 
 mod alarms;
 mod announce;
 mod convert;
 mod early;
+mod fencing;
 mod handover;
 mod incoming;
 mod leading;
@@ -27,8 +28,8 @@ mod placement;
 mod propose;
 mod reads;
 mod ready;
+mod silence;
 mod start;
-mod stranded;
 mod timeouts;
 mod waiting;
 mod window;

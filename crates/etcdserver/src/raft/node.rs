@@ -18,6 +18,7 @@ use raft::{RawNode, StateRole};
 use super::announce::Announce;
 use super::convert::{self, Dropped};
 use super::early::Early;
+use super::fencing::Fencing;
 use super::handover::Handover;
 use super::incoming::Acknowledged;
 use super::leading::Leading;
@@ -30,8 +31,8 @@ use super::placement::Placement;
 use super::propose::Proposals;
 use super::reads::Reads;
 use super::ready::Held;
+use super::silence::Silence;
 use super::start::{Error, Role, Start, Status, build_log};
-use super::stranded::Stranded;
 use super::timeouts::Timeouts;
 use crate::config::Config;
 use crate::effect::{RaftEffect, RaftInput, RoleChange};
@@ -59,7 +60,8 @@ pub struct Node {
     pub(super) early: Early,
     pub(super) peers: Peers,
     pub(super) placement: Placement,
-    pub(super) stranded: Stranded,
+    pub(super) fencing: Fencing,
+    pub(super) silence: Silence,
     pub(super) effects: Vec<RaftEffect>,
     pub(super) lines: Lines,
     /// Readies handed to the log lane, with what waits for them to be durable.
@@ -136,7 +138,8 @@ impl Node {
             early: Early::new(config.pre_vote),
             peers: Peers::new(crate::apply::quota::Quota::new(config.quota_bytes)),
             placement: Placement::new(config.leader_priority),
-            stranded: Stranded::None,
+            fencing: Fencing::default(),
+            silence: Silence::new(config.fast_failover && config.pre_vote),
             effects: Vec::new(),
             lines,
             held: VecDeque::new(),
@@ -216,12 +219,12 @@ impl Node {
 
     /// Moves the effects of all steps so far into `out`, in the order in which they may be carried out.
     pub fn drain(&mut self, out: &mut Vec<RaftEffect>) {
+        self.repeat_lost_writes();
         while self.raft.has_ready() {
             self.take_ready();
             self.settle();
         }
         self.hand_over();
-        self.fail_stranded();
         self.effects.extend(self.reads.troubles().map(RaftEffect::Reads));
         out.append(&mut self.effects);
     }
@@ -364,9 +367,11 @@ impl Node {
     }
 
     fn tick(&mut self) {
+        self.observe_tick();
         self.last_tick_ns = self.now.mono_ns;
         self.raft_tick();
         self.attach_status();
+        self.detect_silence();
         self.campaign_early();
         self.tell_failed_snapshots();
         self.take_late_requests();
@@ -475,10 +480,10 @@ impl Node {
         let new_leader = role.leader != 0 && (role.leader != before.leader || role.term != before.term);
         if new_leader {
             self.leader_since_ns = self.now.mono_ns;
-            self.stranded = Stranded::InGrace;
-            self.repeat_forwarded();
-            let failed = self.reads.leader_changed();
-            self.refuse(failed, api::error::ErrorCode::LeaderChanged);
+            self.silence.leader_changed();
+            if let Some(context) = self.reads.leader_changed(self.now.mono_ns, || self.ids.next()) {
+                self.raft.read_index(context.to_be_bytes().to_vec());
+            }
         }
         let leads_anew = role.is_leader && (!before.is_leader || role.term != before.term);
         if before.is_leader && (!role.is_leader || leads_anew) {

@@ -4,7 +4,7 @@
 //! ignore that field there, and it never reaches a log. The leader sends its status with the heartbeat of each tick, and
 //! a follower returns its own. A member that responds without one is taken for upstream etcd.
 //!
-//! A status is only a hint. It never commits an entry, and if it is lost, late or wrong, only speed and the choice
+//! A status is only a hint. It never commits an entry, and if it is lost or late, only speed and the choice
 //! of who compacts near the quota suffer.
 
 use std::collections::BTreeMap;
@@ -14,6 +14,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{ProgressState, StateRole};
 
 use super::node::Node;
+use super::silence::SilenceStatus;
 use crate::apply::quota::Quota;
 
 /// The state of a member.
@@ -49,6 +50,11 @@ pub(super) struct PeerStatus {
     /// A leader's [`Node::largest_quota`].
     #[prost(uint64, optional, tag = "13")]
     largest_quota: Option<u64>,
+    /// It fences its writes, and honors fences if it leads the term of the message.
+    #[prost(bool, tag = "14")]
+    fences: bool,
+    #[prost(message, optional, tag = "15")]
+    silence: Option<SilenceStatus>,
 }
 
 /// How far the log of a follower goes.
@@ -80,6 +86,8 @@ struct Peer {
     responded_ns: Option<u64>,
     status: Option<(u64, PeerStatus)>,
     rtt_ns: Option<(u64, u64)>,
+    /// The last term for which it has advertised fencing as candidate or leader.
+    fenced_term: u64,
 }
 
 /// What is known of the other members.
@@ -95,6 +103,11 @@ pub(crate) struct Peers {
 impl Peers {
     pub(super) fn new(quota: Quota) -> Peers {
         Peers { own_quota: if quota.limit() == 0 { u64::MAX } else { quota.limit() }, ..Peers::default() }
+    }
+
+    /// Whether a member honors fences as the leader of this term.
+    pub(super) fn fences_in(&self, id: u64, term: u64) -> bool {
+        self.known.get(&id).is_some_and(|peer| peer.fenced_term == term)
     }
 }
 
@@ -141,6 +154,45 @@ impl Node {
         rtts.get(voters.len().div_ceil(2).checked_sub(1)?).copied()
     }
 
+    /// How long it takes the leader to hear back from a quorum.
+    pub(super) fn leader_rtt_ns(&self) -> Option<u64> {
+        if self.role.is_leader {
+            self.quorum_rtt_ns()
+        } else {
+            self.peer_status(self.role.leader)?.quorum_rtt_ns
+        }
+    }
+
+    /// Whether all followers that respond to this leader fence their writes.
+    pub(super) fn all_members_fence(&self) -> bool {
+        let mut running = self.peers.known.keys().filter(|id| self.responds(**id));
+        running.all(|id| self.peer_status(*id).is_some_and(|status| status.fences))
+    }
+
+    /// Adds a status to a vote request, so that voters can fence writes before the first heartbeat.
+    pub(super) fn advertise_fencing(&self, request: &mut Message) {
+        self.own_status().attach(request);
+    }
+
+    /// Notes whether a candidate or leader advertises fencing.
+    pub(super) fn notice_fencing(&mut self, message: &Message) {
+        if matches!(message.msg_type, MessageType::MsgRequestVote | MessageType::MsgHeartbeat)
+            && self.raft.raft.prs().get(message.from).is_some()
+            && PeerStatus::of(message).is_some_and(|status| status.fences)
+        {
+            let peer = self.peers.known.entry(message.from).or_default();
+            peer.fenced_term = peer.fenced_term.max(message.term);
+        }
+    }
+
+    /// Sends this follower's status to the other voters except the leader.
+    pub(super) fn send_status_to_followers(&mut self) {
+        let (status, leader) = (self.own_status(), self.role.leader);
+        for voter in self.other_voters().into_iter().filter(|voter| *voter != leader) {
+            self.send_status(voter, status);
+        }
+    }
+
     /// The largest quota of this member and the voters that have reported theirs, also if they are down now. The leader
     /// collects them. `None` while reports may still be on their way.
     pub(crate) fn largest_quota(&self) -> Option<u64> {
@@ -172,6 +224,8 @@ impl Node {
             is_unfit: self.is_aside || self.is_isolated() || self.wal_is_behind(),
             quorum_rtt_ns: self.quorum_rtt_ns(),
             quota: Some(self.peers.own_quota),
+            fences: true,
+            silence: Some(self.silence_status()),
             largest_quota: self.role.is_leader.then(|| self.largest_quota()).flatten(),
             received: (takes_entries && self.wal_is_behind()).then(|| Received {
                 durable: self.durable(),
@@ -222,9 +276,19 @@ impl Node {
         if !status.is_standalone {
             self.raft_step(message);
         }
-        if status.ping_ns.is_none() || term != self.raft.raft.term {
+        if term != self.raft.raft.term {
             return;
         }
+        if status.ping_ns.is_some() {
+            self.return_status(from, status, pending, is_response);
+        }
+        if let Some(silence) = status.silence.filter(|_| term == self.role.term) {
+            self.take_silence_status(from, silence);
+        }
+    }
+
+    /// Responds to a ping. Raft's own response, if it has one, is among its messages from position `pending` on.
+    fn return_status(&mut self, from: u64, status: PeerStatus, pending: usize, is_response: bool) {
         let pong = PeerStatus { pong_ns: status.ping_ns, ..self.own_status() };
         let responses = &mut self.raft.raft.msgs[pending..];
         match responses.iter_mut().find(|message| message.msg_type == MessageType::MsgHeartbeatResponse) {
@@ -232,7 +296,7 @@ impl Node {
             None => self.send_status(from, pong),
         }
         if status.wants_survey && !is_response && self.raft.raft.promotable() {
-            let ping = PeerStatus { ping_ns: Some(now_ns), ..self.own_status() };
+            let ping = PeerStatus { ping_ns: Some(self.now.mono_ns), ..self.own_status() };
             self.other_voters().into_iter().for_each(|voter| self.send_status(voter, ping));
         }
     }

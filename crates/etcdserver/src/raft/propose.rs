@@ -17,7 +17,7 @@
 //!    others wait here, where connections take turns, and so do the large and the small requests of one connection.
 //!    The end of the waiting table is kept for connections without a backlog.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use api::error::ErrorCode;
@@ -29,13 +29,11 @@ use raft::{GetEntriesContext, StateRole, eraftpb};
 use super::announce::v2_put;
 use super::convert;
 use super::node::Node;
-use super::waiting::{Waiting, cost};
+use super::waiting::{Fence, Waiting, cost};
 use super::window::{Backlog, Window};
 use crate::effect::{Asker, Identity, Proposal, RaftEffect, ReplyTo};
 use crate::fair::FairQueue;
-use crate::limits::{
-    APPLY_GAP_MAX, CONF_QUEUE_MAX, PROPOSAL_QUANTUM_BYTES, RAFT_MESSAGE_BYTES_MAX, WAITING_MAX,
-};
+use crate::limits::{APPLY_GAP_MAX, CONF_QUEUE_MAX, PROPOSAL_QUANTUM_BYTES, RAFT_MESSAGE_BYTES_MAX};
 use planted::Fault;
 
 /// Where a proposal comes from.
@@ -45,7 +43,7 @@ enum Origin {
     Client,
     /// This member itself, or a follower that forwarded it. Nobody waits for an answer here.
     Own,
-    /// This member as leader. The proposal must not enter the log of another leader.
+    /// This member as leader, or a follower that fenced it. It must not enter the log of another leader.
     OwnLog,
 }
 
@@ -93,10 +91,6 @@ pub(crate) struct Proposals {
     /// Requests of clients that are not admitted yet.
     held: FairQueue<Flow, Parked>,
     window: Window,
-    /// Only for [`Fault::ProposedAgain`]: the last request that raft got.
-    last_sent: Option<eraftpb::Entry>,
-    /// Who has gone while requests were parked or held.
-    gone: BTreeSet<ReplyTo>,
     own_parked: OwnParked,
     conf_queue: VecDeque<Parked>,
 }
@@ -135,8 +129,6 @@ impl Proposals {
             is_held_back: false,
             held: FairQueue::new(PROPOSAL_QUANTUM_BYTES),
             window: Window::new(),
-            last_sent: None,
-            gone: BTreeSet::new(),
             own_parked: OwnParked::default(),
             conf_queue: VecDeque::new(),
         }
@@ -152,20 +144,7 @@ impl Proposals {
         for reply_to in &gone {
             self.changes.forget(*reply_to);
         }
-        if !self.parked.is_empty() || !self.held.is_empty() {
-            let room = WAITING_MAX.saturating_sub(self.gone.len());
-            self.gone.extend(gone.into_iter().take(room));
-        }
-    }
-
-    /// Whether the client of a parked request still waits. If so, raft gets the request in this term.
-    fn is_awaited(&mut self, id: u64, term: u64) -> bool {
-        let Some(reply_to) = self.waiting.send(id, term) else { return false };
-        let has_gone = self.gone.contains(&reply_to);
-        if has_gone {
-            self.waiting.take(id);
-        }
-        !has_gone
+        self.waiting.abandon(gone);
     }
 
     /// Whether there is room for one more request of this size that is to wait here.
@@ -300,16 +279,14 @@ impl Node {
 
     /// Adjusts the admission window. Called with every tick.
     pub(super) fn resize_window(&mut self) {
-        let of_leader = || self.peer_status(self.role.leader)?.quorum_rtt_ns;
-        let rtt_ns = if self.role.is_leader { self.quorum_rtt_ns() } else { of_leader() };
-        self.proposals.window.tick(rtt_ns);
+        self.proposals.window.tick(self.leader_rtt_ns());
         self.proposals.waiting.tick();
     }
 
-    /// The planted fault of sending a new leader what the former one has got.
-    pub(super) fn repeat_forwarded(&mut self) {
-        if let Some(entry) = self.proposals.last_sent.take() {
-            self.park(0, Origin::Own, entry.data);
+    /// Parks the unanswered requests again that were fenced with an earlier term, ahead of newer ones.
+    pub(super) fn repeat_fenced_before(&mut self, term: u64) {
+        for (id, data) in self.proposals.waiting.take_fenced_before(term).into_iter().rev() {
+            self.proposals.parked.push_front(self.parked(id, Origin::Client, data));
         }
     }
 
@@ -364,12 +341,14 @@ impl Node {
             return;
         }
         self.proposals.fill_window();
-        while !self.proposals.parked.is_empty() {
+        while let Some(first) = self.proposals.parked.front() {
+            let is_fenced = !leads && first.origin == Origin::Client && self.can_fence();
             let entries = self.next_message(leads);
-            if Fault::ProposedAgain.is_on() {
-                self.proposals.last_sent = entries.last().cloned();
+            if is_fenced && !entries.is_empty() {
+                self.forward_fenced(entries);
+            } else {
+                self.step_proposal(entries);
             }
-            self.step_proposal(entries);
             // Requests whose clients have gone have left space in the window.
             self.proposals.fill_window();
         }
@@ -427,10 +406,12 @@ impl Node {
     /// Keeps requests that followers forwarded until raft can take them, as far as there is room. The senders of
     /// the others notice by their time-out.
     pub(super) fn park_forwarded(&mut self, message: eraftpb::Message) {
+        let is_fenced = message.term != 0 && !Fault::FenceIgnored.is_on();
+        let origin = if is_fenced { Origin::OwnLog } else { Origin::Own };
         for entry in message.entries {
             let is_change = entry.get_entry_type() != eraftpb::EntryType::EntryNormal;
             let has_room = self.proposals.has_room(entry.data.len());
-            let parked = Parked { id: 0, origin: Origin::Own, since_ns: self.now.mono_ns, entry };
+            let parked = Parked { id: 0, origin, since_ns: self.now.mono_ns, entry };
             if is_change && self.proposals.conf_queue.len() < CONF_QUEUE_MAX {
                 self.proposals.conf_queue.push_back(parked);
             } else if !is_change && has_room {
@@ -444,7 +425,14 @@ impl Node {
     fn next_message(&mut self, leads: bool) -> Vec<eraftpb::Entry> {
         let mut entries = Vec::new();
         let mut bytes = 0;
+        // A single member cannot be replaced, so it need not keep the data.
+        let fence = (self.can_fence() && !(leads && self.is_alone())).then_some(self.raft.raft.term);
+        let first_origin = self.proposals.parked.front().map(|first| first.origin);
         while let Some(next) = self.proposals.parked.front() {
+            // A forwarded message is fenced as a whole.
+            if !leads && fence.is_some() && Some(next.origin) != first_origin {
+                break;
+            }
             let size = (convert::RECORD_OVERHEAD + next.entry.data.len()) as u64;
             if !entries.is_empty() && bytes + size > RAFT_MESSAGE_BYTES_MAX {
                 break;
@@ -454,7 +442,10 @@ impl Node {
                 self.proposals.own_parked.remove(&next);
             }
             let wanted = match next.origin {
-                Origin::Client => self.proposals.is_awaited(next.id, self.raft.raft.term),
+                Origin::Client => {
+                    let fence = fence.map(|term| Fence { term, data: next.entry.data.clone() });
+                    self.proposals.waiting.send(next.id, fence)
+                }
                 Origin::Own => true,
                 Origin::OwnLog => leads,
             };
@@ -534,8 +525,7 @@ impl Node {
     /// Drops parked proposals for which nobody waits any more.
     fn forget_late(&mut self) {
         let (now_ns, timeout_ns) = (self.now.mono_ns, self.timeout_ns);
-        let Proposals { waiting, changes, parked, held, gone, own_parked, conf_queue, .. } =
-            &mut self.proposals;
+        let Proposals { waiting, changes, parked, held, own_parked, conf_queue, .. } = &mut self.proposals;
         let is_wanted = |parked: &Parked| match parked.origin {
             Origin::Client => waiting.contains(parked.id) || changes.contains(parked.id),
             Origin::Own | Origin::OwnLog => now_ns.saturating_sub(parked.since_ns) < timeout_ns,
@@ -549,9 +539,6 @@ impl Node {
             }
             is_wanted
         });
-        if parked.is_empty() && held.is_empty() {
-            gone.clear();
-        }
     }
 
     /// A connection with a peer was made or lost.

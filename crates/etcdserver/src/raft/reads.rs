@@ -5,8 +5,7 @@
 //!    queue.
 //! 2. The context of a round is a fresh request id: no other member, no earlier run of this one and no
 //!    earlier round has ever used it. Answers with another context are ignored.
-//! 3. A round fails when there is a new leader: its reads are answered with "leader changed", never with an
-//!    index.
+//! 3. When there is a new leader, the round starts over with it. Answers to its earlier attempts are ignored.
 //! 4. The request of a round may be repeated, because a leader that has not committed in its term drops it,
 //!    and messages get lost. The answer to any attempt of the round counts.
 
@@ -116,21 +115,21 @@ impl Reads {
         }
     }
 
-    /// There is a new leader, so the round in progress fails. Returns its reads, which are to be answered
-    /// with the error.
-    pub(crate) fn leader_changed(&mut self) -> Vec<ReplyTo> {
-        self.take_round(ReadTrouble::LeaderChanged, |_| true)
+    /// There is a new leader. Returns the context under which the round in progress, if any, must be repeated.
+    pub(crate) fn leader_changed(&mut self, now_ns: u64, context: impl FnOnce() -> u64) -> Option<u64> {
+        let round = self.round.as_mut()?;
+        self.troubles.push(ReadTrouble::LeaderChanged);
+        let context = context();
+        (round.contexts, round.sent_ns) = (vec![context], now_ns);
+        Some(context)
     }
 
     /// If the round in progress has lasted too long, ends it and returns its reads, which are to be answered
     /// with the error.
     pub(crate) fn take_late(&mut self, now_ns: u64, timeout_ns: u64) -> Vec<ReplyTo> {
-        self.take_round(ReadTrouble::TimedOut, |round| now_ns.saturating_sub(round.started_ns) >= timeout_ns)
-    }
-
-    fn take_round(&mut self, why: ReadTrouble, is_over: impl FnOnce(&Round) -> bool) -> Vec<ReplyTo> {
-        let Some(round) = self.round.take_if(|round| is_over(round)) else { return Vec::new() };
-        self.troubles.push(why);
+        let is_late = |round: &mut Round| now_ns.saturating_sub(round.started_ns) >= timeout_ns;
+        let Some(round) = self.round.take_if(is_late) else { return Vec::new() };
+        self.troubles.push(ReadTrouble::TimedOut);
         round.reads
     }
 
@@ -187,8 +186,9 @@ mod tests {
         r.add(reads(0..2));
         r.start(0, || 7);
         r.add(reads(2..4));
-        assert_eq!(r.leader_changed(), reads(0..2));
+        assert_eq!(r.leader_changed(1, || 6), Some(6));
         assert_eq!(r.confirmed(&7u64.to_be_bytes(), 9), None, "too late");
+        assert_eq!(r.confirmed(&6u64.to_be_bytes(), 9).unwrap().reads, reads(0..2));
         assert_eq!(r.start(1, || 8), Some(8), "what queued behind it asks the new leader");
         assert_eq!(r.confirmed(&8u64.to_be_bytes(), 9).unwrap().reads, reads(2..4));
     }
@@ -220,7 +220,7 @@ mod tests {
             r.add(reads(0..1));
             r.start(0, || context);
         };
-        assert_eq!(troubles(&|r| _ = r.leader_changed()), [], "no round was in progress");
+        assert_eq!(troubles(&|r| _ = r.leader_changed(0, || 9)), [], "no round was in progress");
         assert_eq!(troubles(&|r| round(r, 1)), []);
         assert_eq!(troubles(&|r| _ = r.again(SECOND, false, || 2)), [ReadTrouble::Unanswered(1)]);
         assert_eq!(troubles(&|r| _ = r.again(SECOND, true, || 3)), [ReadTrouble::TooEarly]);
@@ -228,7 +228,7 @@ mod tests {
         assert_eq!(troubles(&|r| _ = r.take_late(7 * SECOND, 7 * SECOND)), [ReadTrouble::TimedOut]);
         assert_eq!(troubles(&|r| r.is_outdated(&3u64.to_be_bytes())), [ReadTrouble::Outdated(3)]);
         assert_eq!(troubles(&|r| round(r, 4)), []);
-        assert_eq!(troubles(&|r| _ = r.leader_changed()), [ReadTrouble::LeaderChanged]);
+        assert_eq!(troubles(&|r| _ = r.leader_changed(0, || 9)), [ReadTrouble::LeaderChanged]);
     }
 
     #[test]

@@ -71,6 +71,7 @@ impl Node {
             let metadata = snapshot.get_metadata();
             let conf_state = metadata.get_conf_state().clone();
             self.lines.conf_state(&conf_state);
+            self.fencing.pending_snapshot = Some(metadata.index);
             self.raft.mut_store().restore(metadata.index, metadata.term, conf_state);
         }
         let entries = ready.take_entries();
@@ -177,7 +178,10 @@ impl Node {
         let (mut now, mut later) = (Vec::new(), Vec::new());
         let raft = &self.raft.raft;
         let led_term = (raft.state == StateRole::Leader).then_some(raft.term);
-        for message in messages {
+        for mut message in messages {
+            if message.msg_type == MessageType::MsgRequestVote {
+                self.advertise_fencing(&mut message);
+            }
             if message.msg_type == MessageType::MsgAppendResponse {
                 self.acknowledged = Acknowledged::by(&message);
             }

@@ -8,6 +8,7 @@ mod answers;
 mod behind;
 mod bugs;
 mod early;
+mod failover;
 mod full;
 mod harness;
 mod install;

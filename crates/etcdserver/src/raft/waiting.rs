@@ -7,21 +7,33 @@
 //! The table also adds up the cost of the requests that have been admitted to raft and are not answered yet. A request
 //! counts for two ticks at most, so that lost ones and a slow disk do not hold up the rest.
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
 use crate::effect::ReplyTo;
 use crate::limits::{PROPOSAL_OVERHEAD_BYTES, WAITING_MAX};
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Slot {
     reply_to: ReplyTo,
     since_ns: u64,
     bytes: u32,
     /// The tick in which it was admitted; 0 before.
     admitted: u64,
-    /// The term in which raft got it; 0 before.
-    term: u64,
+    /// Its client has gone, so it is not proposed, or not again.
+    is_abandoned: bool,
+    fence: Option<Fence>,
+}
+
+/// A request that can be appended only in one term.
+#[derive(Debug)]
+pub(crate) struct Fence {
+    pub(crate) term: u64,
+    /// The data of its entry.
+    pub(crate) data: Bytes,
 }
 
 /// The share of the admission window that a request of this size takes.
@@ -35,6 +47,8 @@ pub(crate) struct Waiting {
     slots: HashMap<u64, Slot, FixedState>,
     bytes: u64,
     bytes_max: u64,
+    /// Clients that have gone since their slots were last marked. Marking takes a pass over the table.
+    gone: BTreeSet<ReplyTo>,
     /// No slot is older than this. It lets a search for late requests end before it begins.
     oldest_ns: u64,
     tick: u64,
@@ -45,7 +59,15 @@ pub(crate) struct Waiting {
 impl Waiting {
     /// An empty table, for requests of `bytes_max` bytes in total.
     pub(crate) fn new(bytes_max: u64) -> Waiting {
-        Waiting { slots: HashMap::default(), bytes: 0, bytes_max, oldest_ns: 0, tick: 2, admitted: [0; 2] }
+        Waiting {
+            slots: HashMap::default(),
+            bytes: 0,
+            bytes_max,
+            gone: BTreeSet::new(),
+            oldest_ns: 0,
+            tick: 2,
+            admitted: [0; 2],
+        }
     }
 
     /// Whether one more request of this size fits.
@@ -73,6 +95,7 @@ impl Waiting {
 
     /// Begins the next tick.
     pub(crate) fn tick(&mut self) {
+        self.mark_abandoned();
         self.tick += 1;
         self.admitted = [0, self.admitted[0]];
     }
@@ -83,7 +106,12 @@ impl Waiting {
         if self.slots.is_empty() {
             self.oldest_ns = now_ns;
         }
-        let before = self.slots.insert(id, Slot { reply_to, since_ns: now_ns, bytes, admitted: 0, term: 0 });
+        if self.gone.contains(&reply_to) {
+            // The address now belongs to another call.
+            self.mark_abandoned();
+        }
+        let slot = Slot { reply_to, since_ns: now_ns, bytes, admitted: 0, is_abandoned: false, fence: None };
+        let before = self.slots.insert(id, slot);
         assert!(before.is_none(), "request id {id:x} is used twice");
         self.bytes += u64::from(bytes);
     }
@@ -102,12 +130,33 @@ impl Waiting {
         Some(slot)
     }
 
-    /// Removes everybody whose request raft got in an earlier term than this one, in the order of the ids.
-    pub(crate) fn take_sent_before(&mut self, term: u64) -> Vec<ReplyTo> {
-        let earlier = self.slots.iter().filter(|(_, slot)| (1..term).contains(&slot.term));
-        let mut ids: Vec<u64> = earlier.map(|(id, _)| *id).collect();
-        ids.sort_unstable();
-        ids.into_iter().filter_map(|id| self.take(id)).collect()
+    /// Notes that these clients have gone.
+    pub(crate) fn abandon(&mut self, gone: Vec<ReplyTo>) {
+        self.gone.extend(gone);
+        if self.gone.len() >= WAITING_MAX {
+            self.mark_abandoned();
+        }
+    }
+
+    fn mark_abandoned(&mut self) {
+        let gone = std::mem::take(&mut self.gone);
+        if !gone.is_empty() {
+            self.slots.values_mut().for_each(|slot| slot.is_abandoned |= gone.contains(&slot.reply_to));
+        }
+    }
+
+    /// Takes the data of the requests that were fenced with an earlier term than this one, in the order of their ids.
+    pub(crate) fn take_fenced_before(&mut self, term: u64) -> Vec<(u64, Bytes)> {
+        let lost =
+            |(id, slot): (&u64, &mut Slot)| Some((*id, slot.fence.take_if(|fence| fence.term < term)?.data));
+        let mut lost: Vec<(u64, Bytes)> = self.slots.iter_mut().filter_map(lost).collect();
+        lost.sort_unstable_by_key(|(id, _)| *id);
+        lost
+    }
+
+    /// Makes sure that no request that has been proposed is proposed again.
+    pub(crate) fn forget_fences(&mut self) {
+        self.slots.values_mut().for_each(|slot| slot.fence = None);
     }
 
     /// Removes a request whose client has gone.
@@ -116,11 +165,15 @@ impl Waiting {
         gone.and_then(|id| self.take(id));
     }
 
-    /// Notes the term in which raft gets a request, and returns who waits for it.
-    pub(crate) fn send(&mut self, id: u64, term: u64) -> Option<ReplyTo> {
-        let slot = self.slots.get_mut(&id)?;
-        slot.term = term;
-        Some(slot.reply_to)
+    /// Notes that a request is about to be proposed. Returns false, and removes it, if its client no longer waits.
+    pub(crate) fn send(&mut self, id: u64, fence: Option<Fence>) -> bool {
+        let Some(slot) = self.slots.get_mut(&id) else { return false };
+        slot.fence = fence;
+        let has_gone = slot.is_abandoned || self.gone.contains(&slot.reply_to);
+        if has_gone {
+            self.remove(id);
+        }
+        !has_gone
     }
 
     /// Whether somebody waits for this id.
@@ -180,6 +233,17 @@ mod tests {
         assert_eq!(waiting.len(), 5);
         assert!(!waiting.contains(5) && waiting.contains(6));
         assert_eq!(waiting.bytes, 50);
+    }
+
+    /// Under lasting overload the set of clients that had gone filled up, and later ones were ignored.
+    #[test]
+    fn a_request_stays_abandoned_however_many_others_are() {
+        let mut waiting = Waiting::new(1_000);
+        (1..=3).for_each(|id| waiting.insert(id, to(id as u32), 0, 1));
+        waiting.abandon((3..2 * WAITING_MAX as u32).map(to).collect());
+        waiting.abandon(vec![to(1)]);
+        assert_eq!(waiting.gone.len(), 1);
+        assert_eq!([1, 2, 3].map(|id| waiting.send(id, None)), [false, true, false]);
     }
 
     #[test]

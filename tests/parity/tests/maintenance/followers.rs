@@ -96,7 +96,7 @@ async fn sleeper(cluster: &Cluster) -> Outcome {
     works("a revocation", ask_on(&at, LeaseRevokeRequest { id: 45 }).await).map(drop)
 }
 
-/// KV-167: reads that wait while the leader changes are refused with `LeaderChanged`.
+/// KV-167: reads that wait while the leader changes are refused with `LeaderChanged`. Mainstay repeats them instead.
 async fn transfers(cluster: &Cluster) -> Outcome {
     const READERS: usize = 9;
     let leader = cluster.leader();
@@ -124,7 +124,8 @@ async fn transfers(cluster: &Cluster) -> Outcome {
     for reader in readers {
         refused.extend(reader.await.map_err(|error| Difference(error.to_string()))?);
     }
-    holds("KV-167", !refused.is_empty(), refused.len())?;
+    let is_ours = cluster.member(0).binaries().label == ours().label;
+    holds("KV-167", refused.is_empty() == is_ours, refused.len())?;
     let others = refused.into_iter().find(|status| *status != Status::from(ErrorCode::LeaderChanged));
     same("KV-167", others, None)
 }

@@ -67,8 +67,18 @@ impl World {
         self.cut.contains(&(from, to))
     }
 
-    fn send(&mut self, from: usize, message: raftpb::Message) {
+    /// In one seed of five, every other process of a member advertises nothing, as after a swap with upstream etcd.
+    fn leads_like_upstream(&self, member: usize) -> bool {
+        self.settings.seed % 5 == 4 && (member + self.members[member].boot as usize).is_multiple_of(2)
+    }
+
+    fn send(&mut self, from: usize, mut message: raftpb::Message) {
         let Some(&to) = self.by_id.get(&message.to()) else { return };
+        if self.leads_like_upstream(from)
+            && matches!(message.r#type(), MessageType::MsgVote | MessageType::MsgHeartbeat)
+        {
+            message.entries.clear();
+        }
         self.race_with_disarm(to, &message);
         let kind = message.r#type();
         if self.members[to].is_gone || self.members[to].run.is_none() || self.is_cut(from, to) {

@@ -236,7 +236,8 @@ fn messages_that_would_make_the_crate_panic_or_count_wrongly_are_dropped() {
     }
     let none = |kind| Message { entries: vec![], ..sample(kind) };
     for kind in [MessageType::MsgProp, MessageType::MsgReadIndex] {
-        assert_eq!(through(&sample(kind)), Err(Dropped::Term), "{kind:?} is passed on as it is");
+        let expected = (kind != MessageType::MsgProp).then_some(Dropped::Term);
+        assert_eq!(through(&sample(kind)).err(), expected, "only a proposal can be fenced with a term");
         assert!(through(&Message { term: None, ..sample(kind) }).is_ok(), "{kind:?}");
         assert_eq!(through(&Message { term: None, ..none(kind) }), Err(Dropped::Entries), "{kind:?}");
     }

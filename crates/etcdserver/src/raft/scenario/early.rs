@@ -77,9 +77,6 @@ fn a_candidate_with_a_shorter_log_does_not_delay_the_election() {
         sim.crash(leader, 0);
         lose(&mut sim, leader, &others);
         sim.tick(&[behind], 2);
-        assert_eq!(sim.leader(), None);
-        sim.step(ahead, RaftInput::Tick);
-        sim.settle();
         assert_eq!(sim.leader(), Some(ahead), "seed {seed}");
     }
 }

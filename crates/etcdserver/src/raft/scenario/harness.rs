@@ -98,7 +98,7 @@ pub(super) struct Sim {
     pub(super) cut: BTreeSet<(u64, u64)>,
     /// Message types that are lost.
     pub(super) lost: BTreeSet<i32>,
-    /// Members that send no status with their heartbeat responses, like upstream etcd.
+    /// Members that send no status, like upstream etcd.
     pub(super) upstream: BTreeSet<u64>,
     /// Snapshots on their way. They arrive when `are_transfers_held` is taken back.
     transfers: Vec<(u64, raftpb::Message)>,
@@ -308,7 +308,12 @@ impl Sim {
             return;
         }
         let mut message = raftpb::Message::decode(message.encode_to_vec().as_slice()).unwrap();
-        if self.upstream.contains(&from) && message.r#type() == MessageType::MsgHeartbeatResp {
+        if self.upstream.contains(&from)
+            && matches!(
+                message.r#type(),
+                MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResp | MessageType::MsgVote
+            )
+        {
             message.entries.clear();
         }
         self.step(to, RaftInput::Message(message));

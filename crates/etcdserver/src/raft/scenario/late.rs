@@ -69,7 +69,7 @@ fn a_request_that_is_late_names_a_lost_connection() {
 
 #[test]
 fn a_request_that_is_late_names_a_leader_that_failed() {
-    let (mut sim, leader, others) = three(Config::default());
+    let (mut sim, leader, others) = super::failover::cluster(Config::default(), 3, &[1, 2, 3]);
     sim.crash(leader, 0);
     sim.step(others[0], RaftInput::Propose(vec![put(others[0], 1)]));
     sim.tick(&others, 80);

@@ -101,36 +101,6 @@ fn leadership_stays_when_all_disks_stall() {
 }
 
 #[test]
-fn a_write_to_a_lost_leader_fails_once_there_is_a_new_one() {
-    let (mut sim, lost, others) = three();
-    sim.cut = others.iter().flat_map(|id| [(lost, *id), (*id, lost)]).collect();
-    assert!(!writes_at_once(&mut sim, others[0], 0));
-    while sim.leader().is_none_or(|leader| leader == lost) {
-        assert_eq!(reply(&sim, reply_to(others[0], 0)), None);
-        sim.tick(&others, 1);
-    }
-    sim.tick(&others, 1);
-    let error = "etcdserver: request timed out, possibly due to previous leader failure";
-    assert_eq!(reply(&sim, reply_to(others[0], 0)), Some(Err(error.into())));
-}
-
-/// A member that got no vote request, as learners never do, failed its writes while they were being passed on.
-#[test]
-fn a_write_gets_more_time_after_a_transfer_even_without_a_vote_request() {
-    let (mut sim, former, [successor, bystander]) = three();
-    sim.cut = [(bystander, former), (successor, bystander)].into_iter().collect();
-    assert!(!writes_at_once(&mut sim, bystander, 0));
-    sim.step(former, RaftInput::TransferLeader { to: successor });
-    sim.settle();
-    assert_eq!(sim.leader(), Some(successor));
-    sim.cut.clear();
-    sim.tick(ALL, 15);
-    assert_eq!(reply(&sim, reply_to(bystander, 0)), None);
-    sim.tick(ALL, 10);
-    assert!(reply(&sim, reply_to(bystander, 0)).is_some_and(|result| result.is_err()));
-}
-
-#[test]
 fn the_highest_priority_leads_but_leaves_a_manual_transfer_alone() {
     let (mut sim, _, [preferred, other]) = three();
     restart_with(&mut sim, preferred, 80);

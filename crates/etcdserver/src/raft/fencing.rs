@@ -1,0 +1,78 @@
+//! Writes in flight during an election are applied exactly once.
+//!
+//! A follower *fences* the writes of its clients by setting the term in their `MsgProp`. The leader appends them in that
+//! term or never, and does not pass them on. The same holds for the writes of a leader's own clients. Terms never decrease
+//! along the log, so once a member has applied an entry of a later term, a fenced write that it has not applied can never
+//! be committed. It then proposes that write again.
+//!
+//! - A leader advertises fencing for one term. If it restarts as upstream etcd or as an older Mainstay, it no longer leads
+//!   that term and knows no other leader of it, so it drops the message too.
+//! - A snapshot hides which writes were applied, so those from before it are never repeated.
+//! - A write that is not repeated waits for the full request timeout, as with upstream etcd. If it failed earlier, a
+//!   former leader could still pass it on, and it would overwrite the client's next write.
+//! - Membership changes and a member's own proposals, such as lease expiries, are neither fenced nor repeated.
+
+use planted::Fault;
+use raft::StateRole;
+use raft::eraftpb::{Entry, Message, MessageType};
+
+use super::node::Node;
+
+/// What decides whether fenced writes are known to be lost.
+#[derive(Debug, Default)]
+pub(crate) struct Fencing {
+    /// The term of the last applied entry.
+    pub(super) applied_term: u64,
+    /// The lost writes of all terms before this one have been proposed again.
+    repeated_before: u64,
+    /// The index of a snapshot that has been received and not applied yet.
+    pub(super) pending_snapshot: Option<u64>,
+}
+
+impl Node {
+    /// Whether a write that is proposed now can be appended only in the current term.
+    pub(super) fn can_fence(&self) -> bool {
+        let raft = &self.raft.raft;
+        raft.state == StateRole::Leader || self.peers.fences_in(raft.leader_id, raft.term)
+    }
+
+    /// Sends fenced writes to the leader. The raft crate refuses to send a `MsgProp` with a term.
+    pub(super) fn forward_fenced(&mut self, entries: Vec<Entry>) {
+        let raft = &mut self.raft.raft;
+        raft.msgs.push(Message {
+            msg_type: MessageType::MsgPropose,
+            from: self.id,
+            to: raft.r.leader_id,
+            term: raft.r.term,
+            entries: entries.into(),
+            ..Message::default()
+        });
+    }
+
+    /// Whether a forwarded proposal is fenced with a term that this member does not lead.
+    pub(super) fn is_fenced_out(&self, proposal: &Message) -> bool {
+        let raft = &self.raft.raft;
+        proposal.term != 0
+            && (raft.state != StateRole::Leader || raft.term != proposal.term)
+            && !Fault::FenceIgnored.is_on()
+    }
+
+    /// Proposes the writes again that are known to be lost. Apply's responses must have been taken.
+    pub(super) fn repeat_lost_writes(&mut self) {
+        if let Some(index) = self.fencing.pending_snapshot {
+            if self.applied < index {
+                return;
+            }
+            self.fencing.pending_snapshot = None;
+            if !Fault::RepeatedAfterSnapshot.is_on() {
+                self.proposals.waiting.forget_fences();
+            }
+        }
+        let term = if Fault::ProposedAgain.is_on() { self.role.term } else { self.fencing.applied_term };
+        if term > self.fencing.repeated_before {
+            self.fencing.repeated_before = term;
+            self.repeat_fenced_before(term);
+            self.flush_proposals();
+        }
+    }
+}

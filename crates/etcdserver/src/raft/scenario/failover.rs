@@ -1,0 +1,193 @@
+//! A leader that hangs or is cut off, and the requests in flight.
+
+use api::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest};
+use api::raftpb::MessageType;
+use prost::Message;
+
+use super::harness::{Sim, Told, put, reply_to};
+use crate::config::Config;
+use crate::effect::{Proposal, RaftInput, Renewal};
+
+/// A cluster that has run for a while, its leader, and the other members.
+pub(super) fn cluster(config: Config, size: u64, upstream: &[u64]) -> (Sim, u64, Vec<u64>) {
+    let mut sim = Sim::new(config, size);
+    sim.upstream.extend(upstream);
+    sim.tick(&sim.ids(), 50);
+    sim.told.clear();
+    let (leader, others) = roles(&sim);
+    (sim, leader, others)
+}
+
+fn three() -> (Sim, u64, Vec<u64>) {
+    cluster(Config::default(), 3, &[])
+}
+
+fn roles(sim: &Sim) -> (u64, Vec<u64>) {
+    let leader = sim.leader().unwrap();
+    (leader, sim.ids().into_iter().filter(|id| *id != leader).collect())
+}
+
+fn isolate(sim: &mut Sim, member: u64) {
+    sim.cut = sim.ids().into_iter().flat_map(|id| [(member, id), (id, member)]).collect();
+}
+
+fn write(sim: &mut Sim, member: u64) {
+    sim.step(member, RaftInput::Propose(vec![put(member, 1)]));
+    sim.settle();
+}
+
+/// Whether each write that has a response succeeded.
+fn outcomes(sim: &Sim) -> Vec<bool> {
+    let outcome = |told: &Told| if let Told::Reply(_, result) = told { Some(result.is_ok()) } else { None };
+    sim.told.iter().filter_map(outcome).collect()
+}
+
+fn applied_puts(sim: &Sim) -> usize {
+    let requests = sim.agreed.values().filter_map(|(data, _)| InternalRaftRequest::decode(data.clone()).ok());
+    requests.filter(|request| request.put.is_some()).count()
+}
+
+/// Cuts the leader off for so many ticks, and returns whether it was replaced meanwhile.
+fn is_replaced_within(sim: &mut Sim, ticks: usize) -> bool {
+    let leader = sim.leader().unwrap();
+    isolate(sim, leader);
+    sim.tick(&sim.ids(), ticks);
+    sim.cut.clear();
+    let successor = sim.leader();
+    sim.tick(&sim.ids(), 30);
+    assert_eq!(sim.leader(), successor, "the end of the outage causes no election");
+    successor != Some(leader)
+}
+
+#[test]
+fn requests_survive_a_leader_that_is_mute_deaf_or_both() {
+    for (size, is_mute, is_deaf) in
+        [3, 5].into_iter().flat_map(|n| [(n, true, false), (n, false, true), (n, true, true)])
+    {
+        let (mut sim, leader, others) = cluster(Config::default(), size, &[]);
+        isolate(&mut sim, leader);
+        sim.cut.retain(|(from, _)| if *from == leader { is_mute } else { is_deaf });
+        sim.ids().into_iter().for_each(|id| write(&mut sim, id));
+        sim.step(others[0], RaftInput::ReadIndex(vec![reply_to(others[0], 2)]));
+        sim.tick(&sim.ids(), 3);
+        sim.finish_reads();
+        assert!(outcomes(&sim).len() >= others.len(), "{size} {is_mute} {is_deaf}: {:?}", sim.told);
+        assert!(sim.told.iter().any(|told| matches!(told, Told::ReadOk(..))));
+        sim.cut.clear();
+        sim.tick(&sim.ids(), 20);
+        assert_eq!((outcomes(&sim), applied_puts(&sim)), (vec![true; size as usize], size as usize));
+    }
+}
+
+/// A paused leader passed a write on when it resumed, and so undid the client's next write.
+#[test]
+fn a_former_leader_drops_a_fenced_write_even_if_it_leads_again() {
+    let (mut sim, former, others) = three();
+    isolate(&mut sim, former);
+    write(&mut sim, others[0]);
+    let delayed = sim.sent.iter().rfind(|message| message.r#type() == MessageType::MsgProp).unwrap().clone();
+    assert!(is_replaced_within(&mut sim, 5));
+    for _ in 0..2 {
+        sim.network.push_back(delayed.clone());
+        sim.settle();
+        sim.step(sim.leader().unwrap(), RaftInput::TransferLeader { to: former });
+        sim.tick(&sim.ids(), 3);
+    }
+    assert_eq!((sim.leader(), outcomes(&sim), applied_puts(&sim)), (Some(former), vec![true], 1));
+}
+
+#[test]
+fn a_write_that_the_next_leader_has_is_not_repeated() {
+    let (mut sim, leader, others) = three();
+    sim.cut = [(leader, others[0])].into();
+    write(&mut sim, others[0]);
+    assert!(outcomes(&sim).is_empty() && is_replaced_within(&mut sim, 3));
+    assert_eq!((outcomes(&sim), applied_puts(&sim)), (vec![true], 1));
+}
+
+#[test]
+fn a_write_whose_client_has_gone_is_not_repeated() {
+    let (mut sim, leader, others) = three();
+    isolate(&mut sim, leader);
+    write(&mut sim, others[0]);
+    sim.step(others[0], RaftInput::Abandoned(vec![reply_to(others[0], 1)]));
+    assert!(is_replaced_within(&mut sim, 5));
+    assert_eq!(applied_puts(&sim), 0);
+}
+
+#[test]
+fn a_write_to_an_upstream_leader_waits_for_the_full_timeout() {
+    let (mut sim, leader, others) = cluster(Config::default(), 3, &[1, 2, 3]);
+    isolate(&mut sim, leader);
+    write(&mut sim, others[0]);
+    sim.tick(&others, 69);
+    assert!(outcomes(&sim).is_empty() && sim.leader() != Some(leader));
+    sim.tick(&others, 2);
+    assert_eq!((outcomes(&sim), applied_puts(&sim)), (vec![false], 0));
+    assert!(sim.sent.iter().all(|message| message.r#type() != MessageType::MsgProp || message.term() == 0));
+}
+
+#[test]
+fn a_minority_that_misses_the_leader_changes_nothing() {
+    let (mut sim, leader, others) = cluster(Config::default(), 5, &[]);
+    sim.cut = [(leader, others[0]), (leader, others[1])].into();
+    sim.tick(&sim.ids(), 9);
+    assert_eq!(sim.told, []);
+}
+
+#[test]
+fn the_election_timeout_applies_without_the_flag_or_beside_upstream() {
+    let (mut sim, ..) = cluster(Config { fast_failover: false, ..Config::default() }, 3, &[]);
+    assert!(!is_replaced_within(&mut sim, 8));
+    let (mut sim, _, others) = cluster(Config::default(), 5, &[]);
+    sim.upstream.insert(others[0]);
+    sim.tick(&sim.ids(), 15);
+    assert!(!is_replaced_within(&mut sim, 8));
+}
+
+#[test]
+fn a_false_alarm_suspends_detection_under_later_leaders_but_a_real_failure_does_not() {
+    let (mut sim, ..) = three();
+    assert!(is_replaced_within(&mut sim, 30) && is_replaced_within(&mut sim, 4));
+    let (leader, others) = roles(&sim);
+    sim.step(leader, RaftInput::TransferLeader { to: others[0] });
+    sim.tick(&sim.ids(), 6_000);
+    assert!(!is_replaced_within(&mut sim, 8));
+    sim.tick(&sim.ids(), 3_000);
+    assert!(is_replaced_within(&mut sim, 4));
+}
+
+#[test]
+fn delays_raise_the_threshold_for_a_while() {
+    let (mut sim, ..) = three();
+    assert!(!is_replaced_within(&mut sim, 2) && !is_replaced_within(&mut sim, 7));
+    sim.tick(&sim.ids(), 1_200);
+    assert!(is_replaced_within(&mut sim, 3));
+}
+
+#[test]
+fn a_pause_of_all_members_causes_no_election() {
+    let (mut sim, _, others) = three();
+    sim.tick(&[], 30);
+    sim.tick(&others, 1);
+    sim.tick(&sim.ids(), 10);
+    assert_eq!(sim.told, []);
+}
+
+/// An upstream successor extends leases by only one election timeout.
+#[test]
+fn a_leader_that_is_cut_off_stops_renewing_leases_within_an_election_timeout() {
+    let (mut sim, leader, _) = cluster(Config::default(), 3, &[1, 2, 3]);
+    let body = LeaseGrantRequest { id: 7, ttl: 5 }.encode_to_vec().into();
+    sim.step(leader, RaftInput::Propose(vec![Proposal { field: 8, body, ..put(leader, 1) }]));
+    sim.settle();
+    isolate(&mut sim, leader);
+    sim.tick(&sim.ids(), 8);
+    sim.told.clear();
+    sim.step(leader, RaftInput::Renew(vec![Renewal { reply_to: reply_to(leader, 2), lease: 7 }]));
+    sim.settle();
+    assert_eq!(sim.told, []);
+    sim.cut.clear();
+    sim.tick(&sim.ids(), 1);
+    assert_eq!(sim.told, [Told::Renewed(reply_to(leader, 2), 5)]);
+}
