@@ -189,7 +189,7 @@ impl Config {
             gates,
             gates_given: gates_given(raw.text("feature-gates")).map_err(ConfigError::Setting)?,
             emulated_minor: release.trim_start_matches("3.").parse().expect("one of the choices"),
-            special: Special::of(&raw),
+            special: Special::of(&raw)?,
             autopilot: Autopilot::of(&raw),
             name,
             raw,

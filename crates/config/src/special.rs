@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
+use super::ConfigError;
 use super::raw::RawConfig;
+
+const NETWORK_THREADS_MAX: u64 = 64;
 
 #[derive(Clone, Debug)]
 pub struct Special {
@@ -22,6 +25,8 @@ pub struct Special {
     pub database_checksums: bool,
     /// Larger values than this type holds count as its largest.
     pub leader_priority: u32,
+    /// `None` leaves the number to the server.
+    pub network_threads: Option<std::num::NonZeroUsize>,
     /// Zero turns the scrubber off.
     pub scrub_interval: Duration,
     /// The database is defragmented at start if that frees at least this many bytes; 0 for never.
@@ -29,8 +34,15 @@ pub struct Special {
 }
 
 impl Special {
-    pub(super) fn of(raw: &RawConfig) -> Special {
-        Special {
+    pub(super) fn of(raw: &RawConfig) -> Result<Special, ConfigError> {
+        let threads = raw.uint("network-threads");
+        if threads > NETWORK_THREADS_MAX {
+            return Err(ConfigError::Setting(format!(
+                "--network-threads must be at most {NETWORK_THREADS_MAX}, got {threads}"
+            )));
+        }
+        Ok(Special {
+            network_threads: std::num::NonZero::new(threads as usize),
             strict_reconfig_check: raw.is_on("strict-reconfig-check"),
             force_new_cluster: raw.is_on("force-new-cluster"),
             client_cert_auth: raw.is_on("client-cert-auth"),
@@ -46,6 +58,6 @@ impl Special {
             leader_priority: u32::try_from(raw.uint("leader-priority")).unwrap_or(u32::MAX),
             scrub_interval: raw.duration("scrub-interval"),
             bootstrap_defrag_bytes: raw.uint("bootstrap-defrag-threshold-megabytes").saturating_mul(1 << 20),
-        }
+        })
     }
 }

@@ -13,7 +13,6 @@
 // it.
 #![allow(clippy::disallowed_methods, reason = "clocks and threads belong to the process")]
 
-mod auth;
 mod chores;
 mod http;
 mod mail;

@@ -31,6 +31,7 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use authn::Authority;
 use config::{Config, value};
 use disk::monitor::MonitoredDisk;
 use etcdserver::apply::{Applier, Settings};
@@ -50,7 +51,6 @@ use transport::listen::{ClientListener, MaybeTlsListener, bind_clients};
 use transport::net::listen::{SocketOptions, bind};
 use transport::tls::{self, ServerTls};
 
-use crate::auth::Authority;
 use crate::chores;
 use crate::http::{self, Port};
 use crate::mail::ThreadMailbox;
@@ -141,7 +141,8 @@ fn start(
     let ((lanes, auth), remotes) = applicant.open(&mut core, |core| {
         open(&Opening { disk: &disk, core, config, logger, listeners: &listeners, repairs: &repairs }, start)
     })?;
-    let metrics = Metrics::new(network_threads(), config.special.extensive_metrics);
+    let network_threads = accept::network_threads(config);
+    let metrics = Metrics::new(network_threads, config.special.extensive_metrics);
     let member = Arc::new(ThreadMailbox::default());
     let transport = Transport::new(Local {
         member_id: lanes.member_id,
@@ -168,7 +169,7 @@ fn start(
         state: lanes.state(),
         core,
         disk: monitored,
-        network_threads: network_threads(),
+        network_threads,
         repairs,
         autopilot,
         limits: limits.as_ref().map(|_| ::limits::Limiter::default()),
@@ -362,11 +363,6 @@ fn defragment_at_start(
     }
     say_defragmented(logger, path, sizes, recovered.db.sizes(), began.elapsed());
     Ok(())
-}
-
-/// One network thread on up to two cores, else half of the cores.
-fn network_threads() -> usize {
-    thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).max(1))
 }
 
 /// Starts the threads of the lanes; they end by themselves after [`MemberInput::Stop`].

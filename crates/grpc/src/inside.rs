@@ -118,7 +118,7 @@ impl Connection {
         };
         let s = self.replies.streams.at(slot);
         if let Some(message) = s.queue.take_message() {
-            self.replies.streams.queued -= message.len() + PREFIX_BYTES;
+            self.replies.streams.dequeued(slot, message.len() + PREFIX_BYTES);
             self.replies.note_drained(slot);
             return Taken::Message(message);
         }

@@ -63,6 +63,7 @@ pub mod limits;
 mod message;
 mod metadata;
 mod out;
+mod paced;
 mod plain;
 mod reply;
 mod request;

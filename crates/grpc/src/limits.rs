@@ -47,7 +47,7 @@ pub(crate) const OUTPUT_PAUSE_BYTES: usize = 1024 * 1024;
 pub(crate) const DIRECT_MAX_BYTES: usize = FRAME_MAX_BYTES;
 
 /// Pieces at least this long are passed to the socket by reference instead of being copied.
-pub(crate) const SHARE_MIN_BYTES: usize = 4096;
+pub const SHARE_MIN_BYTES: usize = 4096;
 
 /// Capacity of the output buffer that a connection keeps for reuse.
 pub(crate) const OUTPUT_KEEP_BYTES: usize = 64 * 1024;

@@ -14,8 +14,8 @@ use crate::error::Reason;
 use crate::frame::{self, HEAD_BYTES, flag, kind};
 use crate::hpack::encode::{self, Encoder, index};
 use crate::limits::{
-    CRUMB_BYTES, DIRECT_MAX_BYTES, DRAINED_BYTES, ENDED_MAX, FRAME_MAX_BYTES, OUTPUT_PAUSE_BYTES,
-    RESET_MEMORY, SENT_MESSAGE_MAX_BYTES, TURN_OUTPUT_BYTES,
+    CRUMB_BYTES, DIRECT_MAX_BYTES, ENDED_MAX, FRAME_MAX_BYTES, OUTPUT_PAUSE_BYTES, RESET_MEMORY,
+    SENT_MESSAGE_MAX_BYTES, TURN_OUTPUT_BYTES,
 };
 use crate::message::{self, PREFIX_BYTES, code};
 use crate::out::OutBuf;
@@ -36,6 +36,7 @@ pub struct Replies {
     pub(crate) send_window: i64,
     /// HEADERS or DATA were sent since the last ping, which resets the count of bad pings, as in grpc-go.
     pub(crate) ping_reset: bool,
+    pub(crate) is_blocked: bool,
     pub(crate) now_ms: u64,
     /// Maximum length of a message that is sent.
     pub(crate) message_max: usize,
@@ -61,6 +62,7 @@ impl Replies {
             abuse: Abuse::new(now_ms),
             send_window: 65_535,
             ping_reset: false,
+            is_blocked: false,
             now_ms,
             message_max: SENT_MESSAGE_MAX_BYTES,
             ended: VecDeque::new(),
@@ -204,7 +206,11 @@ impl Replies {
     #[inline]
     fn write_message(&mut self, slot: usize, encode: impl FnOnce(&mut Vec<u8>)) -> Result<(), Finish> {
         let s = self.streams.at(slot);
-        if s.gzip || s.queue.len() > 0 || s.send_window <= PREFIX_BYTES as i64 {
+        if s.gzip
+            || s.queue.len() > 0
+            || s.send_window <= PREFIX_BYTES as i64
+            || (self.is_blocked && s.is_paced)
+        {
             let mut message = Vec::new();
             encode(&mut message);
             let method = s.method;
@@ -254,7 +260,7 @@ impl Replies {
         }
         let pieces: Vec<Bytes> = pieces.into_iter().collect();
         let n = pieces.iter().map(Bytes::len).sum();
-        if n <= FRAME_MAX_BYTES - PREFIX_BYTES {
+        if n <= self.streams.at(slot).copied_bytes_max() {
             return self.write_message(slot, |out| pieces.iter().for_each(|p| out.extend_from_slice(p)));
         }
         let method = self.streams.at(slot).method;
@@ -280,14 +286,14 @@ impl Replies {
         prefix[1..].copy_from_slice(&(len as u32).to_be_bytes());
         s.queue.push_copy(&prefix);
         pieces.into_iter().for_each(|p| s.queue.push_shared(p));
-        self.streams.queued += len + PREFIX_BYTES;
+        self.streams.enqueued(slot, len + PREFIX_BYTES);
         self.queued_more(slot);
         Ok(())
     }
 
     pub(crate) fn queued_more(&mut self, slot: usize) {
         let s = self.streams.at(slot);
-        s.was_full |= s.queue.len() > DRAINED_BYTES;
+        s.was_full |= !s.is_drained();
         match &mut self.changed {
             Some(changed) => changed.push(s.id),
             None => self.streams.make_ready(slot),
@@ -522,7 +528,7 @@ impl Replies {
 
     /// Moves queued data into the output, one frame per stream in turn, as far as the limits allow.
     pub(crate) fn pump(&mut self) {
-        while self.out.len() < TURN_OUTPUT_BYTES {
+        while self.out.len() < TURN_OUTPUT_BYTES && !self.is_blocked {
             let Some(slot) = self.streams.next_ready() else { return };
             let s = self.streams.at(slot);
             let (id, queued) = (s.id, s.queue.len());
@@ -540,7 +546,7 @@ impl Replies {
                 s.queue.take(n, &mut self.out);
                 s.send_window -= n as i64;
                 self.send_window -= n as i64;
-                self.streams.queued -= n;
+                self.streams.dequeued(slot, n);
                 self.ping_reset = true;
                 if n < CRUMB_BYTES && n < queued {
                     self.abuse.crumb(self.now_ms);
@@ -571,7 +577,7 @@ impl Replies {
     pub(crate) fn note_drained(&mut self, slot: usize) {
         let s = self.streams.at(slot);
         s.asked = s.asked.min(s.queue.len());
-        let has_drained = s.queue.len() <= DRAINED_BYTES && std::mem::take(&mut s.was_full);
+        let has_drained = s.is_drained() && std::mem::take(&mut s.was_full);
         if s.finish.is_some() {
             return;
         }

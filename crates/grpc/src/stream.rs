@@ -12,7 +12,7 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
-use crate::limits::{SPARE_STREAM_BYTES, SPARE_STREAMS_MAX};
+use crate::limits::{DRAINED_BYTES, FRAME_MAX_BYTES, SHARE_MIN_BYTES, SPARE_STREAM_BYTES, SPARE_STREAMS_MAX};
 use crate::message::PREFIX_BYTES;
 use crate::metadata::Metadata;
 use crate::out::OutBuf;
@@ -187,6 +187,8 @@ pub(crate) struct Stream {
     pub(crate) in_ready: bool,
     /// More than `DRAINED_BYTES` were queued. The stream is reported once it has drained below that.
     pub(crate) was_full: bool,
+    /// See `paced.rs`.
+    pub(crate) is_paced: bool,
     pub(crate) gzip: bool,
     pub(crate) send_window: i64,
     pub(crate) recv_window: i64,
@@ -221,6 +223,7 @@ impl Stream {
             ended: false,
             in_ready: false,
             was_full: false,
+            is_paced: false,
             gzip: false,
             send_window: 0,
             recv_window: 0,
@@ -253,6 +256,16 @@ impl Stream {
         self.body.len() + self.meta.len() + self.subtype.as_ref().map_or(0, |subtype| subtype.len())
     }
 
+    /// Whether so little is queued that the producer should continue.
+    pub(crate) fn is_drained(&self) -> bool {
+        self.queue.len() <= if self.is_paced { 0 } else { DRAINED_BYTES }
+    }
+
+    /// The longest message that is copied rather than queued by reference. Many paced streams get the same message.
+    pub(crate) fn copied_bytes_max(&self) -> usize {
+        if self.is_paced { SHARE_MIN_BYTES } else { FRAME_MAX_BYTES - PREFIX_BYTES }
+    }
+
     /// Whether the sink may still reply on this stream.
     pub(crate) fn is_answerable(&self) -> bool {
         !self.ended && self.finish.is_none()
@@ -273,6 +286,8 @@ pub(crate) struct Streams {
     last: (u32, u32),
     pub(crate) ready: VecDeque<(u32, u32)>,
     pub(crate) queued: usize,
+    /// The part of `queued` that belongs to paced streams.
+    pub(crate) paced: usize,
     pub(crate) partial: usize,
     /// How often somebody went through all streams.
     #[cfg(test)]
@@ -294,6 +309,18 @@ impl Streams {
     #[inline]
     pub(crate) fn at(&mut self, slot: usize) -> &mut Stream {
         &mut self.slots[slot]
+    }
+
+    /// Counts bytes that were added to the queue of a stream.
+    pub(crate) fn enqueued(&mut self, slot: usize, bytes: usize) {
+        self.queued += bytes;
+        self.paced += if self.slots[slot].is_paced { bytes } else { 0 };
+    }
+
+    /// Counts bytes that were taken from it.
+    pub(crate) fn dequeued(&mut self, slot: usize, bytes: usize) {
+        self.queued -= bytes;
+        self.paced -= if self.slots[slot].is_paced { bytes } else { 0 };
     }
 
     pub(crate) fn open(&self) -> usize {
@@ -329,6 +356,7 @@ impl Streams {
             self.last = (0, 0);
         }
         self.queued -= s.queue.bytes;
+        self.paced -= if std::mem::take(&mut s.is_paced) { s.queue.bytes } else { 0 };
         self.partial -= s.kept();
         let left_in_line = s.in_ready;
         s.id = 0;

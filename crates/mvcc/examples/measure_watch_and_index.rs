@@ -153,7 +153,8 @@ fn watch(streams: u64, watchers_per_stream: u64, rounds: u64) {
     let mut sent = 0;
     let before = cpu();
     for batch in &batches {
-        hub.publish(batch, &view, &mut out).expect("nothing is read from the file");
+        hub.publish(std::slice::from_ref(batch), mvcc::watch::Pace::Live, &view, &mut out)
+            .expect("nothing is read from the file");
         for output in out.drain(..) {
             sent += output.watch_ids.len() as u64;
         }

@@ -28,7 +28,18 @@ pub enum Interruption {
     Uncached(Revision),
     /// Nobody waits for its result any more.
     Cancelled,
+    /// Its result would not fit into memory.
+    OutOfMemory,
 }
+
+/// Decides whether a long read may allocate more.
+pub trait MemoryGuard: std::fmt::Debug + Send {
+    /// Called after about every megabyte. The read has produced at most about `bytes` so far.
+    fn allows_more(&self, bytes: u64) -> bool;
+}
+
+/// The work between two calls of a [`MemoryGuard`].
+const GUARD_INTERVAL_WORK: u64 = 8 << 10;
 
 /// The work that reads may do. The unit is one key of the index, which takes some tens of nanoseconds.
 #[derive(Debug)]
@@ -37,6 +48,7 @@ pub struct Budget {
     spent: Cell<u64>,
     pub(crate) disk: DiskAccess,
     cancelled: Option<Arc<AtomicBool>>,
+    guard: Option<Box<dyn MemoryGuard>>,
     interruption: Cell<Option<Interruption>>,
 }
 
@@ -48,6 +60,7 @@ impl Budget {
             spent: Cell::new(0),
             disk: DiskAccess::Unchecked,
             cancelled: None,
+            guard: None,
             interruption: Cell::new(None),
         }
     }
@@ -67,6 +80,11 @@ impl Budget {
         Budget { disk, ..self }
     }
 
+    /// The same budget, which also ends when the guard says so.
+    pub fn with_guard(self, guard: impl MemoryGuard + 'static) -> Budget {
+        Budget { guard: Some(Box::new(guard)), ..self }
+    }
+
     /// The work done so far.
     pub fn spent(&self) -> u64 {
         self.spent.get()
@@ -80,7 +98,13 @@ impl Budget {
     /// Counts work. Returns whether the read may go on.
     #[inline]
     pub(crate) fn spend(&self, work: u64) -> bool {
-        self.spent.set(self.spent.get() + work);
+        let before = self.spent.replace(self.spent.get() + work);
+        if let Some(guard) = &self.guard
+            && before % GUARD_INTERVAL_WORK + work >= GUARD_INTERVAL_WORK
+            && !guard.allows_more(self.spent() * crate::range::BYTES_PER_WORK)
+        {
+            self.interrupt(Interruption::OutOfMemory);
+        }
         if self.cancelled.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed)) {
             self.interrupt(Interruption::Cancelled);
         }

@@ -39,7 +39,7 @@ mod write_txn;
 #[cfg(test)]
 mod tests;
 
-pub use budget::{Budget, DiskAccess, Interruption};
+pub use budget::{Budget, DiskAccess, Interruption, MemoryGuard};
 pub use compaction::CompactionProgress;
 pub use error::{Error, Result};
 pub use event::{Event, EventBatch, EventKind};

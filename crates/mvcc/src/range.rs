@@ -160,7 +160,7 @@ enum Shown {
 
 /// What a record costs besides its key, in the units of [`Budget`], and how many of its bytes cost one more.
 const RECORD_WORK: u64 = 4;
-const BYTES_PER_WORK: u64 = 128;
+pub(crate) const BYTES_PER_WORK: u64 = 128;
 /// What sorting costs for each key.
 const SORT_WORK: u64 = 8;
 /// After so many keys, a range estimates whether its budget suffices for the rest.

@@ -26,3 +26,14 @@ pub fn random(bytes: &mut [u8]) -> Result<(), SetupError> {
 pub fn random_u64() -> Result<u64, SetupError> {
     getrandom::u64().map_err(SetupError::Random)
 }
+
+/// How much the nice value of a worker exceeds that of the process. With much more, a busy machine would starve it.
+const WORKER_NICENESS: i32 = 5;
+
+/// Gives the calling thread a lower priority than the main thread. On Linux each thread has its own.
+pub fn lower_thread_priority() {
+    use rustix::process::{getpid, getpriority_process, setpriority_process};
+    // A thread that is not allowed to do this works as well at the normal priority.
+    let _ = getpriority_process(Some(getpid()))
+        .and_then(|nice| setpriority_process(None, nice + WORKER_NICENESS));
+}

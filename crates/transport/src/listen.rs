@@ -30,12 +30,10 @@ pub struct ClientListener {
     pub protocols: Protocols,
 }
 
-impl ClientListener {
-    /// The same listener, for another thread to accept on.
-    pub fn duplicate(&self) -> std::io::Result<ClientListener> {
-        let mut protocols = self.protocols.clone();
-        protocols.tls = protocols.tls.as_ref().map(ServerTls::for_another);
-        Ok(ClientListener { listener: self.listener.duplicate()?, protocols })
+impl Protocols {
+    /// The same protocols, with a limit of TLS handshakes of their own.
+    pub fn for_another_thread(&self) -> Protocols {
+        Protocols { tls: self.tls.as_ref().map(ServerTls::for_another), ..*self }
     }
 }
 

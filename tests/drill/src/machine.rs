@@ -248,6 +248,8 @@ impl Machine {
         let is_known = |flag: &&String| self.release != Release::Upstream || !flag.starts_with("--join");
         lines.extend(self.cluster_flags.iter().filter(is_known).cloned());
         let mut environment = INTERVALS.to_vec();
+        // Production hosts run several, and the default on a small test machine is one.
+        environment.push(("ETCD_NETWORK_THREADS", "3"));
         environment.extend(AUTOPILOT.iter().filter(|_| self.has(Setting::Autopilot)));
         environment.extend(self.has(Setting::NoAutoRepair).then_some(("ETCD_AUTO_REPAIR", "false")));
         environment.extend(self.has(Setting::LimitsFile).then_some(("ETCD_LIMITS_FILE", LIMITS_FILE)));

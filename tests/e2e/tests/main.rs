@@ -44,6 +44,7 @@ mod neighbors;
 mod packages;
 mod partitions;
 mod repair;
+mod serving;
 mod space;
 mod stalled_disk;
 mod start_stop;

@@ -6,15 +6,18 @@
 //! and an ordinary test replays them. If a format has checksums, its target makes them valid first, because a
 //! fuzzer would not get past them.
 //!
-//! Reading order: this file, `files.rs` (what is on disk), `network.rs` (what strangers send), `config.rs`.
+//! Reading order: this file, `files.rs` (what is on disk), `network.rs` (what strangers send), `json.rs`,
+//! `x509.rs`, `config.rs`.
 
 // The unit tests in the included files run in their own crates.
 #![cfg(not(test))]
 
 mod config;
 mod files;
+mod json;
 mod network;
 mod srv;
+mod x509;
 
 /// One parser.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +40,8 @@ pub const TARGETS: &[Target] = &[
     Target { name: "peer", run: network::peer, seeds: network::peer_seeds },
     Target { name: "dns", run: network::dns, seeds: network::dns_seeds },
     Target { name: "request", run: network::request, seeds: network::request_seeds },
+    Target { name: "json", run: json::requests, seeds: json::seeds },
+    Target { name: "x509", run: x509::certificate, seeds: x509::seeds },
     Target { name: "yaml", run: config::yaml, seeds: config::yaml_seeds },
 ];
 

@@ -33,6 +33,7 @@ const OUTER: &[&str] = &[
     "client",
     "telemetry",
     "audit",
+    "authn",
     "transport",
     "rafthttp",
     "proxy",

@@ -1,10 +1,10 @@
 //! Audit records of HTTP requests that do not become gRPC calls.
 
 use audit::{Class, Outcome, Record, Subject};
+use authn::Credentials;
 use axum::http::StatusCode;
 
 use super::Arrival;
-use crate::auth::Credentials;
 use crate::member::handle::Shared;
 
 /// Records a request that changes nothing.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use authn::Credentials;
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -10,7 +11,6 @@ use super::{
     Arrival, Port, debug, field, gateway, measured, not_found, redirect, set, status, text, unless_get,
     version,
 };
-use crate::auth::Credentials;
 use crate::member::handle::Shared;
 
 /// Subtrees of the JSON gateway.

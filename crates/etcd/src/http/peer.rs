@@ -10,6 +10,7 @@ use std::time::Duration;
 use api::Status;
 use api::error::ErrorCode;
 use api::version::{MIN_CLUSTER, Version};
+use authn::Credentials;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode};
@@ -30,7 +31,6 @@ use super::{
     Arrival, Port, field, json, not_allowed, not_found, peer_lease, peer_raft, redirect, set, text, typed,
     unless_get, version,
 };
-use crate::auth::Credentials;
 use crate::member::change;
 use crate::member::handle::Shared;
 

@@ -1,13 +1,13 @@
 //! `/mainstay/usage`: who and what uses this member.
 
 use api::error::{Code, ErrorCode};
+use authn::Credentials;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use usage::report::Certificate;
 
 use super::{Arrival, field, json, set, text, unless_get};
-use crate::auth::Credentials;
 use crate::member::caller::check_root;
 use crate::member::handle::Shared;
 

@@ -18,6 +18,8 @@ use parking_lot::Mutex;
 
 /// Most messages that are made ready for a caller before it asks for them.
 const AHEAD_MAX: usize = 4;
+/// No further message is made ready after this many bytes. Each is a copy, while the connection shares long ones.
+const AHEAD_BYTES: usize = 4 << 10;
 
 /// Who calls from within this process. Each kind has a connection of its own, without a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +84,9 @@ impl Pipe {
     /// Takes over messages of the call while there is room. Returns whether its end is known.
     fn fill(&self, mut take: impl FnMut() -> Taken) -> bool {
         let mut ready = self.ready.lock();
-        while ready.messages.len() < AHEAD_MAX {
+        while ready.messages.len() < AHEAD_MAX
+            && ready.messages.iter().map(Bytes::len).sum::<usize>() < AHEAD_BYTES
+        {
             match take() {
                 Taken::Nothing => return ready.tell(),
                 Taken::Message(message) => ready.messages.push_back(message),

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use api::Status;
 use api::error::ErrorCode;
+use authn::Credentials;
 use etcdserver::effect::Identity;
 
-use crate::auth::{self, Credentials};
 use crate::member::handle::Shared;
 
 /// Identifies the caller. While auth is on, this refuses requests without a user and, if `needs_root`, those
@@ -20,7 +20,7 @@ pub(crate) fn check(
     let auth = &state.store.auth;
     let identity = shared.auth.identify(auth, who)?;
     if needs_root {
-        auth.check_admin(auth::caller(identity.as_deref()))?;
+        auth.check_admin(authn::caller(identity.as_deref()))?;
     } else if auth.enabled() && identity.is_none() {
         return Err(ErrorCode::UserEmpty.into());
     }

@@ -10,6 +10,7 @@ use api::error::ErrorCode;
 use api::raftpb::{ConfChange, ConfChangeType};
 use api::version::Minor;
 use api::{Status, ids};
+use authn::Credentials;
 use config::value;
 use etcdserver::apply::reply::Reply;
 use etcdserver::limits::LEARNER_READY;
@@ -19,7 +20,6 @@ use rafthttp::call::{self, PromoteError};
 use telemetry::logging::{Field, Level, Value};
 use transport::http::client::Dialer;
 
-use crate::auth::Credentials;
 use crate::member::handle::Shared;
 use crate::member::{caller, forward, room};
 

@@ -8,6 +8,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use api::Status;
 use api::ids::RequestIds;
 use arc_swap::ArcSwap;
+use authn::Authority;
 use config::Config;
 use etcdserver::effect::{Asker, Renewal, ReplyTo, RoleChange};
 use etcdserver::member::Standing;
@@ -19,7 +20,6 @@ use telemetry::metrics::Metrics;
 use telemetry::tracing::Traces;
 use tokio::sync::{Notify, oneshot};
 
-use crate::auth::Authority;
 use crate::mail::{Mail, MemberInput, TaskMailbox, ThreadMailbox};
 use crate::member::ask::Tasks;
 use crate::member::autopilot::Autopilot;

@@ -11,7 +11,17 @@ use transport::net::io::{Socket, Stream};
 
 use crate::http::{self, Port};
 use crate::member::handle::Shared;
-use crate::v3rpc::Thread;
+use crate::v3rpc::{Entrances, MemoryBudget, Thread};
+
+/// The default number of network threads is at most this. One member thread applies all writes, so more rarely help.
+const DEFAULT_THREADS_MAX: usize = 16;
+
+/// `--network-threads`, or half of the CPUs that the affinity mask and the cgroup's quota allow.
+pub(super) fn network_threads(config: &config::Config) -> usize {
+    let default =
+        || thread::available_parallelism().map_or(1, |cpus| (cpus.get() / 2).clamp(1, DEFAULT_THREADS_MAX));
+    config.special.network_threads.map_or_else(default, std::num::NonZero::get)
+}
 
 /// Starts the network threads and says that the member serves.
 pub(super) fn serve_clients(
@@ -26,28 +36,15 @@ pub(super) fn serve_clients(
             (listener.address(), protocols.serves, protocols.in_clear, protocols.tls.is_some())
         })
         .collect();
-    let count = shared.networks.len();
-    let mut shares: Vec<Vec<ClientListener>> = (0..count).map(|_| Vec::new()).collect();
-    for listening in listeners {
-        // Every thread accepts on every socket: the kernel spreads connections over the threads that wait.
-        for share in shares.iter_mut().skip(1) {
-            match listening.duplicate() {
-                Ok(copy) => share.push(copy),
-                Err(error) => logger.warn(
-                    "failed to share a listener between network threads",
-                    &[("error", error.to_string().into())],
-                ),
-            }
-        }
-        shares[0].push(listening);
-    }
-    let networks = shares.into_iter().enumerate().map(|(number, share)| {
-        let shared = shared.clone();
-        thread::Builder::new()
-            .name(format!("net-{number}"))
-            .spawn(move || network(number as u16, shared, share))
-            .expect("failed to start a thread")
-    });
+    let memory = MemoryBudget::within(telemetry::system::memory::limit());
+    let networks =
+        (0..).zip(Entrances::for_threads(shared.networks.len(), listeners)).map(|(number, entrances)| {
+            let (shared, memory) = (shared.clone(), memory.clone());
+            thread::Builder::new()
+                .name(format!("net-{number}"))
+                .spawn(move || network(number, shared, memory, entrances))
+                .expect("failed to start a thread")
+        });
     let networks = networks.collect();
     notify::say_ready(logger);
     logger.info("grpc service status changed", &[("service", "".into()), ("status", "SERVING".into())]);
@@ -68,9 +65,9 @@ pub(super) fn serve_clients(
     networks
 }
 
-fn network(number: u16, shared: Arc<Shared>, listeners: Vec<ClientListener>) {
+fn network(number: u16, shared: Arc<Shared>, memory: MemoryBudget, entrances: Entrances) {
     let runtime = runtime::of_one_thread().expect("failed to start the runtime");
-    runtime.block_on(Thread::new(number, shared).run(listeners));
+    runtime.block_on(Thread::new(number, shared, memory).run(entrances));
     // Workers of calls that have ended may still read the file. They end by themselves.
     runtime.shutdown_background();
 }

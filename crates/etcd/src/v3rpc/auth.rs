@@ -8,6 +8,7 @@ use api::error::ErrorCode;
 use api::etcdserverpb as pb;
 use api::methods::Method;
 use api::version::Version;
+use authn::Credentials;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -19,7 +20,6 @@ use etcdserver::version::is_before_3_5;
 use prost::Message;
 
 use super::{Handler, rights};
-use crate::auth::{self, Credentials};
 use crate::member::handle::Shared;
 
 /// Whether a method belongs to this service.
@@ -162,7 +162,7 @@ fn beside_hash(cluster: Option<Version>, password: &str) -> String {
 /// permission is refused before it. The refusal comes after a read index, because the permission may have
 /// just been granted.
 async fn hash(shared: &Shared, who: &Credentials, password: String) -> Result<String, Status> {
-    if password.len() <= auth::PASSWORD_BYTES_MAX && rights::check(shared, who, true).is_err() {
+    if password.len() <= authn::PASSWORD_BYTES_MAX && rights::check(shared, who, true).is_err() {
         shared.read_index().await?;
         rights::check(shared, who, true)?;
     }
@@ -231,7 +231,7 @@ fn stored_hash(shared: &Shared, name: &str) -> Result<Bytes, Status> {
     }
     match state.store.auth.user(name) {
         None => Err(refused(shared, name, ErrorCode::AuthFailed)),
-        Some(user) if auth::has_no_password(user) => Err(refused(shared, name, ErrorCode::NoPasswordUser)),
+        Some(user) if authn::has_no_password(user) => Err(refused(shared, name, ErrorCode::NoPasswordUser)),
         Some(user) => Ok(user.password.clone()),
     }
 }

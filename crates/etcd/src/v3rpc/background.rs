@@ -4,6 +4,8 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use watchstream::Outlook;
+
 use super::thread::{Connections, Thread};
 use crate::mail::CONNECTIONS_MAX;
 
@@ -13,22 +15,24 @@ const HISTORY_SPELL: Duration = Duration::from_micros(500);
 const HISTORY_REST: Duration = Duration::from_millis(1);
 /// How often to look for clients that do not read their answers, while lists wait.
 const STUCK_INTERVAL: Duration = Duration::from_secs(5);
+/// How often waiting range requests check whether other threads have freed memory.
+const MEMORY_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Thread {
-    /// Lets watchers that are behind read history, a bounded step at a time, and sends periodic progress.
+    /// Sends waiting events and history, one slice at a time, and periodic progress.
     pub(super) async fn watch_worker(self: Rc<Thread>) {
         let mut spell = Duration::ZERO;
         loop {
             let begun = Instant::now();
-            let (more, wait) = {
+            let (outlook, wait) = {
                 let mut connections = self.connections.borrow_mut();
                 let Connections { clients, services, .. } = &mut *connections;
                 services.watch_step(clients)
             };
             self.flush.notify_one();
-            if more {
+            if matches!(outlook, Outlook::Live | Outlook::History) {
                 spell += begun.elapsed();
-                if spell >= HISTORY_SPELL && self.is_asked() {
+                if outlook == Outlook::History && spell >= HISTORY_SPELL && self.is_asked() {
                     spell = Duration::ZERO;
                     tokio::time::sleep(HISTORY_REST).await;
                 } else {
@@ -55,6 +59,7 @@ impl Thread {
             let some_wait = self.connections.borrow().services.some_wait();
             tokio::select! {
                 () = wake.notified() => {}
+                () = tokio::time::sleep(MEMORY_INTERVAL), if some_wait => {}
                 _ = look.tick(), if some_wait => self.close_stuck(),
             }
             if !some_wait {

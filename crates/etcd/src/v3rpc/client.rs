@@ -70,6 +70,8 @@ pub(crate) struct Client {
     pub(crate) timer: Option<u64>,
     /// Answers that the client has not read yet.
     pub(crate) backlog: Backlog,
+    /// What its watch streams have queued, as far as the budget knows.
+    pub(super) watch_bytes: usize,
 }
 
 impl Client {
@@ -113,6 +115,7 @@ impl Client {
             wake: Rc::new(Notify::new()),
             timer: None,
             backlog: Backlog::default(),
+            watch_bytes: 0,
         }
     }
 
@@ -211,8 +214,10 @@ impl Client {
                     share -= written;
                     self.attribution.account.sent_bytes.add(written as u64);
                     self.connection.output().advance(written);
+                    self.connection.replies().set_blocked(false);
                 }
                 Ok(None) => {
+                    self.connection.replies().set_blocked(true);
                     self.wants_write = true;
                     self.wake.notify_one();
                     return State::Open;
@@ -287,6 +292,7 @@ impl Client {
             .filter(|(_, waiting)| matches!(waiting, Waiting::Watch { .. }))
             .map(|(call, _)| call);
         services.watch.drop_connection(number, watches);
+        services.watch.delivery.memory().count(&mut self.watch_bytes, 0);
         services.watch_wake.notify_one();
     }
 }

@@ -203,7 +203,7 @@ impl Services {
             }
             _ => return,
         };
-        if self.has_no_room(read.method, &read.request) {
+        if self.has_no_room(read.method, &read.request, client.connection.replies()) {
             client.calls.insert(to.stream, Waiting::Read(read));
             return self.put_off(to);
         }
@@ -253,6 +253,10 @@ impl Services {
             were_any |= !calls.is_empty();
             for call in calls {
                 if let Some(Waiting::Watch { .. }) = client.calls.remove(&call) {
+                    // Once the watchers are gone, nothing could evict a stalled stream.
+                    if self.watch.is_full(*number, call) {
+                        client.connection.replies().evict(call, &status.message);
+                    }
                     self.watch.drop_call(*number, call);
                 }
                 client.connection.replies().finish(call, status.code, &status.message);

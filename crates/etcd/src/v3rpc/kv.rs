@@ -6,6 +6,7 @@ use api::Status;
 use api::error::Code;
 use api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, TxnRequest};
 use api::methods::Method;
+use authn::Credentials;
 use bytes::Bytes;
 use etcdserver::apply::policy::field;
 use etcdserver::apply::quota;
@@ -21,7 +22,6 @@ use super::client::{Calls, Client};
 use super::offload::{Class, Work};
 use super::reads::Request;
 use super::{Clients, Handler, Read, Services, Waiting};
-use crate::auth::{self, Credentials};
 use crate::member::handle::State;
 
 /// While more than this is queued for a streamed range, no more is read.
@@ -138,7 +138,7 @@ impl Handler<'_> {
         let state = self.state();
         if serializable || state.store.reads_are_local {
             let since = self.services.lap;
-            if self.services.has_no_room(method, message) {
+            if self.services.has_no_room(method, message, replies) {
                 let to = self.reply_to(call);
                 self.wait_to_read(call, method, message, since);
                 self.services.put_off(to);
@@ -163,10 +163,16 @@ impl Handler<'_> {
 }
 
 impl Services {
-    /// Whether a read has to wait for a later turn.
-    pub(super) fn has_no_room(&self, method: Method, request: &[u8]) -> bool {
-        (self.answered_bytes > TURN_ANSWER_BYTES || self.unread.is_full())
-            && super::unread::may_be_long(method, request)
+    /// Whether a read has to wait for a later turn. While too much is unread, a connection that reads its own responses
+    /// may still try it with a small budget, so that short lists do not wait for other clients.
+    pub(super) fn has_no_room(&self, method: Method, request: &[u8], replies: &Replies) -> bool {
+        let must_wait = if self.unread.is_full() {
+            method == Method::KvRangeStream
+                || replies.queued_bytes() - replies.paced_bytes() > TURN_ANSWER_BYTES
+        } else {
+            self.answered_bytes > TURN_ANSWER_BYTES
+        };
+        must_wait && super::unread::may_be_long(method, request)
     }
 
     /// Puts a read off to a turn of its own.
@@ -198,11 +204,12 @@ impl Services {
         calls: &mut Calls,
     ) -> Result<(), Status> {
         let identity = self.shared.auth.identify(&state.store.auth, who)?;
-        let caller = auth::caller(identity.as_deref());
+        let caller = authn::caller(identity.as_deref());
         match method {
             Method::KvRange | Method::KvTxn => {
                 let parsed = Request::parse(method, request)?;
-                let is_crowded = self.answered_bytes > TURN_ANSWER_BYTES && !parsed.is_single_key();
+                let is_crowded = !parsed.is_single_key()
+                    && (self.answered_bytes > TURN_ANSWER_BYTES || self.unread.is_full());
                 let (budget, began) = (self.offload.budget(is_crowded), self.lap);
                 let response = parsed.execute(&state.store, caller, &budget, self.buffer_for(&parsed));
                 self.count_read(state, &parsed);

@@ -17,7 +17,6 @@ use telemetry::tracing;
 
 use super::client::Client;
 use super::{Clients, Handler, Services, Waiting, on_stream};
-use crate::auth;
 
 /// While more than this is queued for a stream of keepalives, its client is not reading the answers, and no
 /// more are made. It must be more than the codec reports as drained.
@@ -44,7 +43,7 @@ impl Handler<'_> {
         let identity = self.identity()?;
         if request.keys {
             let state = self.state();
-            let caller = auth::caller(identity.as_deref());
+            let caller = authn::caller(identity.as_deref());
             state.store.auth.check_lease(caller, Access::Read, request.id, &state.store.leases)?;
         }
         let reply_to = self.reply_to(call);
@@ -154,7 +153,7 @@ impl Services {
             match waiting {
                 Some(Waiting::TimeToLive { id, keys, identity }) => {
                     // Checked again: keys may have been attached to the lease since.
-                    let caller = auth::caller(identity.as_deref());
+                    let caller = authn::caller(identity.as_deref());
                     let checked = match keys {
                         true => read::lease_keys(&state.store, caller, id),
                         false => Ok(Vec::new()),
@@ -181,7 +180,7 @@ impl Services {
                 }
                 Some(Waiting::Leases(identity)) => {
                     let LeaseTimes::All(leases) = times else { return };
-                    let caller = auth::caller(identity.as_deref());
+                    let caller = authn::caller(identity.as_deref());
                     if let Err(error) = state.store.auth.check_lease_list(caller, &state.store.leases) {
                         replies.reply_status(call, error.code(), error.message());
                         return;

@@ -20,6 +20,7 @@ use api::etcdserverpb as pb;
 use api::methods::Method;
 use api::mvccpb::KeyValue;
 use api::mvccpb::event::EventType;
+use authn::Credentials;
 use bytes::Bytes;
 use etcdserver::auth::ROOT;
 use grpc::Metadata;
@@ -32,7 +33,6 @@ use prost::Message;
 use tokio::sync::mpsc;
 
 use super::{Handler, Waiting};
-use crate::auth::Credentials;
 use crate::mail::Mail;
 use crate::mail::{Done, Door};
 use crate::member::inside::{Call, Caller};

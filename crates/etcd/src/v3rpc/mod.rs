@@ -4,8 +4,8 @@
 //! turns. A call is answered at once if the published state is enough for that. Otherwise it is kept in the
 //! connection's table of waiting calls, and its request goes to the member thread with the turn's batch.
 //!
-//! Reading order: this file, `sink.rs`, `waiting.rs`, `thread.rs`, `background.rs`,
-//! `client.rs`, `http1.rs`, `unread.rs` and `stop.rs`
+//! Reading order: this file, `sink.rs`, `waiting.rs`, `dispatch.rs`, `thread.rs`, `background.rs`,
+//! `client.rs`, `http1.rs`, `memory.rs`, `unread.rs` and `stop.rs`
 //! (connections), `deliver.rs` (answers of other threads), `kv.rs`, `reads.rs`, `offload.rs`,
 //! `quota.rs`, `lease.rs`, `renewals.rs`,
 //! `watch.rs`, `cluster.rs`, `maintenance.rs`, `snapshot.rs`, `downgrade.rs`, `health.rs`; `rights.rs` (callers
@@ -19,6 +19,7 @@ mod background;
 mod client;
 mod cluster;
 mod deliver;
+mod dispatch;
 mod downgrade;
 mod election;
 mod health;
@@ -30,6 +31,7 @@ mod limits;
 mod lock;
 mod lock_queue;
 mod maintenance;
+mod memory;
 mod offload;
 mod quota;
 mod reads;
@@ -54,6 +56,7 @@ use std::time::{Duration, Instant};
 use api::Status;
 use api::error::ErrorCode;
 use api::methods::{self, Method, OnLearner};
+use authn::Credentials;
 use bytes::Bytes;
 use etcdserver::apply::quota::LEASE_COST;
 use etcdserver::effect::{Asker, LeaseQuestion, Proposal, RaftInput, Renewal, ReplyTo};
@@ -68,13 +71,14 @@ use telemetry::tracing::CallTraces;
 use tokio::sync::Notify;
 use transport::http::unread::Account;
 
-use crate::auth::Credentials;
 use crate::mail::{Door, MemberInput};
 use crate::member::consistency::ISOLATED;
 use crate::member::handle::{Shared, State};
 use client::{Calls, Client};
+pub(crate) use dispatch::{DESCRIPTORS_RESERVED, Entrances};
+pub(crate) use memory::MemoryBudget;
 use sink::{on_stream, sink_method};
-pub(crate) use thread::{DESCRIPTORS_RESERVED, Thread};
+pub(crate) use thread::Thread;
 pub(crate) use waiting::{Read, Waiting};
 use watch::WatchService;
 
@@ -132,6 +136,7 @@ pub(crate) struct Services {
     short_answer: Vec<u8>,
     /// Answers that clients have not read yet.
     pub(crate) unread: Arc<Account>,
+    memory: MemoryBudget,
     refusals: unread::Refusals,
     batch: Vec<MemberInput>,
     drained: Vec<u32>,
@@ -173,12 +178,12 @@ pub(crate) struct Handler<'a> {
 
 impl Services {
     /// The services of network thread `thread`.
-    pub(crate) fn new(thread: u16, shared: Arc<Shared>) -> Services {
-        let watch = WatchService::new(&shared);
+    pub(crate) fn new(thread: u16, shared: Arc<Shared>, memory: MemoryBudget) -> Services {
+        let watch = WatchService::new(&shared, memory.watches.clone());
         let unknown = shared.metrics.thread(thread).client_version(b"unknown");
         let limits = (shared.config.slow_apply, shared.slow_call());
         let lists_wake = Arc::<Notify>::default();
-        let unread = unread::account(shared.networks.len(), lists_wake.clone());
+        let unread = memory.responses.account(shared.networks.len(), lists_wake.clone());
         Services {
             client_version: (b"unknown".to_vec(), unknown),
             lap: Instant::now(),
@@ -201,6 +206,7 @@ impl Services {
             list_bytes: 0,
             short_answer: Vec::new(),
             unread,
+            memory,
             refusals: unread::Refusals::default(),
             batch: Vec::new(),
             drained: Vec::new(),
@@ -259,6 +265,7 @@ impl Services {
     pub(crate) fn send_turn(&mut self) {
         (self.answered_bytes, self.received) = (0, 0);
         self.watch.load = watch_pacing::WatchLoad::default();
+        self.watch.delivery.begin_slice();
         let turn = &mut self.turn;
         if !turn.proposals.is_empty() {
             self.batch.push(MemberInput::Propose(std::mem::take(&mut turn.proposals), Instant::now()));
@@ -282,7 +289,10 @@ impl Services {
     /// Continues the streams of a connection that have room again after a write.
     pub(crate) fn after_flush(&mut self, number: u32, clients: &mut Clients) {
         let Some(client) = clients.get_mut(&number) else { return };
-        let left = client.connection.replies().queued_bytes() + client.connection.output().len();
+        let unsent = client.connection.output().len();
+        let replies = client.connection.replies();
+        self.watch.delivery.memory().count(&mut client.watch_bytes, replies.paced_bytes());
+        let left = unsent + replies.queued_bytes() - replies.paced_bytes();
         self.offload.client_has_read(client.backlog.bytes().saturating_sub(left));
         client.backlog.note(left, &self.unread, || self.shared.now_ms());
         if !client.connection.replies().has_drained() {
@@ -294,7 +304,9 @@ impl Services {
             match clients.get(&number).and_then(|client| client.calls.get(&call)) {
                 Some(Waiting::Watch { .. }) => {
                     self.watch.drained(number, call);
-                    self.watch_wake.notify_one();
+                    if self.watch.delivery.hub.needs_history() {
+                        self.watch_wake.notify_one();
+                    }
                 }
                 Some(Waiting::RangeStream(_)) => self.go_on_with_range(number, call, clients),
                 Some(Waiting::Feed(_)) => Services::go_on_with_feed(number, call, clients),

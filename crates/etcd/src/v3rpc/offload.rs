@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use api::Status;
 use api::error::ErrorCode;
+use api::methods::Method;
 use etcdserver::apply::deferred::DeferredTxn;
 use etcdserver::effect::ReplyTo;
 use etcdserver::fair::FairQueue;
@@ -25,14 +26,13 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use super::client::Calls;
+use super::memory::{RESPONSE_TOO_LARGE, TXN_RESPONSE_TOO_LARGE};
 use super::reads::{Request, Response};
 use super::thread::{Connections, Thread};
 use super::{Clients, Read, Services, Waiting, unread};
-use crate::auth;
+use crate::mail::Door;
 use crate::member::handle::Shared;
 
-/// The priority of workers. A much lower one would starve them on a busy machine.
-const NICE: i32 = 5;
 /// How long a worker without work stays.
 const WORKER_IDLE_MAX: Duration = Duration::from_secs(5);
 /// The budget of a read once its iteration of the event loop has done enough. Reads of a few keys still fit.
@@ -129,7 +129,7 @@ fn run_batch(shared: &Shared, jobs: Vec<Job>) -> Vec<(ReplyTo, Result<Output, St
             state.store.view.start_loading(revision);
         }
     }
-    jobs.into_iter().map(|Job { to, work, budget }| (to, work.run(shared, &budget))).collect()
+    jobs.into_iter().map(|Job { to, work, budget }| (to, work.run_within_memory(shared, &budget))).collect()
 }
 
 impl Work {
@@ -141,6 +141,29 @@ impl Work {
         }
     }
 
+    /// How often its result is copied. That of a transaction is one buffer that grows, and JSON is longer than protobuf.
+    fn copies(&self, to: ReplyTo) -> u64 {
+        match self {
+            _ if to.connection == Door::Gateway.connection() => 2,
+            Work::Read(read, _) if read.method == Method::KvRange => 0,
+            Work::Read(..) => 1,
+            Work::Txn(_) => 2,
+        }
+    }
+
+    fn run_within_memory(self, shared: &Shared, budget: &Budget) -> Result<Output, Status> {
+        let too_large =
+            if matches!(self, Work::Txn(_)) { TXN_RESPONSE_TOO_LARGE } else { RESPONSE_TOO_LARGE };
+        let output = self.run(shared, budget);
+        if budget.interruption() != Some(Interruption::OutOfMemory) {
+            return output;
+        }
+        drop(output);
+        telemetry::system::memory::give_back(true);
+        shared.logger.warn("rejected a read whose response does not fit into memory", &[]);
+        Err(too_large)
+    }
+
     /// A read uses the newest state, which is at least as new as the one that it has waited for.
     fn run(self, shared: &Shared, budget: &Budget) -> Result<Output, Status> {
         let began = Instant::now();
@@ -148,7 +171,7 @@ impl Work {
         match self {
             Work::Read(read, _) => {
                 let identity = shared.auth.identify(&state.auth, &read.who)?;
-                let caller = auth::caller(identity.as_deref());
+                let caller = authn::caller(identity.as_deref());
                 let response =
                     Request::parse(read.method, &read.request)?.execute(&state, caller, budget, Vec::new());
                 Ok(Output::Read { read, response, took: began.elapsed(), work: budget.spent() })
@@ -291,7 +314,10 @@ impl Services {
                     } else {
                         DiskAccess::Unchecked
                     };
-                    return Some(Job { to, work, budget: Budget::until(cancelled).with_disk(disk) });
+                    let budget = Budget::until(cancelled)
+                        .with_disk(disk)
+                        .with_guard(self.memory.guard(work.copies(to)));
+                    return Some(Job { to, work, budget });
                 }
                 // The call has ended.
                 other => calls.extend(other.map(|other| (to.stream, other))),
@@ -330,13 +356,11 @@ impl Services {
 fn workers() -> &'static Runtime {
     static WORKERS: OnceLock<Runtime> = OnceLock::new();
     let build = || -> io::Result<Runtime> {
-        // On Linux this affects the calling thread only. If it is refused, the thread keeps the normal priority.
-        let lower_priority = || _ = rustix::process::setpriority_process(None, NICE);
         let mut builder = Builder::new_current_thread();
         builder
             .thread_name("reader")
             .thread_keep_alive(WORKER_IDLE_MAX)
-            .on_thread_start(lower_priority)
+            .on_thread_start(telemetry::system::lower_thread_priority)
             .build()
     };
     WORKERS

@@ -15,6 +15,7 @@ use api::Status;
 use api::error::ErrorCode;
 use api::etcdserverpb as pb;
 use api::methods::{Kind, Method, Right};
+use authn::Credentials;
 use bytes::Bytes;
 use etcdserver::auth::Access;
 use etcdserver::effect::{Identity, ReplyTo};
@@ -24,7 +25,6 @@ use pb::alarm_request::AlarmAction;
 use super::client::{Calls, Client};
 use super::usage::Attribution;
 use super::{Clients, Handler, Services, Waiting};
-use crate::auth::{self, Credentials};
 use crate::mail::Mail;
 pub(super) use crate::member::caller::check;
 use crate::member::change;
@@ -169,7 +169,7 @@ impl<'a> Handler<'a> {
             return Ok(());
         }
         let identity = self.identity_of(who)?.ok_or(ErrorCode::UserEmpty)?;
-        let caller = auth::caller(Some(&identity));
+        let caller = authn::caller(Some(&identity));
         Ok(state.store.auth.check_lease(caller, Access::Write, lease, &state.store.leases)?)
     }
 

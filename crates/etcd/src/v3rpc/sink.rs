@@ -5,13 +5,13 @@ use std::sync::Arc;
 use api::Status;
 use api::error::Code;
 use api::methods::{self, Method};
+use authn::Credentials;
 use grpc::{Metadata, PlainRequest, Replies};
 use tokio::sync::Semaphore;
 use transport::http::plain;
 use transport::http::unread::Share;
 
 use super::{Handler, Waiting, lock_queue, maintenance, method_of};
-use crate::auth::Credentials;
 use crate::http;
 use crate::mail::{Door, Mail};
 
@@ -83,6 +83,9 @@ impl grpc::Sink for Handler<'_> {
         if let Err(status) = self.admit(method.row(), meta, &[]) {
             replies.finish(call, status.code, &status.message);
             return;
+        }
+        if method == Method::Watch {
+            replies.pace(call);
         }
         if !self.is_held(call, method, meta.has_leader(), None) {
             self.open(call, method, meta.has_leader());

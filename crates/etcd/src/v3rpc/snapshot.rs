@@ -9,6 +9,7 @@ use std::time::Instant;
 use api::Status;
 use api::error::ErrorCode;
 use api::etcdserverpb as pb;
+use authn::Credentials;
 use bytes::Bytes;
 use etcdserver::effect::ReplyTo;
 use gotext::quantity;
@@ -19,7 +20,6 @@ use tokio::sync::Semaphore;
 
 use super::maintenance::Feed;
 use super::{Handler, Waiting, rights};
-use crate::auth::Credentials;
 use crate::mail::{Done, Mail};
 use crate::member::handle::Shared;
 

@@ -9,23 +9,21 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
-use telemetry::logging::Level;
-use telemetry::metrics::file_limit;
+use telemetry::logging::{Level, Logger};
 use tokio::sync::{Notify, Semaphore, watch};
-use transport::listen::{ClientListener, Protocols};
-use transport::net::accept::Acceptor;
+use transport::listen::Protocols;
 use transport::net::enter::{Greeting, Serves, first_bytes, is_tls};
 use transport::net::io::{Socket, Stream};
 
-use super::Services;
 use super::client::{Client, State};
+use super::dispatch::{Assignment, Entrances, Inbox};
 use super::http1::Visitor;
 use super::watch_pacing::POSTPONED_ITERATIONS_MAX;
+use super::{MemoryBudget, Services};
 use crate::mail::CONNECTIONS_MAX;
 use crate::mail::Mail;
 use crate::member::handle::Shared;
@@ -34,41 +32,6 @@ use crate::member::handle::Shared;
 const READ_BUFFER_BYTES: usize = 256 << 10;
 /// Longest wait for preface and SETTINGS where etcd serves gRPC through an HTTP server.
 const HTTP_HANDSHAKE_MS: u64 = 10_000;
-/// Descriptors that are kept for the member: log, database, listeners, peers. The number is etcd's.
-pub(crate) const DESCRIPTORS_RESERVED: usize = 150;
-/// How long to wait before looking again for room for a connection.
-const ROOM_WAIT: Duration = Duration::from_millis(20);
-
-/// Limit of client connections. Clients must not be able to take all descriptors: without one for its next
-/// segment, the log would end the process. If there are too few from the beginning, the process does not
-/// start.
-fn connections_max() -> usize {
-    let limit = match usize::try_from(file_limit()) {
-        // The limit is unknown. Accepting fails once there are no descriptors left.
-        Ok(0) | Err(_) => return usize::MAX,
-        Ok(limit) => limit,
-    };
-    limit.saturating_sub(DESCRIPTORS_RESERVED).max(1)
-}
-
-/// Open client connections of the whole process, because the limit of descriptors is one of the process.
-static OPEN: AtomicUsize = AtomicUsize::new(0);
-
-/// Counts a connection in [`OPEN`] while it lives.
-struct Open;
-
-impl Open {
-    fn count() -> Open {
-        OPEN.fetch_add(1, Ordering::Relaxed);
-        Open
-    }
-}
-
-impl Drop for Open {
-    fn drop(&mut self) {
-        OPEN.fetch_sub(1, Ordering::Relaxed);
-    }
-}
 
 /// How Go's HTTP server announces that it has no limit of calls.
 const NO_LIMIT: u32 = 0x7fff_ffff;
@@ -135,21 +98,18 @@ pub(crate) struct Thread {
     pub(super) closing: Notify,
     /// Set when the thread has to end.
     stopping: watch::Sender<bool>,
-    /// Limit of connections in all threads together.
-    open_max: usize,
 }
 
 impl Thread {
     /// The state of network thread `number`.
-    pub(crate) fn new(number: u16, shared: Arc<Shared>) -> Rc<Thread> {
-        let open_max = connections_max();
+    pub(crate) fn new(number: u16, shared: Arc<Shared>, memory: MemoryBudget) -> Rc<Thread> {
         Rc::new(Thread {
             connections: RefCell::new(Connections {
                 clients: HashMap::default(),
                 last_client: 0,
                 visitors: BTreeMap::new(),
                 next_visitor: 0,
-                services: Services::new(number, shared),
+                services: Services::new(number, shared, memory),
                 buffer: vec![0; READ_BUFFER_BYTES],
                 timers: BTreeSet::new(),
             }),
@@ -159,17 +119,20 @@ impl Thread {
             serving: Cell::new(0),
             closing: Notify::new(),
             stopping: watch::Sender::new(false),
-            open_max,
         })
     }
 
     /// Runs until the process stops.
-    pub(crate) async fn run(self: Rc<Thread>, listeners: Vec<ClientListener>) {
+    pub(crate) async fn run(self: Rc<Thread>, entrances: Entrances) {
         let local = tokio::task::LocalSet::new();
         local
             .run_until(async {
-                let accept = |listening| tokio::task::spawn_local(self.clone().accept(listening));
-                let accepting: Vec<_> = listeners.into_iter().map(accept).collect();
+                let logger = self.connections.borrow().services.shared.logger.clone();
+                let accept = |inbox| tokio::task::spawn_local(self.clone().accept(inbox, logger.clone()));
+                let mut accepting: Vec<_> = entrances.inboxes.into_iter().map(accept).collect();
+                for dispatcher in entrances.dispatchers {
+                    accepting.push(tokio::task::spawn_local(dispatcher.run(logger.clone())));
+                }
                 tokio::task::spawn_local(self.clone().flusher());
                 tokio::task::spawn_local(self.clone().timekeeper());
                 tokio::task::spawn_local(self.clone().watch_worker());
@@ -193,23 +156,14 @@ impl Thread {
         }
     }
 
-    async fn accept(self: Rc<Thread>, listening: ClientListener) {
-        let ClientListener { listener, protocols } = listening;
-        let mut acceptor = Acceptor::new(listener, &self.connections.borrow().services.shared.logger);
-        loop {
-            // Connections in the kernel's backlog wait as well.
-            while OPEN.load(Ordering::Relaxed) >= self.open_max {
-                acceptor.say_waiting("the remaining file descriptors are reserved for internal use");
-                tokio::time::sleep(ROOM_WAIT).await;
-            }
-            let socket = acceptor.next().await;
-            self.clone().take(socket, &protocols).await;
+    async fn accept(self: Rc<Thread>, mut inbox: Inbox, logger: Logger) {
+        while let Some((socket, open)) = inbox.next(&logger).await {
+            self.clone().take(socket, open, &inbox.protocols).await;
         }
     }
 
     /// Gives a connection a task of its own; waits while too many handshakes are under way.
-    async fn take(self: Rc<Thread>, socket: Socket, protocols: &Protocols) {
-        let open = Open::count();
+    async fn take(self: Rc<Thread>, socket: Socket, open: Assignment, protocols: &Protocols) {
         let serves = protocols.serves;
         let Some(tls) = protocols.tls.clone() else {
             tokio::task::spawn_local(async move {
@@ -244,7 +198,7 @@ impl Thread {
     }
 
     /// Finds out which protocol a connection speaks, and serves it.
-    async fn greet(self: Rc<Thread>, stream: Stream, serves: Serves, first: Vec<u8>, open: Open) {
+    async fn greet(self: Rc<Thread>, stream: Stream, serves: Serves, first: Vec<u8>, open: Assignment) {
         if let Some(name) = stream.common_name().filter(|name| !name.is_empty()) {
             let fields = [("common-name", name.into()), ("remote-addr", stream.remote().into())];
             self.connections.borrow().services.shared.logger.named(

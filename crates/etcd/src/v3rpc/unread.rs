@@ -4,35 +4,19 @@
 //! it. While too much is waiting to be read, further lists are postponed. So a hundred readers of the whole
 //! store cost time, and not memory.
 
-use std::sync::Arc;
-
 use api::Status;
 use api::error::ErrorCode;
 use api::methods::Method;
 use etcdserver::apply::request::{Op, Range, Txn};
-use telemetry::system::memory;
-use tokio::sync::Notify;
 use transport::http::unread::Account;
 
 use super::{Clients, Services};
 use crate::mail::CONNECTIONS_MAX;
 
-/// Limit of the unread answers in all threads. Above it, further lists wait. It is an eighth of the memory
-/// that the process may use, but never less than the first value or more than the second. A single answer
-/// may be larger.
-const UNREAD_MIN_BYTES: usize = 32 << 20;
-const UNREAD_MAX_BYTES: usize = 1 << 30;
-const SHARE: u64 = 8;
 /// A client that has read nothing for this long while others wait loses its connection.
 pub(super) const PATIENCE_MS: u64 = 30_000;
 /// A call that was refused for lack of memory counts for this long as one that waits.
 const REFUSED_MS: u64 = 2 * PATIENCE_MS;
-
-/// The account of one of so many threads. `room` is notified when further lists may be answered.
-pub(super) fn account(threads: usize, room: Arc<Notify>) -> Arc<Account> {
-    let share = usize::try_from(memory::limit() / SHARE).unwrap_or(usize::MAX);
-    Account::new(share.clamp(UNREAD_MIN_BYTES, UNREAD_MAX_BYTES) / threads.max(1), room)
-}
 
 /// The unread answers of one connection.
 #[derive(Default)]
@@ -172,6 +156,8 @@ impl Services {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use api::etcdserverpb as pb;
     use etcdserver::apply::request::Put;
     use prost::Message;

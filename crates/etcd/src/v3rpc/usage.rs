@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use accounting::{Account, Source, Summary, first_key};
 use api::methods::Method;
+use authn::Credentials;
 
 use super::client::Client;
 use super::reads::Request;
 use super::{Clients, Handler, Services, Waiting};
-use crate::auth::Credentials;
 use crate::member::handle::State;
 
 /// Whose call a connection has begun last. On most connections that never changes.

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use api::Status;
 use api::methods::Method;
+use authn::Credentials;
 use bytes::Bytes;
 use etcdserver::apply::reply::Reply;
 use etcdserver::effect::{Identity, Proposal};
@@ -12,7 +13,6 @@ use etcdserver::effect::{Identity, Proposal};
 use super::offload::{CancelOnDrop, Work};
 use super::renewals::Renewals;
 use super::{lock_queue, maintenance, rights};
-use crate::auth::Credentials;
 
 /// A call that cannot be answered yet, and what is needed to answer it.
 pub(crate) enum Waiting {

@@ -27,7 +27,7 @@ use crate::event::Arena;
 use crate::{RangeEnd, Result, View};
 
 /// Most revisions in one response, as in etcd.
-const REVISIONS_PER_RESPONSE: usize = 1000;
+pub(super) const REVISIONS_PER_RESPONSE: usize = 1000;
 /// Most bytes of events in one piece of history, apart from whole revisions and long values. This bounds the
 /// time of one step.
 const PIECE_BYTES: usize = 256 << 10;
@@ -37,6 +37,8 @@ const STEP_BYTES: usize = 16 << 10;
 const RECORD_BYTES: usize = PIECE_BYTES.div_ceil(crate::history::RECORDS_MAX);
 /// Most bytes sent to one stream in one call, apart from one response. The other watchers of the stream wait.
 const STREAM_BYTES: usize = 2 << 20;
+/// The same for all streams that share a piece.
+const FAN_OUT_BYTES: usize = 16 << 20;
 
 /// From this many watchers on, a piece would take too long.
 pub(super) const FLOOD_WATCHERS: usize = 1_024;
@@ -216,16 +218,12 @@ impl Hub {
         out: &mut Vec<HubOutput>,
     ) -> Result<(bool, usize)> {
         let matcher = &self.behind.matcher;
-        let piece = view.history(from, self.revision(), budget, &mut |key| matcher.any(key))?;
+        let mut piece = view.history(from, self.revision(), budget, &mut |key| matcher.any(key))?;
         let mut events = EventList::new(&piece.batches);
-        let hits = matcher.hits(&events);
-        for hits in hits.chunk_by(|a, b| a.0 == b.0) {
-            if matcher.get(hits[0].0).iter().any(|watcher| self.watcher(*watcher).options.prev_kv) {
-                for (_, index) in hits {
-                    events.look_up(*index, view)?;
-                }
-            }
-        }
+        let mut hits = matcher.hits(&events);
+        let wants_previous =
+            |group| matcher.get(group).iter().any(|watcher| self.watcher(*watcher).options.prev_kv);
+        piece.next = events.look_up_for(&mut hits, wants_previous, view)?.unwrap_or(piece.next);
         let mut sending =
             Sending { events: &events, revision: self.revision(), lists: BTreeMap::new(), bytes: 0 };
         let mut waiting = BTreeSet::new();
@@ -239,7 +237,7 @@ impl Hub {
                     continue;
                 }
                 let credit = credits.of(watcher.stream);
-                if *credit == 0 {
+                if *credit == 0 || sending.bytes >= FAN_OUT_BYTES {
                     waiting.insert(*number);
                 } else if sending.send(watcher, position, hits, credit, out) {
                     active.push(*number);

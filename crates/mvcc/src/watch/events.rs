@@ -9,6 +9,9 @@ use crate::event::{Event, EventBatch, EventKind};
 use crate::kv::{put_varint, varint_len};
 use crate::{Error, Result, View};
 
+/// Revisions share a response until their previous records have this many bytes. A short event can have a long one.
+const PREVIOUS_BYTES_MAX: usize = 1 << 20;
+
 /// The events of some revisions in order, and the previous records looked up so far. What is looked up or put
 /// together here is shared by all watchers that want the same.
 pub(super) struct EventList<'a> {
@@ -17,8 +20,8 @@ pub(super) struct EventList<'a> {
 }
 
 impl<'a> EventList<'a> {
-    pub(super) fn new(batches: &'a [EventBatch]) -> EventList<'a> {
-        let events = batches.iter().flat_map(|batch| {
+    pub(super) fn new(batches: impl IntoIterator<Item = &'a EventBatch>) -> EventList<'a> {
+        let events = batches.into_iter().flat_map(|batch| {
             let revision = batch.revision;
             batch.events.iter().map(move |event| (revision, event))
         });
@@ -56,6 +59,34 @@ impl<'a> EventList<'a> {
             None => event.encoded.clone(),
         });
         Ok(())
+    }
+
+    /// Looks up the previous records of the hits whose group wants them. If they are too long for one response, removes the
+    /// hits of later revisions, and returns the first of those revisions.
+    pub(super) fn look_up_for(
+        &mut self,
+        hits: &mut Vec<(u32, u32)>,
+        wants_previous: impl Fn(u32) -> bool,
+        view: &View,
+    ) -> Result<Option<i64>> {
+        let groups = hits.chunk_by(|a, b| a.0 == b.0).filter(|hits| wants_previous(hits[0].0));
+        let mut wanted: Vec<u32> = groups.flatten().map(|(_, index)| *index).collect();
+        wanted.sort_unstable();
+        wanted.dedup();
+        let (mut bytes, mut last) = (0, 0);
+        for index in wanted {
+            let (revision, event) = self.events[index as usize];
+            if bytes > PREVIOUS_BYTES_MAX && revision > last {
+                hits.retain(|(_, index)| self.revision(*index) < revision);
+                return Ok(Some(revision));
+            }
+            self.look_up(index, view)?;
+            bytes += self.with_previous[index as usize]
+                .as_ref()
+                .map_or(0, |both| both.len() - event.encoded.len());
+            last = revision;
+        }
+        Ok(None)
     }
 
     /// Whether these options let an event through.

@@ -8,6 +8,7 @@
 //! - a group has a member, and a member has a watcher: empty ones are gone at once;
 //! - every watcher here has been sent all events before the hub's next revision, and none of that one.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -15,8 +16,11 @@ use bytes::Bytes;
 use super::events::EventList;
 use super::interval::IntervalTree;
 use super::slots::Slots;
-use super::{HubOutput, Kind, Map, Options, VARIANTS};
+use super::{HubOutput, Kind, Map, Options, Pace, VARIANTS};
 use crate::{EventBatch, RangeEnd, Result, View};
+
+/// [`Pace::Shedding`] defers a key or range with this many watchers.
+const POPULAR_WATCHERS: usize = 16;
 
 /// Finds the watched keys and ranges that hold a key. Each of them has a `T`.
 pub(super) struct Matcher<T> {
@@ -145,6 +149,14 @@ pub(super) struct Place {
     at: usize,
 }
 
+/// The result of [`Synced::send`].
+pub(super) struct Sent {
+    /// The last revision that was handled.
+    pub(super) revision: i64,
+    /// The watchers that have missed an event, each with the revision of the first.
+    pub(super) missed: Vec<(u32, i64)>,
+}
+
 /// The watchers that have been sent everything.
 pub(super) struct Synced {
     groups: Matcher<Group>,
@@ -226,35 +238,48 @@ impl Synced {
         self.members.get(place.member).active
     }
 
-    /// Sends a revision's events. Nothing has been sent if it fails.
+    /// Sends the events of consecutive revisions, or of the first ones, in one response. Watchers on streams that are `full`
+    /// get nothing. Nothing has been sent if it fails.
     pub(super) fn send(
         &mut self,
-        batch: &EventBatch,
+        batches: &[Arc<EventBatch>],
+        pace: Pace,
         view: &View,
         now: u64,
+        full: &BTreeSet<u64>,
         out: &mut Vec<HubOutput>,
-    ) -> Result<()> {
-        let mut events = EventList::new(std::slice::from_ref(batch));
-        let hits = self.groups.hits(&events);
-        for (group, index) in &hits {
-            if self.groups.get(*group).want_previous > 0 {
-                events.look_up(*index, view)?;
-            }
-        }
+    ) -> Result<Sent> {
+        let last = batches.last().expect("there is at least one revision").revision;
+        let (mut events, mut missed) = (EventList::new(batches.iter().map(Arc::as_ref)), Vec::new());
+        let mut hits = self.groups.hits(&events);
+        let rest = events.look_up_for(&mut hits, |group| self.groups.get(group).want_previous > 0, view)?;
+        let revision = rest.map_or(last, |next| next - 1);
         for hits in hits.chunk_by(|a, b| a.0 == b.0) {
             let mut lists: [Option<Arc<[Bytes]>>; VARIANTS] = Default::default();
-            for number in &self.groups.get(hits[0].0).members {
+            let members = &self.groups.get(hits[0].0).members;
+            let watchers = || members.iter().map(|number| self.members.get(*number).ids.len()).sum::<usize>();
+            let is_deferred =
+                pace == Pace::Deferred || (pace == Pace::Shedding && watchers() >= POPULAR_WATCHERS);
+            for number in members {
                 let member = self.members.get_mut(*number);
                 let options = member.options;
+                if is_deferred || full.contains(&member.stream) {
+                    if let Some((_, first)) = hits.iter().find(|(_, index)| events.passes(*index, options)) {
+                        missed.extend(
+                            member.watchers.iter().map(|watcher| (*watcher, events.revision(*first))),
+                        );
+                    }
+                    continue;
+                }
                 let list = lists[options.variant()]
                     .get_or_insert_with(|| events.select(hits.iter().map(|(_, index)| *index), options));
                 if !list.is_empty() {
                     member.active = now;
-                    out.push(member.output(batch.revision, Arc::clone(list)));
+                    out.push(member.output(revision, Arc::clone(list)));
                 }
             }
         }
-        Ok(())
+        Ok(Sent { revision, missed })
     }
 }
 

@@ -4,7 +4,7 @@
 //! - the hub's revision is that of the last batch it was given, or, after a gap, of the state it jumped to;
 //! - a watcher is in exactly one state. *Synced*: sent everything up to the hub's revision. *Future*: waits
 //!   for a revision after the next one, or for the next one if that is the start revision it asked for.
-//!   *Behind*: reads history from its position on. *Stalled*: its stream is full; its position is kept.
+//!   *Behind*: reads history from its position on. *Stalled*: it has missed an event because its stream is full.
 //!   *Dead*: compaction has removed what it needs;
 //! - so a watcher is sent each event once, in order: live ones only when synced, history only below the hub's
 //!   revision, and it changes between the two at a known position;
@@ -20,20 +20,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::catch_up::Behind;
+use super::catch_up::{Behind, REVISIONS_PER_RESPONSE};
 use super::group::{Place, Synced};
 use super::slots::Slots;
-use super::{CreateError, HubCounts, HubOutput, Kind, Map, Options, WHOLE_STREAM, WatchSpec, WatcherStatus};
+use super::{
+    CreateError, HubCounts, HubOutput, Kind, Map, Options, Pace, WHOLE_STREAM, WatchSpec, WatcherStatus,
+};
 use crate::{EventBatch, RangeEnd, Result, View};
 use planted::Fault;
-
-/// Responses of live events after which [`Hub::publish_some`] pauses. Those of one revision are not split.
-const RESPONSES_PER_CALL: usize = 1000;
 
 /// The watchers of one thread's streams.
 pub struct Hub {
     revision: i64,
     streams: Map<u64, Stream>,
+    /// Streams that take nothing more for now.
+    full: BTreeSet<u64>,
     watchers: Slots<Watcher>,
     synced: Synced,
     pub(super) behind: Behind,
@@ -55,7 +56,8 @@ struct Stream {
     /// The next id to give out.
     next_id: i64,
     synced: usize,
-    is_full: bool,
+    /// Its watchers that are behind or stalled.
+    lagging: BTreeSet<u32>,
     /// The value of `Hub::now` at the last tick.
     ticked: u64,
 }
@@ -109,6 +111,7 @@ impl Hub {
         Hub {
             revision: view.revision(),
             streams: Map::default(),
+            full: BTreeSet::new(),
             watchers: Slots::new(),
             synced: Synced::new(),
             behind: Behind::new(),
@@ -137,13 +140,13 @@ impl Hub {
     /// Every stream, with its watchers that have not ended.
     pub fn streams(&self) -> impl Iterator<Item = (u64, Vec<WatcherStatus<'_>>)> {
         let status = |number: &u32| {
-            let Watcher { key, end, state, .. } = self.watchers.get(*number);
+            let Watcher { id, key, end, state, .. } = self.watchers.get(*number);
             let lag = match *state {
                 State::Synced(_) | State::Future { .. } => 0,
                 State::Behind { position, .. } | State::Stalled { position } => self.revision + 1 - position,
                 State::Dead => return None,
             };
-            Some(WatcherStatus { key, end, lag: lag.max(0).cast_unsigned() })
+            Some(WatcherStatus { id: *id, key, end, lag: lag.max(0).cast_unsigned() })
         };
         self.streams.iter().map(move |(id, stream)| (*id, stream.ids.values().filter_map(status).collect()))
     }
@@ -197,6 +200,7 @@ impl Hub {
             self.remove(number);
         }
         self.streams.remove(&stream);
+        self.full.remove(&stream);
         self.progress_wanted.retain(|(wanted, _)| *wanted != stream);
     }
 
@@ -209,46 +213,39 @@ impl Hub {
         self.watchers.remove(number);
     }
 
-    /// Sends a revision's events to the synced watchers. The view must be at least as new as the batch.
+    /// Sends the events of the first batches to the synced watchers, and returns how many batches that were. The view
+    /// must be at least as new as all of them.
     ///
     /// Batches must come in order. One that the hub has had before is skipped. After a gap all watchers read
-    /// what they missed from history, so a caller may drop batches when it is far behind. It fails, with
-    /// nothing sent, when the file cannot be read.
-    pub fn publish(&mut self, batch: &Arc<EventBatch>, view: &View, out: &mut Vec<HubOutput>) -> Result<()> {
-        if batch.revision <= self.revision {
-            return Ok(());
-        }
-        if batch.revision > self.revision + 1 {
-            self.jump(batch.revision - 1);
-        }
-        self.wake(batch.revision);
-        self.synced.send(batch, view, self.now, out)?;
-        self.revision = batch.revision;
-        self.wake_without_start();
-        self.answer_progress(out);
-        Ok(())
-    }
-
-    /// As [`Hub::publish`] for several batches, until they have made many responses. Returns the batches that are
-    /// left. The caller first sends what was put out, and says which streams are full: a member that catches up with
-    /// the others has tens of thousands of revisions at once, and each watcher would have all of them in memory.
-    pub fn publish_some<'a>(
+    /// what they missed from history. It fails, with nothing sent, when the file cannot be read.
+    pub fn publish(
         &mut self,
-        batches: &'a [Arc<EventBatch>],
+        batches: &[Arc<EventBatch>],
+        pace: Pace,
         view: &View,
         out: &mut Vec<HubOutput>,
-    ) -> Result<&'a [Arc<EventBatch>]> {
-        let (mut left, mut responses) = (batches, 0);
-        while let Some((batch, rest)) = left.split_first() {
-            let before = out.len();
-            self.publish(batch, view, out)?;
-            left = rest;
-            responses += out[before..].iter().map(|output| output.watch_ids.len()).sum::<usize>();
-            if responses >= RESPONSES_PER_CALL {
-                break;
-            }
+    ) -> Result<usize> {
+        let Some(first) = batches.first().map(|batch| batch.revision) else { return Ok(0) };
+        if first <= self.revision {
+            return Ok(1);
         }
-        Ok(left)
+        if first > self.revision + 1 {
+            self.jump(first - 1);
+        }
+        self.wake(first);
+        let most = if pace == Pace::Live { 1 } else { REVISIONS_PER_RESPONSE };
+        let next_start = self.future.first().map_or(i64::MAX, |(position, _)| *position);
+        let run = batches.iter().zip(first..next_start).take(most);
+        let count = run.take_while(|(batch, revision)| batch.revision == *revision).count();
+        let sent = self.synced.send(&batches[..count], pace, view, self.now, &self.full, out)?;
+        self.revision = sent.revision;
+        for (number, position) in sent.missed {
+            self.detach(number);
+            self.settle(number, position);
+        }
+        self.wake_without_start();
+        self.answer_progress(out);
+        Ok((sent.revision + 1 - first) as usize)
     }
 
     /// To be called when the store is ahead of the batches that the hub was given, because it was replaced by
@@ -300,37 +297,41 @@ impl Hub {
     }
 
     /// To be called when a stream has too much to send: its watchers get nothing more until it has drained.
-    /// They keep their positions and read from history what they missed.
+    /// Those that miss an event keep its position and later read history. The others stay synced, so no compaction
+    /// can cancel them.
     pub fn stream_full(&mut self, stream: u64) {
-        let Some(on) = self.streams.get_mut(&stream) else { return };
-        if std::mem::replace(&mut on.is_full, true) {
-            return;
-        }
-        let numbers: Vec<u32> = on.ids.values().copied().collect();
-        for number in numbers {
-            let position = match self.watchers.get(number).state {
-                State::Synced(_) => self.revision + 1,
-                State::Behind { .. } if Fault::VictimsDropped.is_on() => self.revision + 1,
-                State::Behind { position, .. } => position,
-                State::Future { .. } | State::Stalled { .. } | State::Dead => continue,
-            };
-            self.detach(number);
-            self.settle(number, position);
+        if self.streams.contains_key(&stream) && self.full.insert(stream) {
+            self.settle_lagging(stream);
         }
     }
 
     /// To be called when a stream can take more again.
     pub fn stream_drained(&mut self, stream: u64) {
-        let Some(on) = self.streams.get_mut(&stream) else { return };
-        if !std::mem::replace(&mut on.is_full, false) {
-            return;
+        if self.full.remove(&stream) {
+            self.settle_lagging(stream);
         }
-        let numbers: Vec<u32> = on.ids.values().copied().collect();
-        for number in numbers {
-            if let State::Stalled { position } = self.watchers.get(number).state {
-                self.detach(number);
-                self.settle(number, position);
-            }
+    }
+
+    /// The streams that are full.
+    pub fn full_streams(&self) -> &BTreeSet<u64> {
+        &self.full
+    }
+
+    /// Whether any watcher needs history and can take it.
+    pub fn needs_history(&self) -> bool {
+        self.behind.len() > 0
+    }
+
+    fn settle_lagging(&mut self, stream: u64) {
+        let on = self.streams.get_mut(&stream).expect("a stream that was or is full is known");
+        for number in std::mem::take(&mut on.lagging) {
+            let position = match self.watchers.get(number).state {
+                State::Behind { .. } if Fault::VictimsDropped.is_on() => self.revision + 1,
+                State::Behind { position, .. } | State::Stalled { position } => position,
+                _ => unreachable!("a lagging watcher is behind or stalled"),
+            };
+            self.detach(number);
+            self.settle(number, position);
         }
     }
 
@@ -344,7 +345,9 @@ impl Hub {
         } else if self.revision >= view.revision() {
             self.tell_progress(stream, out);
         } else if self.streams.contains_key(&stream) {
-            self.progress_wanted.retain(|(wanted, _)| *wanted != stream);
+            // The oldest request stays, or a client that repeats it would get no response while the hub lags.
+            let mut is_oldest = true;
+            self.progress_wanted.retain(|(wanted, _)| *wanted != stream || std::mem::take(&mut is_oldest));
             self.progress_wanted.push((stream, view.revision()));
         }
     }
@@ -359,14 +362,14 @@ impl Hub {
             .partition(|(_, wanted)| *wanted <= revision);
         self.progress_wanted = waiting;
         let due: Vec<(u64, i64)> = due;
-        for (stream, _) in due {
+        for stream in due.into_iter().map(|(stream, _)| stream).collect::<BTreeSet<u64>>() {
             self.tell_progress(stream, out);
         }
     }
 
     fn tell_progress(&self, stream: u64, out: &mut Vec<HubOutput>) {
         let Some(on) = self.streams.get(&stream) else { return };
-        if on.synced > 0 && on.synced == on.ids.len() {
+        if on.synced > 0 && on.synced == on.ids.len() && !self.full.contains(&stream) {
             let kind = Kind::Progress { revision: self.revision };
             out.push(HubOutput { stream, watch_ids: Arc::new([WHOLE_STREAM]), kind });
         }
@@ -388,7 +391,7 @@ impl Hub {
                 idle.push(*id);
             }
         }
-        if !idle.is_empty() {
+        if !idle.is_empty() && !self.full.contains(&stream) {
             let kind = Kind::Progress { revision: self.revision };
             out.push(HubOutput { stream, watch_ids: idle.into(), kind });
         }
@@ -441,14 +444,17 @@ impl Hub {
         let watcher = self.watchers.get_mut(number);
         let on = self.streams.get_mut(&watcher.stream).expect("a watcher's stream is known");
         let watched = (&watcher.key, &watcher.end);
-        watcher.state = if on.is_full {
-            self.stalled += 1;
-            State::Stalled { position }
-        } else if position > self.revision {
+        if position <= self.revision {
+            on.lagging.insert(number);
+        }
+        watcher.state = if position > self.revision {
             on.synced += 1;
             self.now += 1;
             watcher.joined = self.now;
             State::Synced(self.synced.join(number, (watcher.stream, watcher.id), watched, watcher.options))
+        } else if self.full.contains(&watcher.stream) {
+            self.stalled += 1;
+            State::Stalled { position }
         } else {
             State::Behind { position, number: self.behind.join(number, watched, position) }
         };
@@ -458,9 +464,10 @@ impl Hub {
     fn detach(&mut self, number: u32) {
         let watcher = self.watchers.get_mut(number);
         watcher.active = watcher.last_sent(&self.synced);
+        let on = self.streams.get_mut(&watcher.stream).expect("a watcher's stream is known");
+        on.lagging.remove(&number);
         match std::mem::replace(&mut watcher.state, State::Dead) {
             State::Synced(place) => {
-                let on = self.streams.get_mut(&watcher.stream).expect("a watcher's stream is known");
                 on.synced -= 1;
                 if let Some(moved) = self.synced.leave(place) {
                     self.watchers.get_mut(moved).state = State::Synced(place);

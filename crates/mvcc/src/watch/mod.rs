@@ -32,12 +32,27 @@ use crate::RangeEnd;
 /// A watcher, for reports.
 #[derive(Clone, Copy, Debug)]
 pub struct WatcherStatus<'a> {
+    /// Its id on its stream.
+    pub id: i64,
     /// The start of its range.
     pub key: &'a [u8],
     /// The end of its range.
     pub end: &'a RangeEnd,
     /// How many revisions the hub has that were not yet looked at for it.
     pub lag: u64,
+}
+
+/// How [`Hub::publish`] delivers events. The later ones cost less.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pace {
+    /// One revision in each response.
+    Live,
+    /// Several revisions in one response, as for a watcher that is behind.
+    Merged,
+    /// `Deferred` for keys and ranges with many watchers, which cause the load, and `Merged` for the others.
+    Shedding,
+    /// No response. The watchers that are affected read the events from history.
+    Deferred,
 }
 
 /// A map whose keys clients have a say in. It must not be a hash map: they could choose keys that collide.

@@ -68,7 +68,7 @@ impl Bench {
     fn deliver(&mut self) {
         let view = self.view();
         for batch in std::mem::take(&mut self.queued) {
-            self.hub.publish(&batch, &view, &mut self.out).unwrap();
+            self.hub.publish(&[batch], Pace::Live, &view, &mut self.out).unwrap();
         }
     }
 

@@ -13,9 +13,18 @@ pub fn limit() -> u64 {
     allowed.chain(machine()).min().unwrap_or(u64::MAX)
 }
 
+/// Bytes of this process that the kernel cannot reclaim without swapping; `None` if it does not report them.
+pub fn anonymous() -> Option<u64> {
+    size_in("/proc/self/status", "RssAnon:")
+}
+
 fn machine() -> Option<u64> {
-    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
-    let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    size_in("/proc/meminfo", "MemTotal:")
+}
+
+fn size_in(file: &str, label: &str) -> Option<u64> {
+    let text = std::fs::read_to_string(file).ok()?;
+    let line = text.lines().find_map(|line| line.strip_prefix(label))?;
     Some(line.trim().trim_end_matches("kB").trim().parse::<u64>().ok()? << 10)
 }
 
@@ -27,15 +36,17 @@ fn limits_of(own: &str, groups: &Path) -> impl Iterator<Item = PathBuf> {
     for line in own.lines() {
         let mut parts = line.splitn(3, ':').skip(1);
         let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else { continue };
-        let (root, name) = match controllers {
-            "" => (groups.to_path_buf(), "memory.max"),
+        let (root, names): (PathBuf, &[&str]) = match controllers {
+            "" => (groups.to_path_buf(), &["memory.max", "memory.high"]),
             list if list.split(',').any(|one| one == "memory") => {
-                (groups.join("memory"), "memory.limit_in_bytes")
+                (groups.join("memory"), &["memory.limit_in_bytes"])
             }
             _ => continue,
         };
         let path = Path::new(path.trim_start_matches('/'));
-        files.extend(path.ancestors().map(|group| root.join(group).join(name)));
+        for name in names {
+            files.extend(path.ancestors().map(|group| root.join(group).join(name)));
+        }
     }
     files.into_iter()
 }
@@ -61,7 +72,10 @@ mod tests {
         let files = |own: &str| -> Vec<String> {
             limits_of(own, Path::new("/g")).map(|file| file.display().to_string()).collect()
         };
-        assert_eq!(files("0::/a/b\n"), ["/g/a/b/memory.max", "/g/a/memory.max", "/g/memory.max"]);
+        assert_eq!(
+            files("0::/a\n"),
+            ["/g/a/memory.max", "/g/memory.max", "/g/a/memory.high", "/g/memory.high"]
+        );
         assert_eq!(
             files("4:cpu,memory:/docker/1\n3:cpuset:/\n"),
             [

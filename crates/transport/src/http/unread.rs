@@ -8,21 +8,47 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// Bytes that are given to the connection at a time.
 const PIECE_BYTES: usize = 64 << 10;
+/// Unsent bytes of a streamed response beyond which its producer waits.
+const STREAM_AHEAD_BYTES: usize = 8 << 10;
+
+/// The limit of unread responses that all network threads share.
+///
+/// A thread may use all of it. When it is used up, each thread may still use an equal part, so a thread waits only for
+/// its own clients.
+#[derive(Debug)]
+pub struct Pool {
+    bytes: AtomicUsize,
+    max: usize,
+}
+
+impl Pool {
+    pub fn new(max: usize) -> Arc<Pool> {
+        Arc::new(Pool { bytes: AtomicUsize::new(0), max })
+    }
+
+    /// The account of one of so many threads. `room` is notified when its own clients have made space.
+    pub fn account(self: &Arc<Pool>, threads: usize, room: Arc<Notify>) -> Arc<Account> {
+        let (bytes, excused) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        Arc::new(Account { pool: self.clone(), bytes, guaranteed: self.max / threads, excused, room })
+    }
+}
 
 /// The unread answers of one network thread, in bytes.
 #[derive(Debug)]
 pub struct Account {
     bytes: AtomicUsize,
-    max: usize,
+    pool: Arc<Pool>,
+    guaranteed: usize,
     /// How many of the bytes do not count; see [`Account::excuse`].
     excused: AtomicUsize,
     room: Arc<Notify>,
@@ -31,7 +57,7 @@ pub struct Account {
 impl Account {
     /// An account that is full above `max` bytes. `room` is notified when it is no longer.
     pub fn new(max: usize, room: Arc<Notify>) -> Arc<Account> {
-        Arc::new(Account { bytes: AtomicUsize::new(0), max, excused: AtomicUsize::new(0), room })
+        Pool::new(max).account(1, room)
     }
 
     pub fn bytes(&self) -> usize {
@@ -48,7 +74,8 @@ impl Account {
     }
 
     fn limit(&self) -> usize {
-        self.max.saturating_add(self.excused())
+        let of_others = self.pool.bytes.load(Ordering::Relaxed).saturating_sub(self.bytes());
+        self.pool.max.saturating_sub(of_others).max(self.guaranteed).saturating_add(self.excused())
     }
 
     pub fn excused(&self) -> usize {
@@ -62,6 +89,7 @@ impl Account {
 
     /// Notes that something took up `before` bytes, and now takes up `after`.
     pub fn change(&self, before: usize, after: usize) {
+        self.pool.bytes.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
         if after >= before {
             self.bytes.fetch_add(after - before, Ordering::Relaxed);
             return;
@@ -81,17 +109,34 @@ pub struct Share {
     account: Arc<Account>,
     bytes: AtomicUsize,
     taken: AtomicUsize,
+    /// The producer of a streamed response that waits for the socket.
+    producer: Mutex<Option<Waker>>,
 }
 
 impl Share {
     pub fn new(account: Arc<Account>) -> Arc<Share> {
-        Arc::new(Share { account, bytes: AtomicUsize::new(0), taken: AtomicUsize::new(0) })
+        Arc::new(Share {
+            account,
+            bytes: AtomicUsize::new(0),
+            taken: AtomicUsize::new(0),
+            producer: Mutex::default(),
+        })
     }
 
     /// How much the socket has taken, which grows as long as its client reads; `None` if there are no unread
     /// answers.
     pub fn progress(&self) -> Option<usize> {
         (self.bytes.load(Ordering::Relaxed) > 0).then(|| self.taken.load(Ordering::Relaxed))
+    }
+
+    /// Ready when so little is unsent that the next part of a streamed response should be made.
+    pub fn poll_drained(&self, cx: &Context<'_>) -> Poll<()> {
+        let mut producer = self.producer.lock();
+        if self.bytes.load(Ordering::Relaxed) <= STREAM_AHEAD_BYTES {
+            return Poll::Ready(());
+        }
+        *producer = Some(cx.waker().clone());
+        Poll::Pending
     }
 
     /// Notes that the socket took so many bytes.
@@ -128,6 +173,9 @@ impl Drop for Held {
     fn drop(&mut self) {
         self.share.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
         self.share.account.change(self.bytes, 0);
+        if let Some(producer) = self.share.producer.lock().take() {
+            producer.wake();
+        }
     }
 }
 
@@ -204,5 +252,16 @@ mod tests {
         assert_eq!((account.bytes(), share.progress()), (10, Some(7)));
         drop(part);
         assert_eq!(share.progress(), None);
+    }
+
+    /// The limit was divided by the number of threads.
+    #[test]
+    fn a_thread_may_use_the_whole_pool_but_keeps_its_part() {
+        let pool = Pool::new(800);
+        let [first, second] = [(); 2].map(|()| pool.account(8, Arc::default()));
+        first.change(0, 800);
+        assert!(!first.is_full() && second.has_space_for(100) && !second.has_space_for(101));
+        first.change(800, 300);
+        assert!(second.has_space_for(500) && !second.has_space_for(501));
     }
 }

@@ -47,7 +47,31 @@ pub enum Socket {
     Unix(UnixStream),
 }
 
+/// A socket on its way from one runtime to another.
+pub enum DetachedSocket {
+    Tcp(std::net::TcpStream, Ends),
+    Unix(std::os::unix::net::UnixStream),
+}
+
+impl DetachedSocket {
+    /// Registers it with the current runtime.
+    pub fn attach(self) -> io::Result<Socket> {
+        Ok(match self {
+            DetachedSocket::Tcp(stream, ends) => Socket::Tcp(TcpStream::from_std(stream)?, ends),
+            DetachedSocket::Unix(stream) => Socket::Unix(UnixStream::from_std(stream)?),
+        })
+    }
+}
+
 impl Socket {
+    /// Removes it from its runtime.
+    pub fn detach(self) -> io::Result<DetachedSocket> {
+        Ok(match self {
+            Socket::Tcp(stream, ends) => DetachedSocket::Tcp(stream.into_std()?, ends),
+            Socket::Unix(stream) => DetachedSocket::Unix(stream.into_std()?),
+        })
+    }
+
     /// Sets up an accepted connection.
     pub fn accepted(stream: TcpStream, remote: SocketAddr) -> io::Result<Socket> {
         prepare(&stream)?;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use api::mvccpb;
 use api::mvccpb::event::EventType;
 use bytes::Bytes;
-use mvcc::watch::{HubOutput, Kind, WHOLE_STREAM, WatchSpec};
+use mvcc::watch::{Hub, HubOutput, Kind, Pace, WHOLE_STREAM, WatchSpec};
 use mvcc::{EventBatch, RangeEnd};
 use prost::Message;
 
@@ -170,7 +170,7 @@ impl World {
                 run.hub.replaced(&view);
                 Ok(())
             }
-            Some(events) => events.iter().try_for_each(|batch| run.hub.publish(batch, &view, &mut out)),
+            Some(events) => publish_all(&mut run.hub, events, &view, &mut out),
         };
         ensure!(published.is_ok(), Watch, "member {member}: the hub cannot read: {published:?}");
         self.hub_output(member, out);
@@ -415,4 +415,22 @@ impl World {
                 .map(|at| format!("watcher {number} lacks revision {at} of {revision}: {watcher:?}"))
         })
     }
+}
+
+/// Publishes at a pace that varies with the revision, as it does with the load of a real server.
+fn publish_all(
+    hub: &mut Hub,
+    mut batches: &[Arc<EventBatch>],
+    view: &mvcc::View,
+    out: &mut Vec<HubOutput>,
+) -> mvcc::Result<()> {
+    while let Some(first) = batches.first() {
+        let pace = match first.revision % 16 {
+            0 => Pace::Deferred,
+            1..6 => Pace::Merged,
+            _ => Pace::Live,
+        };
+        batches = &batches[hub.publish(batches, pace, view, out)?..];
+    }
+    Ok(())
 }

@@ -203,6 +203,7 @@ impl Lines {
             self.is_over = true;
             return Poll::Ready(Some(Err(super::too_late())));
         }
+        ready!(self.unread.poll_drained(cx));
         let line = ready!(self.call.poll_next(cx))
             .and_then(|message| message.map(|message| self.line(&message)).transpose());
         self.is_over = !matches!(line, Ok(Some(_)));
@@ -215,7 +216,7 @@ impl Lines {
     }
 
     fn line(&self, message: &[u8]) -> Result<Bytes, Status> {
-        let mut out = Vec::with_capacity(message.len() * 2 + 64);
+        let mut out = Vec::with_capacity(message.len() * 4 / 3 + 512);
         if self.is_stream {
             out.extend_from_slice(b"{\"result\":");
             write::message(self.kind, message, Style::Line, &mut out)?;

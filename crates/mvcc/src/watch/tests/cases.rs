@@ -418,7 +418,7 @@ fn a_full_stream_misses_nothing() {
     bench.put("a", "1");
     bench.hub.stream_full(1);
     bench.put("b", "2");
-    assert_eq!(bench.hub.counts(), HubCounts { streams: 2, watchers: 6, slow: 3 });
+    assert_eq!(bench.hub.counts(), HubCounts { streams: 2, watchers: 6, slow: 1 });
     bench.catch_up();
     bench.hub.stream_drained(1);
     bench.put("c", "3");
@@ -430,42 +430,27 @@ fn a_full_stream_misses_nothing() {
             seen.push((output.watch_ids[0], shown(&events[0])));
         }
     }
-    let expected = [(0, "put a=1 @2"), (1, "put b=2 @3"), (2, "put c=3 @4"), (0, "put a=4 @5")];
+    let expected = [(0, "put a=1 @2"), (2, "put c=3 @4"), (1, "put b=2 @3"), (0, "put a=4 @5")];
     assert_eq!(seen, expected.map(|(id, text)| (id, text.to_string())));
     assert_eq!(bench.hub.counts().slow, 0);
 }
 
-/// A member that caught up with the others queued all their revisions for every watcher before it looked whether
-/// any stream was full.
+/// A compaction cancelled all watchers of a full stream, including those whose keys had not changed.
 #[test]
-fn a_stream_can_become_full_between_revisions_that_come_together() {
+fn a_watcher_of_a_full_stream_that_has_missed_nothing_survives_a_compaction() {
     let mut bench = Bench::new();
-    bench.watch(1, "a", 0);
-    bench.watch(1, "a", 0);
-    for value in 0..3000 {
-        bench.apply(&[("a", Some(value.to_string().as_str()))]);
-    }
-    let (batches, view) = (std::mem::take(&mut bench.queued), bench.view());
-    let mut left = bench.hub.publish_some(&batches, &view, &mut bench.out).unwrap();
-    let sent = bench.out.len();
-    assert!(sent < 1000 && left.len() == 3000 - sent, "{sent} revisions were put out");
+    bench.watch(1, "busy", 0);
+    bench.watch(1, "quiet", 0);
     bench.hub.stream_full(1);
-    while !left.is_empty() {
-        left = bench.hub.publish_some(left, &view, &mut bench.out).unwrap();
-    }
-    assert_eq!(bench.out.len(), sent, "the rest waits in the history");
+    bench.create(WatchSpec { no_put: true, ..spec(1, "busy") }).unwrap();
+    (0..4).for_each(|_| bench.put("busy", ""));
+    bench.put("quiet", "1");
+    bench.compact(5);
     bench.hub.stream_drained(1);
     bench.catch_up();
-    let expected: Vec<String> = (0..3000).map(|value| format!("put a={value} @{}", value + 2)).collect();
-    for id in [0, 1] {
-        let mut received = Vec::new();
-        for output in bench.out.iter().filter(|output| output.watch_ids.contains(&id)) {
-            if let Kind::Events { events, .. } = &output.kind {
-                received.extend(events.iter().map(shown));
-            }
-        }
-        assert!(received == expected, "watcher {id} was sent {} events", received.len());
-    }
+    bench.delete("busy");
+    let cancelled = Seen::Compacted { id: 0, compact_revision: 5 };
+    assert_eq!(bench.seen(), [cancelled, events(1, 6, &["put quiet=1 @6"]), events(2, 7, &["del busy @7"])]);
 }
 
 /// Compaction may overtake a stalled watcher, but it never ends one that has caught up.
@@ -637,4 +622,44 @@ fn dropping_a_stream_removes_all_its_watchers() {
 fn what_clients_choose_is_in_trees() {
     let map: Map<u8, u8> = (0..100).map(|key| (key, key)).collect();
     assert!(map.keys().is_sorted());
+}
+
+/// Each request replaced the last one, so none was answered while the hub lagged.
+#[test]
+fn a_repeated_progress_request_does_not_postpone_the_first() {
+    let mut bench = Bench::new();
+    bench.watch(1, "a", 0);
+    for _ in 0..3 {
+        bench.apply(&[("b", Some(""))]);
+        bench.ask_progress(1);
+    }
+    bench.deliver();
+    assert_eq!(bench.seen(), [2, 4].map(|revision| Seen::Progress { id: -1, revision }));
+}
+
+/// Short events with long previous values made a response that exceeded the receive limit of clients.
+#[test]
+fn previous_values_limit_the_revisions_in_a_response() {
+    let mut bench = Bench::new();
+    let keys = ["a", "b", "c", "d", "e"];
+    keys.iter().for_each(|key| bench.put(key, &"v".repeat(600_000)));
+    let all = WatchSpec { end: RangeEnd::Unbounded, prev_kv: true, start_revision: 7, ..spec(1, "a") };
+    bench.create(all).unwrap();
+    keys.iter().for_each(|key| bench.apply(&[(key, None)]));
+    let view = bench.view();
+    assert_eq!(bench.hub.publish(&bench.queued, Pace::Merged, &view, &mut bench.out).unwrap(), 2);
+    bench.hub.replaced(&view);
+    bench.catch_up();
+    let count = |seen: &Seen| if let Seen::Events { events, .. } = seen { events.len() } else { 0 };
+    assert_eq!(bench.seen().iter().map(count).collect::<Vec<_>>(), [2, 2, 1]);
+}
+
+#[test]
+fn shedding_defers_only_popular_keys() {
+    let mut bench = Bench::new();
+    (0..20).for_each(|stream| _ = bench.watch(stream, "popular", 0));
+    bench.watch(0, "quiet", 0);
+    bench.apply(&[("popular", Some("1")), ("quiet", Some("1"))]);
+    bench.hub.publish(&bench.queued, Pace::Shedding, &bench.store.view(), &mut bench.out).unwrap();
+    assert_eq!((bench.seen(), bench.hub.counts().slow), (vec![events(1, 2, &["put quiet=1 @2"])], 20));
 }

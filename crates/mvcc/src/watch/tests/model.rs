@@ -19,7 +19,7 @@ const KEYS: [&str; 6] = ["a", "a\0", "b", "c", "cc", "d"];
 #[derive(Clone, Debug)]
 enum Op {
     Write(Vec<(usize, bool)>),
-    Deliver(usize),
+    Deliver(usize, Pace),
     DropQueue,
     Compact(i64),
     CompactionStep,
@@ -44,7 +44,8 @@ fn op() -> impl Strategy<Value = Op> {
     let flag = || prop::bool::weighted(0.25);
     prop_oneof![
         12 => prop::collection::vec((0..KEYS.len(), prop::bool::weighted(0.65)), 1..5).prop_map(Op::Write),
-        8 => (1_usize..4).prop_map(Op::Deliver),
+        8 => (1_usize..4, prop::sample::select(&[Pace::Live, Pace::Live, Pace::Merged, Pace::Deferred][..]))
+            .prop_map(|(count, pace)| Op::Deliver(count, pace)),
         1 => Just(Op::DropQueue),
         1 => (0_i64..6).prop_map(Op::Compact),
         2 => Just(Op::CompactionStep),
@@ -257,9 +258,12 @@ impl Run {
         let view = self.bench.view();
         match op {
             Op::Write(changes) => self.write(changes),
-            Op::Deliver(count) => {
-                for batch in self.bench.queued.drain(..(*count).min(self.bench.queued.len())) {
-                    self.bench.hub.publish(&batch, &view, &mut self.bench.out).unwrap();
+            Op::Deliver(count, pace) => {
+                let Bench { hub, queued, out, .. } = &mut self.bench;
+                let mut left = (*count).min(queued.len());
+                while left > 0 {
+                    let taken = hub.publish(&queued[..left], *pace, &view, out).unwrap();
+                    left -= queued.drain(..taken).count();
                 }
             }
             Op::DropQueue => self.bench.queued.clear(),

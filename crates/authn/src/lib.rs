@@ -7,7 +7,10 @@
 //!   refused whatever the certificate says.
 //! - What a user may do is not decided here but in `etcdserver::auth`.
 //!
+//! What it must not know: connections, and the threads of a member.
+//!
 //! Reading order: this file, `tokens.rs` (simple tokens), `jwt.rs`, `passwords.rs`.
+#![allow(clippy::disallowed_methods, reason = "tokens expire by the clock, and passwords have a thread")]
 
 mod jwt;
 mod passwords;
@@ -26,7 +29,7 @@ use sha2::{Digest, Sha256};
 use telemetry::logging::Logger;
 
 use jwt::Jwt;
-pub(crate) use passwords::{PASSWORD_BYTES_MAX, Passwords};
+pub use passwords::{PASSWORD_BYTES_MAX, Passwords};
 use tokens::Tokens;
 
 /// etcd's error for a malformed `--auth-token`.
@@ -36,7 +39,7 @@ const GATEWAY: &str = "grpcgateway-accept";
 
 /// What a call says about its caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Credentials {
+pub enum Credentials {
     /// Nothing.
     #[default]
     None,
@@ -48,7 +51,7 @@ pub(crate) enum Credentials {
 
 impl Credentials {
     /// From the metadata of a call, and the name in the client's certificate if such names stand for users.
-    pub(crate) fn of(meta: &grpc::Metadata, common_name: Option<&Arc<str>>) -> Credentials {
+    pub fn of(meta: &grpc::Metadata, common_name: Option<&Arc<str>>) -> Credentials {
         if let Some(token) = meta.token().or_else(|| meta.authorization()) {
             return Credentials::of_token(token);
         }
@@ -60,13 +63,13 @@ impl Credentials {
     }
 
     /// From the value of a header. The scheme `Bearer` in front of the token is skipped.
-    pub(crate) fn of_token(token: &[u8]) -> Credentials {
+    pub fn of_token(token: &[u8]) -> Credentials {
         let token = String::from_utf8_lossy(token);
         Credentials::Token(token.strip_prefix(metadata::BEARER).unwrap_or(&token).into())
     }
 
     /// The token, if it is one.
-    pub(crate) fn token(&self) -> Option<&str> {
+    pub fn token(&self) -> Option<&str> {
         match self {
             Credentials::Token(token) => Some(token),
             Credentials::None | Credentials::CommonName(_) => None,
@@ -85,17 +88,18 @@ enum Provider {
 }
 
 /// Identifies callers.
-pub(crate) struct Authority {
+pub struct Authority {
     provider: Provider,
     /// Whether the common name of a certificate stands for a user.
     names_count: bool,
-    pub(crate) passwords: Passwords,
+    /// Hashes and verifies passwords.
+    pub passwords: Passwords,
     logger: Logger,
 }
 
 impl Authority {
     /// Set up from the configuration. The error is etcd's text.
-    pub(crate) fn new(config: &Config, logger: &Logger) -> Result<Authority, String> {
+    pub fn new(config: &Config, logger: &Logger) -> Result<Authority, String> {
         let provider = provider(config.raw.text("auth-token"), config.special.auth_token_ttl, logger)
             .inspect_err(|error| {
                 logger.warn("failed to create token provider", &[("error", error.into())]);
@@ -109,12 +113,12 @@ impl Authority {
     }
 
     /// The name in a client's certificate, if it stands for a user.
-    pub(crate) fn name_that_counts(&self, common_name: Option<String>) -> Option<Arc<str>> {
+    pub fn name_that_counts(&self, common_name: Option<String>) -> Option<Arc<str>> {
         common_name.filter(|_| self.names_count).map(Arc::from)
     }
 
     /// The user behind a call; `None` if it has no credentials, and while auth is off.
-    pub(crate) fn identify(
+    pub fn identify(
         &self,
         auth: &AuthState,
         credentials: &Credentials,
@@ -140,7 +144,7 @@ impl Authority {
     }
 
     /// The name behind credentials, for accounting. Unlike [`Authority::identify`], it logs nothing.
-    pub(crate) fn user_of(&self, auth: &AuthState, credentials: &Credentials) -> Option<String> {
+    pub fn user_of(&self, auth: &AuthState, credentials: &Credentials) -> Option<String> {
         match (credentials, &self.provider) {
             (Credentials::CommonName(name), _) => Some(name.to_string()),
             (Credentials::Token(_), _) if !auth.enabled() => None,
@@ -154,7 +158,7 @@ impl Authority {
 
     /// The user in whose name a request goes into the log. A certificate tells it while auth is off, too: auth may be
     /// on by the time the request is applied.
-    pub(crate) fn proposer(
+    pub fn proposer(
         &self,
         auth: &AuthState,
         credentials: &Credentials,
@@ -166,7 +170,7 @@ impl Authority {
     }
 
     /// Index of the log entry that must be applied here before the token can be judged.
-    pub(crate) fn awaits(&self, credentials: &Credentials) -> Option<u64> {
+    pub fn awaits(&self, credentials: &Credentials) -> Option<u64> {
         match (&self.provider, credentials) {
             (Provider::Simple(_), Credentials::Token(token)) => tokens::index_of(token),
             _ => None,
@@ -174,7 +178,7 @@ impl Authority {
     }
 
     /// Takes over what applied entries changed about tokens, and logs that auth was enabled or disabled.
-    pub(crate) fn follow(&self, changes: &mut Vec<TokenChange>) {
+    pub fn follow(&self, changes: &mut Vec<TokenChange>) {
         for change in changes.drain(..) {
             match change {
                 TokenChange::Enabled => self.logger.info("enabled authentication", &[]),
@@ -189,7 +193,7 @@ impl Authority {
 
     /// The leader's state has replaced this member's. The entries in between may have voided tokens, as a new
     /// password does, and this member will never see them: clients have to log in again.
-    pub(crate) fn forget_tokens(&self) {
+    pub fn forget_tokens(&self) {
         if let Provider::Simple(tokens) = &self.provider {
             tokens.forget();
         }
@@ -197,7 +201,7 @@ impl Authority {
 
     /// The random first half of a new simple token. It is proposed with the login; the second half follows
     /// from the index of that entry.
-    pub(crate) fn first_half(&self) -> Result<String, Status> {
+    pub fn first_half(&self) -> Result<String, Status> {
         match &self.provider {
             Provider::Simple(_) => tokens::first_half().map_err(Status::unknown),
             Provider::Jwt(_) | Provider::Nobody => Ok(String::new()),
@@ -206,7 +210,7 @@ impl Authority {
 
     /// The token for a user whose login has been applied. `simple` is the token that was put together when it
     /// was applied; only the provider of simple tokens uses it.
-    pub(crate) fn token(&self, user: &str, auth_revision: u64, simple: String) -> Result<String, Status> {
+    pub fn token(&self, user: &str, auth_revision: u64, simple: String) -> Result<String, Status> {
         match &self.provider {
             Provider::Simple(_) => Ok(simple),
             Provider::Jwt(jwt) => jwt.token(user, auth_revision),
@@ -221,7 +225,7 @@ fn named(name: &str, auth: &AuthState) -> Arc<Identity> {
 }
 
 /// An identity in the form that `etcdserver` takes.
-pub(crate) fn caller(identity: Option<&Identity>) -> Caller<'_> {
+pub fn caller(identity: Option<&Identity>) -> Caller<'_> {
     identity.map_or_else(Caller::default, |identity| Caller {
         name: &identity.username,
         revision: identity.auth_revision,
@@ -229,7 +233,7 @@ pub(crate) fn caller(identity: Option<&Identity>) -> Caller<'_> {
 }
 
 /// Whether a user was created without a password, to be identified by certificate only.
-pub(crate) fn has_no_password(user: &authpb::User) -> bool {
+pub fn has_no_password(user: &authpb::User) -> bool {
     user.options.is_some_and(|options| options.no_password)
 }
 

@@ -27,10 +27,7 @@ const WAITING_MAX: usize = 2048;
 const ANSWERS: usize = 16;
 const ANSWERS_PAUSE: Duration = Duration::from_millis(1);
 /// bcrypt ignores all bytes of a password beyond this length.
-pub(crate) const PASSWORD_BYTES_MAX: usize = 72;
-/// Gives the thread a third of the CPU time of an ordinary one. At the lowest priority it would get a seventieth, so on a
-/// busy machine one login would take longer than clients wait.
-const NICE: i32 = 5;
+pub const PASSWORD_BYTES_MAX: usize = 72;
 
 enum Job {
     Check { password: String, hash: Bytes, answer: oneshot::Sender<bool> },
@@ -61,7 +58,7 @@ impl Queue {
 
 /// The queue of passwords to hash or check. The thread starts with the first password.
 #[derive(Default)]
-pub(crate) struct Passwords {
+pub struct Passwords {
     queue: Arc<Queue>,
     thread: OnceLock<()>,
 }
@@ -83,14 +80,14 @@ impl Passwords {
     }
 
     /// Whether the password matches this hash.
-    pub(crate) async fn is_right(&self, password: String, hash: Bytes) -> Result<bool, Status> {
+    pub async fn is_right(&self, password: String, hash: Bytes) -> Result<bool, Status> {
         let (answer, wait) = oneshot::channel();
         self.push(Job::Check { password, hash, answer })?;
         wait.await.map_err(|_| ErrorCode::Stopped.into())
     }
 
     /// The hash of a new password.
-    pub(crate) async fn hash(&self, password: String, cost: u32) -> Result<String, Status> {
+    pub async fn hash(&self, password: String, cost: u32) -> Result<String, Status> {
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(ErrorCode::PasswordTooLong.into());
         }
@@ -101,9 +98,7 @@ impl Passwords {
 }
 
 fn run(queue: &Queue) {
-    // On Linux this sets the priority of the calling thread only. If it is refused, the thread keeps the
-    // normal one.
-    let _lowered = rustix::process::setpriority_process(None, NICE);
+    telemetry::system::lower_thread_priority();
     let mut jobs = VecDeque::new();
     loop {
         queue.receive(&mut jobs);

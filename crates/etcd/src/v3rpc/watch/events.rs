@@ -1,0 +1,174 @@
+//! Drives `watchstream::Delivery` with the connections and the clock of a network thread.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use api::Status;
+use grpc::Replies;
+use telemetry::metrics;
+use watchstream::{Outlook, Response};
+
+use super::{WatchService, place_of};
+use crate::member::handle::State;
+use crate::v3rpc::{Clients, Services, Waiting};
+
+/// The longest sleep of the watch task, which is woken when there is something to send.
+const IDLE_SLEEP_MS: u64 = 60_000;
+/// Nothing wakes it for a stalled stream, for a change of permissions, or for memory that other threads free.
+const CHECK_INTERVAL_MS: u64 = 1_000;
+const EXHAUSTED_SLEEP_MS: u64 = 10;
+
+const EVICTED: &str =
+    "closing a watch stream whose client is not reading, because watch responses have exhausted their memory";
+
+impl Services {
+    /// Takes changes of keys, and sends as many as the current slice allows.
+    pub(in crate::v3rpc) fn deliver_events(
+        &mut self,
+        batches: &[Arc<mvcc::EventBatch>],
+        clients: &mut Clients,
+    ) {
+        if self.watch.ticks.is_empty() {
+            return self.shared.set_watching(self.thread, false);
+        }
+        let state = self.shared.published.load_full();
+        let delivery = &mut self.watch.delivery;
+        let had_full_streams = !delivery.hub.full_streams().is_empty();
+        if let Err(error) = delivery.push(batches, &state.store.view, &state.store.ids) {
+            return self.unreadable(&error, clients);
+        }
+        self.send_slice(&state, clients);
+        let delivery = &self.watch.delivery;
+        if delivery.outlook() != Outlook::Idle
+            || !(had_full_streams || delivery.hub.full_streams().is_empty())
+        {
+            self.watch_wake.notify_one();
+        }
+    }
+
+    /// Runs one slice, which may read history. Returns what is left, and how long to sleep if that cannot be done now.
+    pub(crate) fn watch_step(&mut self, clients: &mut Clients) -> (Outlook, Duration) {
+        let (state, now, began) = (self.shared.published.load_full(), self.now_ms(), Instant::now());
+        if self.watch.tick(now, &state.store.ids) {
+            self.metrics().send_progress.observe(began.elapsed());
+        }
+        if now >= self.watch.checked_ms + CHECK_INTERVAL_MS {
+            self.watch.checked_ms = now;
+            self.evict_stalled(clients);
+        }
+        self.watch.delivery.allow_history();
+        self.send_slice(&state, clients);
+        let WatchService { delivery, owners, ticks, .. } = &self.watch;
+        let longest = match delivery.outlook() {
+            Outlook::Exhausted => EXHAUSTED_SLEEP_MS,
+            _ if owners.is_some() || !delivery.hub.full_streams().is_empty() => CHECK_INTERVAL_MS,
+            _ => IDLE_SLEEP_MS,
+        };
+        let next = ticks.first().map_or(u64::MAX, |(at, _)| *at);
+        (delivery.outlook(), Duration::from_millis(next.saturating_sub(now).clamp(1, longest)))
+    }
+
+    fn send_slice(&mut self, state: &State, clients: &mut Clients) {
+        self.cancel_forbidden(state, clients);
+        let (began, mut sent) = (Instant::now(), Sent::default());
+        loop {
+            let response = match self.watch.delivery.next(&state.store.view, &state.store.ids) {
+                Ok(Some(response)) => response,
+                Ok(None) => break,
+                Err(error) => return self.unreadable(&error, clients),
+            };
+            let (connection, call) = place_of(response.stream);
+            let Some(client) = clients.get_mut(&connection) else { continue };
+            let replies = client.connection.replies();
+            self.watch.delivery.send(&response, replies, call);
+            sent.add(&response);
+            // A response that is too long to send has ended the call.
+            if !replies.is_open(call) && client.calls.remove(&call).is_some() {
+                self.watch.drop_call(connection, call);
+            }
+            // Each call of the JSON gateway has a socket of its own.
+            if !client.is_dirty || client.pipes.is_some() {
+                self.watch.delivery.charge_write();
+            }
+            self.touch(connection, client);
+        }
+        sent.measure(self.metrics(), began.elapsed());
+        self.measure_watchers();
+    }
+
+    /// Sends what waits for a stream, so that the response to a request does not overtake it.
+    pub(super) fn send_pending(&mut self, stream: u64, replies: &mut Replies) {
+        let pending = self.watch.delivery.take_pending(stream);
+        if pending.is_empty() {
+            return;
+        }
+        let (began, mut sent) = (Instant::now(), Sent::default());
+        for response in pending {
+            self.watch.delivery.send(&response, replies, place_of(stream).1);
+            sent.add(&response);
+        }
+        sent.measure(self.metrics(), began.elapsed());
+    }
+
+    /// Closes stalled streams until there is memory for the others. Their clients can resume them.
+    fn evict_stalled(&mut self, clients: &mut Clients) {
+        let stalled = self.watch.delivery.stalled_streams(|stream| {
+            let (connection, call) = place_of(stream);
+            clients.get_mut(&connection).map_or(0, |client| client.connection.replies().buffered(call))
+        });
+        for (connection, call) in stalled.into_iter().map(place_of) {
+            if !self.watch.delivery.memory().is_tight() {
+                return;
+            }
+            let Some(client) = clients.get_mut(&connection) else { continue };
+            self.shared.logger.warn(EVICTED, &[("remote-addr", client.remote().into())]);
+            client.connection.replies().evict(call, EVICTED);
+            client.calls.remove(&call);
+            self.watch.drop_call(connection, call);
+            self.touch(connection, client);
+        }
+    }
+
+    /// Closes the watch streams of this thread, because history cannot be read from the file: to go on would leave events
+    /// out. Clients resume them. Unless the corruption is known to the repair, the process exits.
+    fn unreadable(&mut self, error: &mvcc::Error, clients: &mut Clients) {
+        let fields = crate::member::lines::fields_of_corruption(error, &self.shared.core);
+        if crate::member::repair::finding(&self.shared).is_none() {
+            self.shared.logger.fatal("failed to read history", &fields);
+        }
+        self.shared.logger.error("failed to read history", &fields);
+        self.watch = WatchService::new(&self.shared, self.watch.delivery.memory().clone());
+        let status =
+            Status::new(api::error::Code::Unavailable, "etcdserver: the database of this member is corrupt");
+        self.end_calls(clients, &status, |waiting| matches!(waiting, Waiting::Watch { .. }));
+    }
+}
+
+/// Numbers of responses and events that were sent together.
+#[derive(Default)]
+struct Sent {
+    responses: u64,
+    events: u64,
+    control: u64,
+}
+
+impl Sent {
+    fn add(&mut self, response: &Response) {
+        let (receivers, events) = (response.watchers() as u64, response.events() as u64);
+        self.events += receivers * events;
+        *if events > 0 { &mut self.responses } else { &mut self.control } += receivers;
+    }
+
+    /// Adds to the metrics how long all of it took, in equal parts for each response.
+    fn measure(&self, metrics: &metrics::Thread, took: Duration) {
+        let part = |of: u64| took / u32::try_from(of.max(1)).unwrap_or(u32::MAX);
+        if self.responses > 0 {
+            metrics.events.bump(self.events);
+            metrics.send_events.observe_many(part(self.responses + self.control), self.responses);
+            metrics.send_per_event.observe_many(part(self.events), self.responses);
+        }
+        if self.control > 0 {
+            metrics.send_control.observe_many(part(self.responses + self.control), self.control);
+        }
+    }
+}

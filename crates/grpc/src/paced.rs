@@ -1,0 +1,46 @@
+//! Paced streams: those whose producer can stop and continue later, such as watches.
+//!
+//! Their messages wait in their queues instead of the connection's output, where the producer can see them. Their bytes
+//! are counted separately, and they are reported as drained only when nothing is left.
+
+use crate::error::Reason;
+use crate::limits::OUTPUT_PAUSE_BYTES;
+use crate::message::code;
+use crate::reply::Replies;
+
+impl Replies {
+    /// Makes a stream paced. It must have nothing queued.
+    pub fn pace(&mut self, call: u32) {
+        if let Some(slot) = self.answerable(call) {
+            let stream = self.streams.at(slot);
+            assert_eq!(stream.queue.len(), 0, "a stream is paced from its start");
+            stream.is_paced = true;
+        }
+    }
+
+    /// The part of [`Replies::queued_bytes`] that belongs to paced streams.
+    pub fn paced_bytes(&self) -> usize {
+        self.streams.paced
+    }
+
+    /// Notes whether the socket has refused the last write. Until it takes another, queued data stays in the queues.
+    pub fn set_blocked(&mut self, is_blocked: bool) {
+        self.is_blocked = is_blocked;
+    }
+
+    /// The queued bytes of a stream that cannot be sent before its client reads.
+    pub fn unsendable_bytes(&mut self, call: u32) -> usize {
+        let Some(slot) = self.streams.find(call) else { return 0 };
+        let stream = self.streams.at(slot);
+        let window = if self.is_blocked { 0 } else { stream.send_window.min(self.send_window) };
+        stream.queue.len().saturating_sub(window.clamp(0, OUTPUT_PAUSE_BYTES as i64) as usize)
+    }
+
+    /// Ends a stream and frees its queue at once. Clients see `Unavailable`, but not the message, which is for the tally.
+    pub fn evict(&mut self, call: u32, message: &str) {
+        self.finish(call, code::UNAVAILABLE, message);
+        if let Some(slot) = self.streams.find(call) {
+            self.reset_slot(slot, Reason::Refused);
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! Delivery from a real store to streams without sockets.
+
+use std::sync::Arc;
+
+use api::etcdserverpb::WatchResponse;
+use etcdserver::apply::reply::HeaderIds;
+use grpc::{Connection, Metadata, Replies, Taken};
+use mvcc::watch::WatchSpec;
+use mvcc::{RangeEnd, Store};
+use prost::Message;
+
+use super::*;
+
+struct Paced;
+
+impl grpc::Sink for Paced {
+    fn method(&mut self, _: &[u8]) -> Option<grpc::Method> {
+        None
+    }
+    fn has_service(&mut self, _: &[u8]) -> bool {
+        false
+    }
+    fn on_open(&mut self, replies: &mut Replies, call: u32, _: u16, _: &Metadata) {
+        replies.pace(call);
+    }
+    fn on_unary(&mut self, _: &mut Replies, _: u32, _: u16, _: &Metadata, _: &[u8]) {}
+    fn on_message(&mut self, _: &mut Replies, _: u32, _: u16, _: &[u8]) {}
+    fn on_half_close(&mut self, _: &mut Replies, _: u32) {}
+    fn on_cancelled(&mut self, _: &mut Replies, _: u32) {}
+    fn on_plain(&mut self, _: &mut Replies, _: u32, _: &grpc::PlainRequest<'_>) {}
+}
+
+struct Server {
+    _db: bolt::Db,
+    store: Store,
+    delivery: Delivery,
+    connection: Connection,
+    counted: usize,
+}
+
+impl Server {
+    fn with_memory(memory: usize) -> Server {
+        let disk: Arc<dyn disk::Disk> = Arc::new(disk::mem::MemDisk::new());
+        let options = bolt::Options { directory_bucket: Some(b"key"), ..bolt::Options::default() };
+        let db = bolt::Db::open(&disk, "/db".as_ref(), options).unwrap();
+        let (store, _) = Store::restore(db.reader().view()).unwrap();
+        let delivery = Delivery::new(&store.view(), WatchMemory::within(memory), usize::MAX);
+        Server {
+            _db: db,
+            store,
+            delivery,
+            connection: Connection::inside(grpc::Settings::default(), 0),
+            counted: 0,
+        }
+    }
+
+    /// Opens a stream with one watcher. That of the key `prev` wants previous values.
+    fn watch(&mut self, key: &str, start_revision: i64) -> u32 {
+        let method = grpc::Method { id: 0, kind: grpc::Kind::BidiStream };
+        let call = self.connection.open(0, method, Metadata::default(), b"", &mut Paced).unwrap();
+        let spec = WatchSpec {
+            stream: call.into(),
+            id: 0,
+            key: key.to_owned().into(),
+            end: RangeEnd::Single,
+            start_revision,
+            no_put: false,
+            no_delete: false,
+            prev_kv: key == "prev",
+            progress_notify: false,
+            fragment: false,
+        };
+        self.delivery.hub.create(spec, &self.store.view()).unwrap();
+        call
+    }
+
+    fn put(&mut self, key: &str, bytes: usize) {
+        let mut txn = self.store.write();
+        txn.put(key.as_bytes(), &vec![b'v'; bytes], 0, false).unwrap();
+        let batches = Vec::from_iter(txn.end());
+        self.delivery.push(&batches, &self.store.view(), &HeaderIds::default()).unwrap();
+    }
+
+    /// Runs slices until nothing can be done. Returns the number of responses in each.
+    fn run(&mut self) -> Vec<usize> {
+        let (view, mut slices) = (self.store.view(), Vec::new());
+        while matches!(self.delivery.outlook(), Outlook::Live | Outlook::History) {
+            self.delivery.begin_slice();
+            self.delivery.allow_history();
+            slices.push(0);
+            while let Some(response) = self.delivery.next(&view, &HeaderIds::default()).unwrap() {
+                self.delivery.send(&response, self.connection.replies(), response.stream as u32);
+                *slices.last_mut().unwrap() += 1;
+            }
+            self.delivery.memory().count(&mut self.counted, self.connection.replies().paced_bytes());
+        }
+        slices
+    }
+
+    /// Reads a stream to its end. Returns the revisions in each response.
+    fn read(&mut self, call: u32) -> Vec<Vec<i64>> {
+        let mut responses = Vec::new();
+        self.run();
+        while let Taken::Message(message) = self.connection.take(call) {
+            let events = WatchResponse::decode(message).unwrap().events;
+            responses.push(events.into_iter().map(|event| event.kv.unwrap().mod_revision).collect());
+            let mut drained = Vec::new();
+            self.connection.replies().take_drained(&mut drained);
+            drained.into_iter().for_each(|call| self.delivery.hub.stream_drained(call.into()));
+            self.run();
+        }
+        responses
+    }
+
+    fn stalled_streams(&mut self) -> Vec<u64> {
+        self.delivery.stalled_streams(|stream| self.connection.replies().buffered(stream as u32))
+    }
+}
+
+#[test]
+fn without_overload_each_revision_has_its_own_response() {
+    let mut server = Server::with_memory(1 << 30);
+    let call = server.watch("a", 0);
+    (0..5_000).for_each(|_| server.put("a", 10));
+    assert_eq!(server.read(call), Vec::from_iter((2..5_002).map(|revision| vec![revision])));
+}
+
+/// A network thread sent all 20 million responses of a burst before it read the next keepalive.
+#[test]
+fn a_burst_is_merged_and_sent_in_slices() {
+    let mut server = Server::with_memory(1 << 30);
+    let calls = Vec::from_iter((0..1_000).map(|_| server.watch("a", 0)));
+    (0..20_000).for_each(|_| server.put("a", 0));
+    let slices = server.run();
+    assert!(slices.iter().all(|responses| *responses <= 4_096) && slices.iter().sum::<usize>() < 200_000);
+    assert_eq!(server.read(calls[500]).concat(), Vec::from_iter(2..20_002));
+}
+
+/// Each stalled stream held 4 MiB of its own.
+#[test]
+fn stalled_streams_hold_little_and_miss_nothing() {
+    for (value, puts) in [(100, 2_000), (10_000, 500), (100_000, 50)] {
+        let mut server = Server::with_memory(256 << 20);
+        let calls = Vec::from_iter((0..2_000).map(|_| server.watch("a", 0)));
+        let other = server.watch("b", 0);
+        for _ in 0..puts {
+            server.put("a", value);
+            server.run();
+        }
+        assert!(server.counted <= (20 << 20) + calls.len() * (value + 100), "{value}: {}", server.counted);
+        assert!(server.delivery.memory().block_bytes() < 1 << 20);
+        server.put("b", value);
+        assert_eq!(server.read(other), [[puts + 2]]);
+        assert_eq!(server.read(calls[7]).concat(), Vec::from_iter(2..puts + 2));
+    }
+}
+
+#[test]
+fn streams_that_read_the_same_history_at_different_times_share_it() {
+    let mut server = Server::with_memory(1 << 30);
+    server.put("a", 100_000);
+    server.run();
+    let calls = [(); 20].map(|()| (server.watch("a", 2), server.run()).0);
+    assert!((100_000..101_000).contains(&server.delivery.memory().block_bytes()));
+    assert!(calls.iter().all(|call| server.read(*call) == [[2]]));
+    assert_eq!(server.delivery.memory().block_bytes(), 0);
+}
+
+#[test]
+fn a_full_backlog_defers_only_the_watchers_of_its_events() {
+    let mut server = Server::with_memory(32 << 20);
+    let (busy, _quiet) = (server.watch("a", 0), server.watch("b", 0));
+    (0..100).for_each(|_| server.put("a", 100_000));
+    assert!(server.delivery.hub.revision() >= 90 && server.delivery.hub.counts().slow == 1);
+    assert_eq!(server.read(busy).concat(), Vec::from_iter(2..102));
+}
+
+#[test]
+fn streams_that_exhaust_the_memory_are_evicted_and_the_others_continue() {
+    let mut server = Server::with_memory(16 << 20);
+    let calls = ["a", "b", "c", "d", "e", "f", "g"].map(|key| {
+        let call = server.watch(key, 0);
+        server.put(key, 1_000_000);
+        server.run();
+        call
+    });
+    assert_eq!(server.delivery.outlook(), Outlook::Exhausted);
+    assert!(server.delivery.memory().block_bytes() < 5 << 20 && server.stalled_streams().is_empty());
+    let stalled = server.stalled_streams();
+    assert_eq!(stalled, Vec::from_iter(calls[..5].iter().map(|call| u64::from(*call))));
+    stalled.into_iter().for_each(|stream| server.connection.replies().evict(stream as u32, ""));
+    assert_eq!(server.read(calls[6]), [[8]]);
+}
+
+#[test]
+fn a_progress_notification_follows_the_unsent_events_of_its_stream() {
+    let mut server = Server::with_memory(1 << 30);
+    let (_first, second) = (server.watch("a", 0), u64::from(server.watch("a", 0)));
+    server.put("a", 1);
+    let (view, ids) = (server.store.view(), HeaderIds::default());
+    server.delivery.next(&view, &ids).unwrap().unwrap();
+    server.delivery.request_progress(second, &view, &ids);
+    assert_eq!(Vec::from_iter(server.delivery.take_pending(second).iter().map(Response::events)), [1, 0]);
+    assert_eq!(server.delivery.outlook(), Outlook::Idle);
+}
+
+/// Stalled streams left no allowance for a client that was only briefly behind.
+#[test]
+fn a_stream_keeps_its_part_of_the_allowance() {
+    let mut server = Server::with_memory(1 << 30);
+    (0..100).for_each(|_| _ = server.watch("a", 0));
+    let other = server.watch("b", 0);
+    server.put("a", 1_000_000);
+    (0..12).for_each(|_| server.put("b", 10_000));
+    server.run();
+    server.store.schedule_compaction(14).unwrap();
+    assert_eq!(server.read(other).concat(), Vec::from_iter(3..15));
+}
+
+#[test]
+fn a_compaction_that_overtakes_the_backlog_takes_nothing_from_it() {
+    let mut server = Server::with_memory(1 << 30);
+    server.put("prev", 1);
+    let call = server.watch("prev", 0);
+    server.put("prev", 2);
+    server.put("other", 1);
+    server.store.schedule_compaction(4).unwrap();
+    server.put("other", 1);
+    server.run();
+    let Taken::Message(message) = server.connection.take(call) else { panic!("no response") };
+    assert_eq!(WatchResponse::decode(message).unwrap().events[0].prev_kv.as_ref().unwrap().value, "v");
+}

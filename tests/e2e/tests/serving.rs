@@ -1,0 +1,157 @@
+//! A member with several network threads: a paused leader, stalled watchers, revoked permissions and a memory limit.
+
+use std::path::Path;
+
+use api::etcdserverpb as pb;
+use e2e::rpc::{Answers, Link, runtime};
+use harness::{Binaries, Cluster, PATIENCE, ours, run, skip};
+use pb::watch_request::RequestUnion;
+
+const THREADS: &str = "--network-threads=4";
+
+fn put(key: &str, bytes: usize) -> pb::PutRequest {
+    pb::PutRequest { key: key.to_owned().into(), value: vec![b'v'; bytes].into(), ..Default::default() }
+}
+
+fn range(key: &str, end: &str) -> pb::RangeRequest {
+    pb::RangeRequest { key: key.to_owned().into(), range_end: end.to_owned().into(), ..Default::default() }
+}
+
+/// Opens one stream with a watcher for each key. The first value keeps it open.
+async fn watch(link: &Link, keys: &[&str]) -> (impl Sized + use<>, Answers<pb::WatchResponse>) {
+    let create = |key: &str| {
+        let create = pb::WatchCreateRequest { key: key.to_owned().into(), ..Default::default() };
+        pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+    };
+    let (requests, receiver) = tokio::sync::mpsc::channel(keys.len());
+    keys.iter().for_each(|key| requests.try_send(create(key)).unwrap());
+    let mut responses = link.duplex(receiver).await.unwrap();
+    for _ in keys {
+        let response = next(&mut responses).await;
+        assert!(response.created && !response.canceled, "{response:?}");
+    }
+    (requests, responses)
+}
+
+async fn next(responses: &mut Answers<pb::WatchResponse>) -> pb::WatchResponse {
+    tokio::time::timeout(PATIENCE, responses.message()).await.unwrap().unwrap().unwrap()
+}
+
+/// Such a write failed, and the resumed leader then applied it over the client's next one.
+#[test]
+fn a_write_to_a_paused_leader_succeeds_and_is_applied_once() {
+    let scratch = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(&[&ours(); 3], scratch.path(), &[THREADS]);
+    let leader = cluster.leader();
+    runtime().block_on(async {
+        let [first, link] = [leader, leader + 1].map(|i| Link::new(&cluster.member(i % 3).client_url()));
+        cluster.agree();
+        cluster.member(leader).signal(libc::SIGSTOP);
+        let (written, read) = tokio::join!(link.call(put("key", 1)), link.call(range("key", "")));
+        assert!(written.is_ok() && read.is_ok(), "{written:?} {read:?}");
+        link.call(put("key", 2)).await.unwrap();
+        cluster.member(leader).signal(libc::SIGCONT);
+        first.call(put("other", 1)).await.unwrap();
+        let found = first.call(range("key", "")).await.unwrap().kvs.remove(0);
+        assert_eq!((found.version, found.value.len()), (2, 2));
+    });
+}
+
+#[test]
+fn a_compaction_cancels_only_the_watcher_that_has_missed_events() {
+    let scratch = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(&[&ours()], scratch.path(), &[THREADS]);
+    runtime().block_on(async {
+        let [writer, reader] = [(); 2].map(|()| Link::new(&cluster.member(0).client_url()));
+        let (_requests, mut responses) = watch(&reader, &["busy", "quiet"]).await;
+        for _ in 0..100 {
+            writer.call(put("busy", 300_000)).await.unwrap();
+        }
+        writer.call(pb::CompactionRequest { revision: 101, physical: true }).await.unwrap();
+        let mut response = next(&mut responses).await;
+        while !response.canceled {
+            response = next(&mut responses).await;
+        }
+        assert_eq!((response.watch_id, response.compact_revision), (0, 101));
+        writer.call(put("quiet", 1)).await.unwrap();
+        let response = next(&mut responses).await;
+        assert_eq!((response.watch_id, response.events.len()), (1, 1));
+    });
+}
+
+#[test]
+fn with_the_flag_a_watcher_ends_with_its_permission_or_its_user_but_not_with_its_token() {
+    let scratch = tempfile::tempdir().unwrap();
+    let flags = [THREADS, "--watch-recheck-permissions", "--bcrypt-cost=4"];
+    let cluster = Cluster::start(&[&ours()], scratch.path(), &flags);
+    let ctl = |line: &str| cluster.retry(&line.split(' ').collect::<Vec<_>>());
+    for line in ["user add root:pw", "user add u:pw", "role add r", "user grant-role u r"] {
+        ctl(line);
+    }
+    for line in ["role grant-permission r read a", "role grant-permission r read b", "auth enable"] {
+        ctl(line);
+    }
+    runtime().block_on(async {
+        let link = Link::new(&cluster.member(0).client_url());
+        let (root, user) = (link.as_user("root", "pw").await, link.as_user("u", "pw").await);
+        let (_requests, mut responses) = watch(&user, &["a", "b"]).await;
+        // This invalidates the token.
+        let change = pb::AuthUserChangePasswordRequest {
+            name: "u".into(),
+            password: "new".into(),
+            ..Default::default()
+        };
+        root.call(change).await.unwrap();
+        for line in ["put a 1", "role revoke-permission r a", "put a 2", "put b 3", "user delete u"] {
+            ctl(&format!("--user=root:pw {line}"));
+        }
+        for expected in [(0, 1, false), (0, 0, true), (1, 1, false), (1, 0, true)] {
+            let response = next(&mut responses).await;
+            let is_denied = response.canceled && response.cancel_reason.ends_with("permission denied");
+            assert_eq!((response.watch_id, response.events.len(), is_denied), expected);
+        }
+    });
+}
+
+/// The server in a mount namespace in which the machine seems to have so much memory.
+fn with_memory(mebibytes: u64, dir: &Path) -> Option<Binaries> {
+    use std::os::unix::fs::PermissionsExt;
+    if run(Path::new("unshare"), &["--map-root-user", "--mount", "true"]).code != 0 {
+        skip("needs user namespaces");
+        return None;
+    }
+    let (real, etcd) = (ours(), dir.join("etcd"));
+    std::fs::write(dir.join("etcd.meminfo"), format!("MemTotal: {} kB\n", mebibytes << 10)).unwrap();
+    let inside = r#"mount --bind "$0.meminfo" /proc/meminfo && exec "$@""#;
+    let script = format!(
+        "#!/bin/sh\nexec unshare --map-root-user --mount sh -c '{inside}' \"$0\" '{}' \"$@\"\n",
+        real.etcd.display()
+    );
+    std::fs::write(&etcd, script).unwrap();
+    std::fs::set_permissions(&etcd, std::fs::Permissions::from_mode(0o755)).unwrap();
+    Some(Binaries { etcd, ..real })
+}
+
+/// One range request got a member killed, and its client then retried it on the others.
+#[test]
+fn a_response_that_exceeds_the_memory_is_rejected_and_its_pages_are_not() {
+    let scratch = tempfile::tempdir().unwrap();
+    let Some(binaries) = with_memory(128, scratch.path()) else { return };
+    let cluster = Cluster::start(&[&binaries], scratch.path(), &[THREADS]);
+    runtime().block_on(async {
+        let link = Link::new(&cluster.member(0).client_url());
+        for number in 0..160 {
+            link.call(put(&format!("k{number}"), 1_000_000)).await.unwrap();
+        }
+        let read = pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(range("k", "l"))) };
+        let txn = pb::TxnRequest { success: vec![read], ..Default::default() };
+        for status in [link.call(range("k", "l")).await.err(), link.call(txn).await.err()].map(Option::unwrap)
+        {
+            assert!(
+                status.code() == tonic::Code::ResourceExhausted && status.message().contains("paging"),
+                "{status}"
+            );
+        }
+        assert_eq!(link.call(pb::RangeRequest { limit: 2, ..range("k", "l") }).await.unwrap().kvs.len(), 2);
+    });
+}
