@@ -11,6 +11,7 @@ use self::survey::Survey;
 use crate::ledger::{self, Doubt};
 use crate::machine::{Harm, Machine, Release};
 use crate::plan::MACHINES;
+use crate::plan::Setting;
 use crate::runner::Subject;
 use crate::steps::BACKGROUND_CHECKS;
 use crate::verdict::{Check, Checked, Comparison, Outcome, Service};
@@ -109,7 +110,10 @@ impl World<'_> {
             machine.is_sound()
                 || (machine.is_up() && machine.harm == Harm::Database && has_source && machine.can_repair())
         });
-        if !self.is_quorum(&repairable) {
+        // Upstream can serve here only by applying the old WAL, which silently undoes the restore.
+        let has_two_wals =
+            |i: usize| self.plan.has(Setting::WalDir) && self.machines[i].file("data/member/wal").exists();
+        if !self.is_quorum(&repairable) || self.voters().into_iter().any(has_two_wals) {
             Comparison::Pointless
         } else if self.is_forked() {
             Comparison::Racy
