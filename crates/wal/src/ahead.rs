@@ -377,3 +377,33 @@ impl Drop for PrepareJob {
         self.ahead.job_is_out.store(false, Ordering::Release);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use disk::mem::MemDisk;
+
+    use super::*;
+
+    /// The WAL found no space while an attempt to create the next segment held all of it, and NOSPACE was raised.
+    #[test]
+    #[allow(clippy::disallowed_methods, reason = "the race needs two threads")]
+    fn growth_waits_for_an_attempt_to_create_the_next_segment() {
+        let disk = Arc::new(MemDisk::new());
+        let file = segment::create(&*disk, Path::new("/0.wal"), STEP).unwrap();
+        let tail = Tail { file: file.clone(), sequence: 0, offset: 0, limit: STEP };
+        let ahead = Ahead::new(disk.clone(), "/".into(), STEP, tail);
+        let (attempt, started) = (ahead.state.lock(), std::sync::Barrier::new(2));
+        disk.set_capacity(Some(disk.used_bytes()));
+        std::thread::scope(|scope| {
+            let growth = scope.spawn(|| {
+                started.wait();
+                ahead.grow(&*file, STEP, 2 * STEP)
+            });
+            started.wait();
+            (0..100).for_each(|_| std::thread::yield_now());
+            disk.set_capacity(None);
+            drop(attempt);
+            growth.join().unwrap().unwrap();
+        });
+    }
+}
