@@ -354,6 +354,9 @@ impl Node {
             self.effects.push(RaftEffect::ConfChanged(applied));
             return;
         }
+        self.has_rejected_learner |= applied.change.r#type()
+            == raftpb::ConfChangeType::ConfChangeAddLearnerNode
+            && applied.change.node_id() == 0;
         let had_company = !self.is_alone();
         let state = match convert::conf_change_in(&applied.change) {
             Some(change) => self.raft.apply_conf_change(&change).unwrap_or_else(|error| {

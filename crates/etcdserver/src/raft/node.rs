@@ -54,6 +54,8 @@ pub struct Node {
     pub(super) catch_up_entries: u64,
     /// The applied index at which `--snapshot-count` last triggered a compaction of the raft log.
     pub(super) log_compacted_at: u64,
+    /// An entry that adds a learner was rejected, perhaps because of `--max-learners`.
+    pub(super) has_rejected_learner: bool,
     pub(super) fast_lease_keep_alive: bool,
     pub(super) ids: RequestIds,
     pub(super) timeouts: Timeouts,
@@ -130,6 +132,7 @@ impl Node {
             snapshot_count: config.snapshot_count,
             catch_up_entries: config.catch_up_entries,
             log_compacted_at: start.applied,
+            has_rejected_learner: false,
             buffers: config.buffers,
             fast_lease_keep_alive: config.fast_lease_keep_alive,
             ids: RequestIds::new(start.id, now.wall_ns / MILLISECOND),

@@ -252,9 +252,9 @@ impl Node {
         let (entries, hard_max) = (self.catch_up_entries, self.buffers.log_hard);
         let has_several_learners = self.raft.raft.prs().conf().learners().len() > 1;
         let log = self.raft.mut_store();
-        // A new member that replayed this history with a lower `--max-learners` would reject a learner, and later count too
-        // few voters. Without the first entry it gets a snapshot, as from upstream, which drops that entry early.
-        if has_several_learners {
+        // A new member that replayed this history with another `--max-learners` would arrive at other members. Without the
+        // first entry it gets a snapshot, as from upstream, which drops that entry early.
+        if has_several_learners || self.has_rejected_learner {
             log.keep_last(0, needed_after.min(1));
         }
         // Upstream compacts the raft log with every snapshot (`snapshotIfNeededAndCompactRaftLog`), so a small

@@ -95,7 +95,7 @@ impl Node {
     }
 
     /// Notes how late a tick or a message of the leader is. After an interruption, silence must be observed anew: the leader
-    /// has then heard nothing either, and says so in its first heartbeat.
+    /// has then heard nothing either, and reports that in its first heartbeat.
     pub(super) fn observe_lateness(&mut self, delay_ns: u64) {
         if delay_ns > self.heartbeat_ns {
             self.silence.awake_ns = self.now.mono_ns;

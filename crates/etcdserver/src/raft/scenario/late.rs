@@ -394,3 +394,24 @@ fn a_leader_whose_machine_was_suspended_promises_nothing() {
     assert!(is_renewed(before, 1), "it has not slept");
     assert!(!is_renewed(Now { mono_ns: before.mono_ns, wall_ns: before.wall_ns + 30 * SECOND }, 2));
 }
+
+/// With a higher `--max-learners`, a new member that replayed the log would accept the learner.
+#[test]
+fn a_new_member_gets_a_snapshot_instead_of_an_entry_whose_learner_was_rejected() {
+    for learners in [4..=4, 4..=5] {
+        let (mut sim, leader, _) = three(Config::default());
+        for id in learners.clone() {
+            let context = Some(ConfContext { member: record(id), is_promote: false }.to_json());
+            let r#type = Some(ConfChangeType::ConfChangeAddLearnerNode as i32);
+            let change = ConfChange { r#type, node_id: Some(id), context, id: None };
+            sim.step(leader, RaftInput::ConfChange { reply_to: None, change });
+            sim.settle();
+        }
+        sim.join(4);
+        sim.tick(&sim.ids(), 5);
+        assert_eq!(
+            sim.told.iter().any(|told| matches!(told, Told::SnapshotSent(_, 4, _))),
+            learners.contains(&5)
+        );
+    }
+}
