@@ -35,6 +35,11 @@ impl World<'_> {
     pub(super) fn restore(&mut self, step: &Step, members: &[usize]) -> Checked {
         let voters = self.voters();
         let restored: Vec<usize> = voters.iter().copied().filter(|i| members.contains(i)).collect();
+        if restored.is_empty() {
+            // Otherwise the drill would forget the learners although the cluster still has them.
+            self.trace("the step names no voter, so nothing is restored");
+            return Ok(());
+        }
         let keeps_wal = step.action == Action::RestoreKeepingWal && self.plan.has(Setting::WalDir);
         let is_complete = restored == voters && !keeps_wal && !step.is_interrupted;
         if !is_complete {
