@@ -93,6 +93,8 @@ impl World<'_> {
         self.shared.lock().watches.iter_mut().for_each(|watch| watch.pace = WatchPace::Prompt);
         for machine in &mut self.machines {
             machine.volume.set_fault(None)?;
+            // Its last attempt may be failing right now, because of the outage.
+            machine.restarts_left = crate::world::RESTARTS;
             let outages = std::mem::take(&mut machine.outages);
             if outages.contains(&Outage::Paused) {
                 machine.process.signal(libc::SIGCONT);

@@ -27,7 +27,7 @@ pub(crate) const MUST_HAPPEN: Duration = Duration::from_secs(40);
 /// How long to wait for something that earlier steps may have made impossible.
 pub(crate) const MAY_HAPPEN: Duration = Duration::from_secs(6);
 const POLL: Duration = Duration::from_millis(100);
-const RESTARTS: u32 = 2;
+pub(crate) const RESTARTS: u32 = 2;
 /// A tmpfs that only this drill's mount namespace has. Its path needs no quoting.
 pub(crate) const SCRATCH: &str = "/dev/shm";
 

@@ -140,6 +140,8 @@ impl World<'_> {
                 copy(&self.machines[from].database(), &self.machines[i].database())?;
             } else {
                 self.fork("two members have the same id");
+                // The clone acknowledges entries in the name of the original, whose WAL then lacks them.
+                self.record_harm(from, Harm::Log, Doubt::Nothing);
                 self.record_harm(i, Harm::Log, Doubt::Everything);
                 copy(&self.machines[from].file(""), &self.machines[i].file(""))?;
                 if step.is_interrupted {
