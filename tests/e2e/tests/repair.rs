@@ -358,3 +358,23 @@ fn a_running_leader_quarantines_itself_once_the_others_have_quorum() {
     cluster.agree();
     assert_eq!(cluster.member_mut(VICTIM).stop(), Some(0));
 }
+
+/// `etcdutl repair` failed on intact files if an entry had to read a value from the database.
+#[test]
+fn an_offline_repair_replays_entries_that_read_stored_values() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(&[&ours()], scratch.path(), &[]);
+    cluster.retry(&["put", "key", "stored"]);
+    cluster.member_mut(0).stop();
+    let older = std::fs::read(database(cluster.member(0))).unwrap();
+    cluster.member_mut(0).start_again();
+    cluster.retry(&["put", "key", "--ignore-value"]);
+    let member = cluster.member_mut(0);
+    member.stop();
+    std::fs::write(database(member), older).unwrap();
+    let arguments = ["repair", member.data_dir().to_str().unwrap(), "--new-cluster", "--in-place", "--yes"];
+    harness::run(&ours().etcdutl.unwrap(), &arguments).ok();
+    member.start_again();
+    let found = cluster.retry(&["get", "key", "--write-out=fields"]);
+    assert!(found.contains(r#""Version" : 2"#) && found.contains(r#""Value" : "stored""#), "{found}");
+}

@@ -142,7 +142,7 @@ pub(super) fn scratch(
     } else {
         (disk(), std::env::temp_dir().join(format!("etcdutl-{}.db", std::process::id())))
     };
-    let options = bolt::Options { reserve_bytes: 0, ..bolt::Options::default() };
+    let options = bolt::Options { reserve_bytes: 0, ..super::database::store_options() };
     let db = fill(&disk, &path).and_then(|()| Db::open(&disk, &path, options));
     let removed = if is_in_memory { Ok(()) } else { disk.remove_file(&path) };
     let db =

@@ -57,7 +57,7 @@ pub(super) fn examine(path: &Path, checksums: Option<PathBuf>) -> Result<Conditi
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("stat", path, &error)),
         _ => return Ok(Condition::Missing),
     }
-    let options = bolt::Options { read_only: true, checksums, ..bolt::Options::default() };
+    let options = bolt::Options { read_only: true, checksums, ..store_options() };
     let view = match bolt::Db::open(&disk(), path, options) {
         Ok(db) => db.reader().view(),
         Err(bolt::Error::Corrupt(corruption)) => return Ok(Condition::Corrupt(corruption.to_string())),
@@ -216,6 +216,11 @@ fn check_records(view: &View) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// The options of a database that entries are replayed onto. Without the server's, the store finds no record by its revision.
+pub(super) fn store_options() -> bolt::Options {
+    etcdserver::bootstrap::StorageOptions::default().db
 }
 
 #[cfg(test)]
