@@ -179,15 +179,17 @@ fn use_file(bytes: &[u8], rng: &mut SmallRng) -> bool {
 fn spoilt_pages_are_errors_and_not_panics() {
     let originals = originals();
     let mut opened = 0;
-    for seed in property::seeds(0..3000) {
+    let seeds = property::seeds(0..3000);
+    let files = seeds.end - seeds.start;
+    for seed in seeds {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut bytes = originals[seed as usize % originals.len()].clone();
         for _ in 0..rng.random_range(1..4) {
             spoil_page(&mut rng, &mut bytes);
         }
-        opened += u32::from(use_file(&bytes, &mut rng));
+        opened += u64::from(use_file(&bytes, &mut rng));
     }
-    assert!((300..2900).contains(&opened), "{opened} of 3000 spoilt files were opened");
+    assert!((10..97).contains(&(opened * 100 / files)), "{opened} of {files} spoilt files were opened");
 }
 
 #[test]
