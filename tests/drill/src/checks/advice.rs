@@ -113,7 +113,8 @@ impl World<'_> {
             .flat_map(|list| self.select(|one| one.role_in(list) == Role::Absent))
             .collect::<Vec<_>>()
         {
-            if !self.machines[i].can_respond() {
+            if !self.machines[i].can_respond() || self.member_list(i).is_none() {
+                self.kill(i)?;
                 self.machines[i].role = Role::Absent;
             }
         }
