@@ -118,6 +118,10 @@ pub(crate) enum Noise {
     FullRanges,
     /// Create --count watchers at the first revision, and receive the 10 versions of each one's key
     Watchers,
+    /// Open --count watch streams that are never read, and write 100 MB
+    StalledWatchers,
+    /// Open --count watch streams, put every key, and delete them all in one request
+    WatchBurst,
     /// Send --count puts of 100 kB to 1 MB
     LargePuts,
     /// Send one transaction with a put and 127 ranges over all keys

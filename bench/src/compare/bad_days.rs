@@ -160,6 +160,28 @@ fn noise_scenarios(keys: u64) -> Vec<Scenario> {
     ]
 }
 
+fn watcher_scenarios() -> [Scenario; 2] {
+    let stalled = "noise stalled-watchers --count 10000 --key-space-size 10000 --clients 101 --conns 101";
+    let burst = "noise watch-burst --count 1000 --key-space-size 20000 --clients 101 --conns 101";
+    [
+        scenario(
+            "stalled-watchers",
+            "10,000 watch streams are not read during 100 MB of puts",
+            Setup::ONE,
+            None,
+            stalled,
+        ),
+        scenario(
+            "watch-burst",
+            "1,000 watch streams get 20,000 puts and as many deletions",
+            Setup::THREE,
+            None,
+            burst,
+        ),
+    ]
+    .map(Scenario::long)
+}
+
 fn fault_scenarios() -> Vec<Scenario> {
     use Role::{Follower, Leader};
     let (three, disks) = (Setup::THREE, Setup { sync_delay: Some(Duration::ZERO), ..Setup::THREE });
@@ -262,7 +284,8 @@ pub(super) struct Results {
 }
 
 pub(super) fn scenarios(options: &Options) -> impl Iterator<Item = Scenario> {
-    let all = fault_scenarios().into_iter().chain(noise_scenarios(options.noise_keys));
+    let all =
+        fault_scenarios().into_iter().chain(noise_scenarios(options.noise_keys)).chain(watcher_scenarios());
     all.filter(|scenario| options.wants(&scenario.selector()))
 }
 
@@ -380,6 +403,6 @@ mod tests {
         let count = |flags| scenarios(&Options::from_flags(flags)).count();
         let counts = ["--only bad-day", "--only noise", "--only fault", "--only leader-far", "--only put-64"]
             .map(count);
-        assert_eq!(counts, [21, 9, 12, 1, 0]);
+        assert_eq!(counts, [23, 11, 12, 1, 0]);
     }
 }

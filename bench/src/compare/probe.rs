@@ -25,7 +25,7 @@ pub(super) const RATE: f64 = 200.0;
 /// Also limits the puts in flight, to `RATE` times this.
 pub(super) const DEADLINE: Duration = Duration::from_secs(5);
 pub(super) const LEASE_TTL: Duration = Duration::from_secs(5);
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What the probe experienced. Times are in milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -35,6 +35,7 @@ pub(super) struct Observed {
     pub(super) errors: usize,
     /// The longest time without a successful put.
     pub(super) write_gap: f64,
+    pub(super) slowest_keepalive: f64,
     pub(super) lease_lost: bool,
 }
 
@@ -95,7 +96,8 @@ async fn run(endpoint: String, ready: &mpsc::Sender<()>, stopped: Arc<AtomicBool
         .map_err(|error| Error::Probe(error.to_string()))?;
     let began = Instant::now();
     let renewed = Rc::new(Cell::new(began));
-    spawn_local(keep_alive(pool.clone(), id, renewed.clone()));
+    let longest_gap = Rc::new(Cell::new(Duration::ZERO));
+    spawn_local(keep_alive(pool.clone(), id, renewed.clone(), longest_gap.clone()));
     ready.send(()).map_err(|error| Error::Probe(error.to_string()))?;
 
     let (pacer, puts) = (Pacer::new(RATE), Rc::new(RefCell::new(Vec::new())));
@@ -116,8 +118,13 @@ async fn run(endpoint: String, ready: &mpsc::Sender<()>, stopped: Arc<AtomicBool
     tokio::try_join!(pacer.run(began, None, || stopped.load(Ordering::Relaxed)), send)
         .map_err(Error::io("pacer"))?;
     let (ended, lease_lost) = (Instant::now(), renewed.get().elapsed() > LEASE_TTL);
+    let slowest = longest_gap.get().max(renewed.get().elapsed()).saturating_sub(KEEPALIVE_INTERVAL);
     in_flight.join_all().await;
-    Ok(Observed { lease_lost, ..summarize(&puts.borrow(), began, ended) })
+    Ok(Observed {
+        lease_lost,
+        slowest_keepalive: slowest.as_secs_f64() * 1000.0,
+        ..summarize(&puts.borrow(), began, ended)
+    })
 }
 
 async fn connect(endpoints: Endpoints) -> std::result::Result<(Rc<Pool>, i64), RpcError> {
@@ -128,14 +135,14 @@ async fn connect(endpoints: Endpoints) -> std::result::Result<(Rc<Pool>, i64), R
 }
 
 /// Like the official client, gives up the lease after a whole TTL without a renewal.
-async fn keep_alive(pool: Rc<Pool>, id: i64, renewed: Rc<Cell<Instant>>) {
+async fn keep_alive(pool: Rc<Pool>, id: i64, renewed: Rc<Cell<Instant>>, longest_gap: Rc<Cell<Duration>>) {
     loop {
         let ttl = renew(&pool, id).await.unwrap_or(0);
         if renewed.get().elapsed() > LEASE_TTL {
             return;
         }
         if ttl > 0 {
-            renewed.set(Instant::now());
+            longest_gap.update(|longest| longest.max(renewed.replace(Instant::now()).elapsed()));
         }
         tokio::time::sleep(KEEPALIVE_INTERVAL).await;
     }
@@ -165,7 +172,7 @@ fn summarize(puts: &[Put], began: Instant, ended: Instant) -> Observed {
         p99: percentile(99),
         errors: puts.iter().filter(|put| !put.succeeded).count(),
         write_gap: times.windows(2).map(|pair| millis(pair[1] - pair[0])).fold(0.0, f64::max),
-        lease_lost: false,
+        ..Observed::default()
     }
 }
 
@@ -179,7 +186,7 @@ mod tests {
         let at = |millis| began + Duration::from_millis(millis);
         let put = |(due, completed, succeeded)| Put { due: at(due), completed: at(completed), succeeded };
         let puts = [(0, 2, true), (5, 505, false), (900, 903, true)].map(put);
-        let expected = Observed { p50: 3.0, p99: 500.0, errors: 1, write_gap: 901.0, lease_lost: false };
+        let expected = Observed { p50: 3.0, p99: 500.0, errors: 1, write_gap: 901.0, ..Observed::default() };
         assert_eq!(summarize(&puts, began, at(1000)), expected);
     }
 }

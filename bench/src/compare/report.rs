@@ -203,14 +203,14 @@ fn bad_days(text: &mut String, options: &Options, rows: &[(Scenario, Series<Outc
     );
     let faults = "### A faulty member or link\n\nIn the disk scenarios, the client connects to the member with the \
          faulty disk. In the others, it connects to a follower. The cluster has three members unless the scenario says otherwise.";
-    let noise = "### Noisy clients\n\nBoth clients connect to the leader. Noisy clients that only read run against one \
+    let noise = "### Noisy clients\n\nBoth clients connect to the leader. Noisy clients that only read, and stalled watchers, run against one \
          member, and the others against three. A scenario stops early when the noisy client has finished. *Noisy \
          client* shows its result in the round with the median p99.";
     for (introduction, is_noise) in [(faults, false), (noise, true)] {
         let mut selected = rows.iter().filter(|(scenario, _)| scenario.is_noise() == is_noise).peekable();
         let mut columns =
             vec!["Scenario", "p50 (ms)", "p99 (ms)", "Errors", "Write gap (ms)", "Memory (MiB)"];
-        columns.extend(is_noise.then_some("Noisy client"));
+        columns.extend(["Slowest keepalive (ms)", "Noisy client"].iter().filter(|_| is_noise));
         columns.push("Incidents");
         if selected.peek().is_some() {
             head(text, introduction, &columns);
@@ -232,6 +232,7 @@ fn scenario_row(text: &mut String, options: &Options, scenario: &Scenario, serie
         worst(|o| o.peak_mib as f64),
     ];
     if scenario.is_noise() {
+        cells.push(worst(|o| o.probe.slowest_keepalive));
         cells.push(sides(&|side| {
             let mut rounds = series.sides[side].clone();
             rounds.sort_by(|a, b| a.probe.p99.total_cmp(&b.probe.p99));
@@ -450,7 +451,7 @@ mod tests {
         assert_eq!(
             text,
             "| `costly-delete`: one request deletes 500,000 keys | - / 0.0 | - / 2.0 (1.0-9.0) | - / 7 | - / 0 | - / 0 \
-             | - / finished in 2.00 s | - / lease lost |\n"
+             | - / 0 | - / finished in 2.00 s | - / lease lost |\n"
         );
     }
 

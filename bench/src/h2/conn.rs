@@ -58,6 +58,7 @@ impl Conn {
             blocked: VecDeque::new(),
             draining: None,
             closed: None,
+            is_frozen: false,
         }));
         let mut driver = Driver {
             io,
@@ -132,6 +133,11 @@ impl Conn {
                 s.finish(Err(RpcError::new(DEADLINE_EXCEEDED, "no reply within --timeout")));
             }
         }
+    }
+
+    /// Stops reading and writing for good, but keeps the socket open.
+    pub(crate) fn freeze(&self) {
+        self.0.borrow_mut().is_frozen = true;
     }
 
     pub(crate) fn close(&self) {
@@ -254,6 +260,9 @@ struct Driver {
 
 impl Driver {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.state.borrow().is_frozen {
+            return Poll::Pending;
+        }
         let r = self.poll_io(cx);
         if let Poll::Ready(e) = r {
             self.state.borrow_mut().close(&e);

@@ -98,6 +98,7 @@ pub(super) struct State {
     pub(super) send_window: i64,
     pub(super) unacked: u32,
     pub(super) peer_window: i64,
+    pub(super) is_frozen: bool,
     pub(super) peer_frame: usize,
     pub(super) peer_streams: usize,
     pub(super) slot_waiters: VecDeque<Waker>,

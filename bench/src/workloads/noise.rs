@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use super::kv::op;
 use super::values::{Rng, Values};
 use super::{Result, count};
-use crate::h2::{INTERNAL, RpcError};
+use crate::h2::{INTERNAL, RpcError, Streaming};
 use crate::opts::{Keys, Noise};
 use crate::run::{Ctx, Done, clients};
 use crate::wire;
@@ -37,11 +37,9 @@ pub(super) async fn run(ctx: &Rc<Ctx>, kind: Noise, keys: Keys, count: u64) -> R
             Noise::Watchers => watchers(ctx, &keys, count).await,
             Noise::LargePuts => large_puts(ctx, &keys, count).await,
             Noise::Txn => ctx.conn(0).await?.call(Method::KvTxn, &expensive_txn(&keys)).await.map(drop),
-            Noise::Delete => {
-                let (key, range_end) = keys.range();
-                let request = pb::DeleteRangeRequest { key, range_end, ..Default::default() };
-                ctx.conn(0).await?.call(Method::KvDeleteRange, &request).await.map(drop)
-            }
+            Noise::StalledWatchers => stalled_watchers(ctx, &keys, count).await,
+            Noise::WatchBurst => watch_burst(ctx, &keys, count).await,
+            Noise::Delete => delete_all(ctx, &keys).await,
             Noise::GrantLeases => grant_leases(ctx, &keys, count).await,
             Noise::AwaitExpiry => await_expiry(ctx, &keys).await,
         }
@@ -154,20 +152,78 @@ async fn watchers(ctx: &Rc<Ctx>, keys: &Rc<Keys>, count: u64) -> Result<()> {
                     request_union: Some(watch_request::RequestUnion::CreateRequest(create)),
                 });
             }
-            let (mut events, mut canceled) = (0, false);
-            while events < share * VERSIONS {
-                let receive = |message: &[u8]| match wire::watch_response(message, |_| {}) {
-                    Ok(response) if !response.canceled => events += response.events,
-                    _ => canceled = true,
-                };
-                if !stream.next(receive).await? || canceled {
-                    return Err(RpcError::new(INTERNAL, "watch canceled"));
-                }
-            }
-            Ok(())
+            receive(&stream, share * VERSIONS).await
         }
     })
     .await
+}
+
+async fn delete_all(ctx: &Ctx, keys: &Keys) -> Result<()> {
+    let (key, range_end) = keys.range();
+    let request = pb::DeleteRangeRequest { key, range_end, ..Default::default() };
+    ctx.conn(0).await?.call(Method::KvDeleteRange, &request).await.map(drop)
+}
+
+async fn put_all(ctx: &Rc<Ctx>, keys: &Keys, value_size: u64) -> Result<()> {
+    for_each(ctx, keys.key_space_size, |number| {
+        let (ctx, value) = (ctx.clone(), vec![0; value_size as usize].into());
+        let request = pb::PutRequest { key: keys.key(number), value, ..Default::default() };
+        async move { ctx.conn(0).await?.call(Method::KvPut, &request).await.map(drop) }
+    })
+    .await
+}
+
+/// Opens streams that each watch all keys. The first connection is left to the writer.
+async fn watch_all(ctx: &Ctx, keys: &Keys, count: u64) -> Result<Vec<Streaming>> {
+    let (key, range_end) = keys.range();
+    let create = pb::WatchCreateRequest { key, range_end, ..Default::default() };
+    let request =
+        pb::WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) };
+    let mut streams = Vec::new();
+    for conn in (1..ctx.settings().conns).cycle().take(count as usize) {
+        streams
+            .push(ctx.conn(conn).await?.stream(Method::Watch).await.inspect(|stream| stream.send(&request))?);
+    }
+    if streams.is_empty() {
+        return Err(RpcError::new(INTERNAL, "this noise needs --count, and --conns of at least 2"));
+    }
+    for stream in &streams {
+        stream.next(|_| {}).await?;
+    }
+    Ok(streams)
+}
+
+async fn stalled_watchers(ctx: &Rc<Ctx>, keys: &Keys, count: u64) -> Result<()> {
+    let _streams = watch_all(ctx, keys, count).await?;
+    for conn in 1..ctx.settings().conns {
+        ctx.conn(conn).await?.freeze();
+    }
+    put_all(ctx, keys, 100_000_000 / keys.key_space_size).await
+}
+
+/// Finishes when every stream has received all its events.
+async fn watch_burst(ctx: &Rc<Ctx>, keys: &Keys, count: u64) -> Result<()> {
+    let (mut readers, events) = (JoinSet::new(), 2 * keys.key_space_size);
+    for stream in watch_all(ctx, keys, count).await? {
+        readers.spawn_local(async move { receive(&stream, events).await });
+    }
+    put_all(ctx, keys, 8).await?;
+    delete_all(ctx, keys).await?;
+    readers.join_all().await.into_iter().collect()
+}
+
+async fn receive(stream: &Streaming, count: u64) -> Result<()> {
+    let (mut events, mut canceled) = (0, false);
+    while events < count {
+        let take = |message: &[u8]| match wire::watch_response(message, |_| {}) {
+            Ok(response) if !response.canceled => events += response.events,
+            _ => canceled = true,
+        };
+        if !stream.next(take).await? || canceled {
+            return Err(RpcError::new(INTERNAL, "watch canceled"));
+        }
+    }
+    Ok(())
 }
 
 /// All leases must exist before the first expires, so a sample of long-lived ones estimates how long granting takes.
