@@ -82,7 +82,7 @@ pub enum Proposer {
 pub struct Origin {
     /// Who made the request.
     pub proposer: Proposer,
-    /// In a member's request to clear its alarm, the index that it had applied; otherwise 0.
+    /// In a member's request to clear its alarm or to raise it for its disk, the index that it had applied; otherwise 0.
     pub applied: u64,
 }
 

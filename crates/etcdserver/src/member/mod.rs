@@ -205,6 +205,7 @@ impl Member {
             Input::NoRoomForCopy(bytes) => self.no_room_for_copy(now, bytes)?,
             Input::Room(others) => self.others_stand(now, &others)?,
             Input::Free(bytes) => {
+                self.adopt_alarm(bytes);
                 self.room_is(now, bytes)?;
                 self.defragment_if_due(now, bytes);
             }

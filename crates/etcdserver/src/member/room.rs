@@ -366,9 +366,20 @@ impl Member {
             self.room.is_raised = true;
             let what = self.room.lack.as_ref().map(|lack| lack.what.clone()).unwrap_or_default();
             self.report(Report::NoSpace(what));
-            self.propose_disk_alarm(now, AlarmAction::Activate, 0)?;
+            self.propose_disk_alarm(now, AlarmAction::Activate)?;
         }
         Ok(())
+    }
+
+    /// Whether an earlier process has raised the alarm for this disk, and this one has not adopted it yet.
+    pub(super) fn has_inherited_alarm(&self) -> bool {
+        !self.room.is_raised && self.has_disk_alarm()
+    }
+
+    /// Adopts such an alarm once the state of the disk is known, so that it is cleared like one of this process.
+    pub(super) fn adopt_alarm(&mut self, free_bytes: u64) {
+        self.room.is_raised |=
+            self.has_inherited_alarm() && (self.room.lack.is_some() || free_bytes >= ROOM_BYTES);
     }
 
     /// Disarms the alarm that was raised for this disk, once the cluster does not need the member without
@@ -391,12 +402,13 @@ impl Member {
             && self.room.taken_back.is_none_or(|at| now.mono_ns >= at + again_ns)
         {
             self.room.taken_back = Some(now.mono_ns);
-            self.propose_disk_alarm(now, AlarmAction::Deactivate, self.applier.applied().0)?;
+            self.propose_disk_alarm(now, AlarmAction::Deactivate)?;
         }
         Ok(())
     }
 
-    fn propose_disk_alarm(&mut self, now: Now, action: AlarmAction, applied: u64) -> Result<(), Error> {
+    fn propose_disk_alarm(&mut self, now: Now, action: AlarmAction) -> Result<(), Error> {
+        let applied = self.applier.applied().0;
         let proposal = alarm::proposal(action, self.id, Origin { proposer: Proposer::Disk, applied });
         Ok(self.node.step(now, RaftInput::Propose(vec![proposal]))?)
     }

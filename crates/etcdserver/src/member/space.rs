@@ -38,6 +38,15 @@ impl Member {
         if let Some(record) = record {
             self.space.alarm.restore(record, self.id, self.applier.applied().0);
         }
+        if self.space.alarm.needs_operator() && self.node.shows_disk_alarm(self.id, self.applier.applied().0)
+        {
+            self.space.alarm.restore_disk();
+        }
+    }
+
+    /// Whether this member's alarm is active, and was raised only for its disk.
+    pub(super) fn has_disk_alarm(&self) -> bool {
+        self.space.alarm.is_for_disk() && self.has_caught_up()
     }
 
     /// The state was loaded from a database, so the entries that led to it are unknown.
@@ -52,7 +61,7 @@ impl Member {
         }
         self.check_alarm(now)?;
         self.space.committed = (self.leader != 0).then(|| self.node.committed());
-        if self.is_defrag_due(now) {
+        if self.is_defrag_due(now) || self.has_inherited_alarm() {
             self.effects.push(Effect::LookForRoom);
         }
         self.explain_smaller_quota();

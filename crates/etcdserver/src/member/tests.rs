@@ -629,3 +629,26 @@ fn a_shortage_lasts_while_a_thread_waits_for_space_for_the_wal() {
     follower.say(Input::Free(1 << 40));
     assert_eq!(follower.member.standing(), Standing::Room);
 }
+
+/// A member with a full disk raised the alarm during a rolling restart, and after its own restart nobody cleared it.
+#[test]
+fn the_alarm_of_an_earlier_process_is_cleared_unless_an_operator_has_raised_it_too() {
+    for by_operator in [false, true] {
+        let mut follower = Follower::start();
+        follower.fill_disk();
+        follower.others_are(Standing::Full);
+        if by_operator {
+            let alarm = pb::AlarmRequest { action: 1, member_id: follower.member.id, alarm: NOSPACE };
+            let request = pb::InternalRaftRequest { id: 1, alarm: Some(alarm), ..Default::default() };
+            follower.append(vec![request.encode_to_vec().into()]);
+        }
+        follower.append_proposed();
+        (follower.member.room, follower.member.space) = Default::default();
+        follower.member.manage_space(crate::space::Settings::default(), None);
+        follower.pass(2);
+        follower.say(Input::Free(0));
+        assert_eq!(follower.pass(6), 0, "the disk is still full");
+        follower.say(Input::Free(1 << 40));
+        assert_eq!(follower.pass(6) == 0, by_operator);
+    }
+}

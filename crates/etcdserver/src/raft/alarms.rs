@@ -18,6 +18,27 @@ fn request_of(entry: &eraftpb::Entry) -> Option<NoSpaceRequest> {
 }
 
 impl Node {
+    /// Whether the log proves that a member's alarm, which is active at index `applied`, was raised only for its disk.
+    pub(crate) fn shows_disk_alarm(&self, member_id: u64, applied: u64) -> bool {
+        let log = &self.raft.raft.raft_log;
+        let Ok(entries) = log.entries(log.first_index(), None, GetEntriesContext::empty(false)) else {
+            return false;
+        };
+        let requests = entries.iter().rev().filter(|entry| entry.index <= applied).filter_map(request_of);
+        let mut is_proven = false;
+        for request in requests.filter(|request| request.member_id == member_id) {
+            match (request.action, request.origin.proposer) {
+                // The alarm was off at `origin.applied`, so the log must reach back to there.
+                (AlarmAction::Activate, Proposer::Disk) => {
+                    is_proven |= request.origin.applied >= log.first_index() - 1
+                }
+                (AlarmAction::Activate, _) => return false,
+                _ => break,
+            }
+        }
+        is_proven
+    }
+
     /// Removes such requests from a proposal. Returns whether any entries are left.
     pub(super) fn drop_stale_disarms(&self, proposal: &mut eraftpb::Message) -> bool {
         if self.raft.raft.state == StateRole::Leader && !Fault::StaleDisarmAppended.is_on() {

@@ -66,6 +66,15 @@ impl OwnAlarm {
         }
     }
 
+    /// The raft log shows that the active alarm was raised for the disk.
+    pub(crate) fn restore_disk(&mut self) {
+        self.cause = Cause::Disk;
+    }
+
+    pub(crate) fn is_for_disk(&self) -> bool {
+        self.cause == Cause::Disk
+    }
+
     /// Follows an applied request. Returns whether the member has thereby cleared its own quota alarm.
     pub(crate) fn applied(&mut self, now_ns: u64, event: AlarmEvent) -> bool {
         let was_own = matches!(self.cause, Cause::Quota { .. });
