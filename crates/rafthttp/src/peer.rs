@@ -354,6 +354,11 @@ impl Peer {
     /// Ends all tasks and streams of this peer.
     pub(crate) fn stop(&self, inner: &Inner) {
         self.stop.send_replace(true);
+        // A remote shares its counts with the peer that replaces it, which would otherwise look active for ever.
+        if self.active_since.lock().take().is_some() {
+            self.counts.disconnected.add(1);
+            inner.connected(self, false);
+        }
         if self.is_remote {
             return;
         }
@@ -376,10 +381,6 @@ impl Peer {
             inner.logger.info("stopped TCP streaming connection with remote peer", &fields);
         }
         inner.logger.info("stopped HTTP pipelining with remote peer", &inner.both(self));
-        if self.active_since.lock().take().is_some() {
-            self.counts.disconnected.add(1);
-            inner.connected(self, false);
-        }
         inner.logger.info("stopped remote peer", &[("remote-peer-id", self.field())]);
     }
 

@@ -763,3 +763,20 @@ fn a_snapshot_without_its_database_is_dropped() {
     one.transport.stop();
     two.transport.stop();
 }
+
+/// `etcd_network_active_peers` stayed at 1 after the peer had gone, so `doctor` took a stopped member for a running one.
+#[test]
+fn a_remote_that_is_replaced_no_longer_counts_as_active() {
+    let (one, two) = (Node::new(1), Node::new(2));
+    assert!(one.transport.add_remote(2, vec![two.url.clone()]));
+    one.transport.send(vec![one.message(&two, MessageType::MsgAppResp, 1)]);
+    let (counts, began) = (one.counts.of(2), Instant::now());
+    while counts.connected.get() == 0 {
+        assert!(began.elapsed() < Duration::from_secs(60));
+        std::thread::yield_now();
+    }
+    one.knows(&two);
+    one.transport.stop();
+    two.transport.stop();
+    assert_eq!(counts.connected.get(), counts.disconnected.get());
+}
