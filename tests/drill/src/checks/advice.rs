@@ -85,9 +85,12 @@ impl World<'_> {
                 Instruction::Run { command } if !self.run_advised(command)? => break,
                 Instruction::Run { .. } => {}
                 Instruction::Stop { member } => self.stop(self.machine_named(member, &[])?)?,
-                Instruction::Start(Launch { member, flags })
-                | Instruction::Restart(Launch { member, flags }) => {
+                Instruction::Start(Launch { member, text, flags })
+                | Instruction::Restart(Launch { member, text, flags }) => {
                     let i = self.machine_named(member, flags)?;
+                    if text.contains("on its existing data") && !self.machines[i].wal().exists() {
+                        continue;
+                    }
                     if matches!(instruction, Instruction::Restart(_)) || !flags.is_empty() {
                         self.stop(i)?;
                     }

@@ -51,6 +51,7 @@ pub(super) enum Instruction {
 #[derive(Debug, Deserialize)]
 pub(super) struct Launch {
     pub(super) member: String,
+    pub(super) text: String,
     #[serde(default)]
     pub(super) flags: Vec<String>,
 }

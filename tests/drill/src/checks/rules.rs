@@ -54,7 +54,8 @@ impl World<'_> {
                 other.data.as_ref().is_ok_and(|other| last_write(&other.kvs) == last_write(&data.kvs));
             // Copies of one damaged database are no reason for the correct member to stop.
             let is_right = view.is_correct && !self.is_forked();
-            if is_connected && self.is_quorum(&group) && !group.contains(&i) && !is_right {
+            // One witness is not enough, even if it is the only voter.
+            if is_connected && self.is_quorum(&group) && group.len() > 1 && !group.contains(&i) && !is_right {
                 return Check::Divergence
                     .fail(format!("m{i} keeps serving data that differs from that of {group:?}"));
             }
