@@ -30,12 +30,16 @@ const LEADER_LOST: Duration = Duration::from_secs(3);
 
 /// A watch that may have reached the present is asked for its progress when it has been silent for so long.
 const SILENCE: Duration = Duration::from_secs(1);
+/// Other requests are served after this many responses.
+const SLICE_RESPONSES: usize = 512;
 
 /// All watches of the proxy.
 #[derive(Default)]
 pub(super) struct Watches {
     by_keys: RefCell<BTreeMap<Keys, Vec<Rc<Broadcast>>>>,
     next_number: Cell<u64>,
+    /// The responses of the current slice.
+    told: Cell<usize>,
 }
 
 struct Broadcast {
@@ -165,11 +169,12 @@ impl Broadcast {
         is_wanted
     }
 
-    fn tell(&self, proxy: &Proxy, answer: &WatchResponse) {
-        let watchers = self.watchers.borrow();
-        tell(watchers.values(), answer);
+    /// Sends a response to the watchers, in slices. The position advances first, so that a watcher that joins between two
+    /// slices is one that does not need this response.
+    async fn tell(&self, proxy: &Proxy, answer: &WatchResponse) {
+        let numbers: Vec<u64> = self.watchers.borrow().keys().copied().collect();
         if !answer.events.is_empty() {
-            proxy.counters.shared_events.add(watchers.len().saturating_sub(1) as u64);
+            proxy.counters.shared_events.add(numbers.len().saturating_sub(1) as u64);
         }
         let revision = answer.header.map_or(0, |header| header.revision);
         let last = answer.events.last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
@@ -177,6 +182,18 @@ impl Broadcast {
         if self.next.get() > revision {
             self.is_current.set(true);
         }
+        let mut encoded = Encoded::default();
+        for number in numbers {
+            if let Some(watcher) = self.watchers.borrow().get(&number) {
+                watcher.tell(answer, &mut encoded);
+            }
+            proxy.watches.told.update(|told| (told + 1) % SLICE_RESPONSES);
+            if proxy.watches.told.get() == 0 {
+                tokio::task::yield_now().await;
+            }
+        }
+        drop(encoded);
+        proxy.backlog.wait_for_space(&proxy.logger).await;
     }
 }
 
@@ -242,7 +259,7 @@ async fn run(proxy: Rc<Proxy>, broadcast: Rc<Broadcast>) {
                 Ok(Some(answer)) if answer.canceled => break answer,
                 Ok(Some(mut answer)) => {
                     proxy.namespace.leave_events(&mut answer.events);
-                    broadcast.tell(&proxy, &answer);
+                    broadcast.tell(&proxy, &answer).await;
                     proxy.watches.merge(&broadcast);
                 }
                 Ok(None) => break WatchResponse { canceled: true, ..Default::default() },

@@ -10,7 +10,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use api::Status;
@@ -248,8 +248,12 @@ fn write(connection: &mut Connection, stream: &Stream) -> io::Result<(bool, bool
             Some(written) => {
                 share -= written;
                 connection.output().advance(written);
+                connection.replies().set_blocked(false);
             }
-            None => return Ok((true, false)),
+            None => {
+                connection.replies().set_blocked(true);
+                return Ok((true, false));
+            }
         }
     }
 }
@@ -266,7 +270,41 @@ pub(super) struct Caller {
     pub(super) context: Context,
 }
 
+/// The unsent responses of a call, which can outlast it.
+pub(super) struct SendQueue {
+    link: Weak<Link>,
+    call: u32,
+}
+
+/// Unique while the [`SendQueue`] exists.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct QueueId(usize, u32);
+
+impl SendQueue {
+    pub(super) fn id(&self) -> QueueId {
+        QueueId(self.link.as_ptr().addr(), self.call)
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.link.upgrade().map_or(0, |link| link.connection.borrow_mut().replies().buffered(self.call))
+    }
+
+    /// Drops the responses, and fails the call with `Unavailable`.
+    pub(super) fn evict(&self, reason: &str) {
+        let Some(link) = self.link.upgrade() else { return };
+        link.connection.borrow_mut().replies().evict(self.call, reason);
+        if let Some(call) = link.forget(self.call) {
+            call.task.abort();
+        }
+        link.wake.notify_one();
+    }
+}
+
 impl Caller {
+    pub(super) fn queue(&self) -> SendQueue {
+        SendQueue { link: Rc::downgrade(&self.link), call: self.call }
+    }
+
     pub(super) fn proxy(&self) -> &Rc<Proxy> {
         &self.link.proxy
     }
@@ -360,8 +398,11 @@ impl Sink for Incoming<'_> {
         self.0.begin(call, None, service::answer(caller, Bytes::copy_from_slice(message)));
     }
 
-    fn on_open(&mut self, _: &mut Replies, call: u32, method: u16, meta: &Metadata) {
+    fn on_open(&mut self, replies: &mut Replies, call: u32, method: u16, meta: &Metadata) {
         let caller = self.0.caller(call, methods::TABLE[usize::from(method)].method, meta);
+        if caller.method == Method::Watch {
+            replies.pace(call);
+        }
         let inbox = Rc::new(Inbox::default());
         self.0.begin(call, Some(inbox.clone()), service::serve(caller, inbox));
     }

@@ -6,8 +6,9 @@
 //!
 //! Reading order: this file (flags, and what all connections share), `checks.rs`, `start.rs`, `link.rs` (a
 //! client's connection), `service.rs` (calls by method), `kv.rs` with `cache.rs`, `namespace.rs` and
-//! `leasing`, `watch.rs` with `broadcast.rs` and `progress.rs`, `lease.rs`, `members.rs`, `http.rs`.
+//! `leasing`, `watch.rs` with `broadcast.rs`, `backlog.rs` and `progress.rs`, `lease.rs`, `members.rs`, `http.rs`.
 
+mod backlog;
 mod broadcast;
 mod cache;
 mod checks;
@@ -91,6 +92,7 @@ struct Proxy {
     /// `--experimental-leasing-prefix`.
     leasing: Option<leasing::Leasing>,
     watches: broadcast::Watches,
+    backlog: backlog::Backlog,
     members: members::Members,
     /// Whether `--experimental-serializable-ordering` is set, and the newest revision in an answer.
     is_ordered: bool,

@@ -309,6 +309,7 @@ async fn connect(
         namespace: Namespace::new(given.text("namespace")),
         cache: RefCell::default(),
         leasing: Leasing::new(given.text("experimental-leasing-prefix")),
+        backlog: super::backlog::Backlog::within(telemetry::system::memory::limit()),
         watches: Default::default(),
         members: members::Members::new(
             advertised,

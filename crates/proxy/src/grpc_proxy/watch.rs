@@ -23,6 +23,7 @@ use prost::Message;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
+use super::backlog::{Backlog, NOT_READING};
 use super::cache::Keys;
 use super::kv;
 use super::link::{Caller, Inbox};
@@ -263,10 +264,12 @@ impl Outlet {
     }
 
     fn send_pieces(&self, pieces: [Bytes; 2]) {
-        if self.over.borrow().is_none() && self.caller.send(pieces) > BEHIND_MAX_BYTES {
+        if self.over.borrow().is_none()
+            && self.caller.proxy().backlog.send(&self.caller, pieces) > BEHIND_MAX_BYTES
+        {
             let text = "failed to put a watch response on the watcher's proxy stream channel,err is timeout";
             self.caller.proxy().logger.error(text, &[]);
-            self.end(Status::new(Code::Unavailable, "the client is not reading its watch responses"));
+            self.end(Status::new(Code::Unavailable, NOT_READING));
         }
     }
 
@@ -406,20 +409,20 @@ impl Watcher {
     }
 
     fn tell_events(&self, answer: &WatchResponse, encoded: &mut Encoded) {
-        let from = self.next.get();
+        let (from, backlog) = (self.next.get(), &self.outlet.caller.proxy().backlog);
         self.next.set(from.max(answer.events.last().map_or(0, revision_of) + 1));
         let head = || Bytes::from(self.head(answer).encode_to_vec());
         let Some(limit) = self.outlet.held_after() else {
-            let Some(events) = encoded.events(answer, self.wants, from) else { return };
+            let Some(events) = encoded.events(answer, self.wants, from, backlog) else { return };
             self.header.set(answer.header);
             return self.outlet.send_pieces([head(), events]);
         };
         let due = answer.events.iter().take_while(|event| revision_of(event) <= limit).cloned().collect();
         let due = WatchResponse { events: due, ..Default::default() };
-        if let Some(events) = Encoded::default().events(&due, self.wants, from) {
+        if let Some(events) = Encoded::default().events(&due, self.wants, from, backlog) {
             self.outlet.send_pieces([head(), events]);
         }
-        if let Some(events) = encoded.events(answer, self.wants, from.max(limit + 1)) {
+        if let Some(events) = encoded.events(answer, self.wants, from.max(limit + 1), backlog) {
             self.outlet.send_later([head(), events]);
         }
     }
@@ -431,7 +434,13 @@ fn revision_of(event: &Event) -> i64 {
 
 impl Encoded {
     /// The wanted events from a revision on, encoded as a part of an answer; `None` if there are none.
-    fn events(&mut self, answer: &WatchResponse, wants: Wants, from: i64) -> Option<Bytes> {
+    fn events(
+        &mut self,
+        answer: &WatchResponse,
+        wants: Wants,
+        from: i64,
+        backlog: &Backlog,
+    ) -> Option<Bytes> {
         let first = answer.events.first().and_then(|event| event.kv.as_ref()).map_or(0, |kv| kv.mod_revision);
         let name = (wants, if from <= first { 0 } else { from });
         if let Some((_, events)) = self.0.iter().find(|(known, _)| *known == name) {
@@ -446,7 +455,7 @@ impl Encoded {
         if !wants.previous {
             part.events.iter_mut().for_each(|event| event.prev_kv = None);
         }
-        let events = (!part.events.is_empty()).then(|| Bytes::from(part.encode_to_vec()));
+        let events = (!part.events.is_empty()).then(|| backlog.share(part.encode_to_vec()));
         self.0.push((name, events.clone()));
         events
     }
@@ -468,7 +477,8 @@ mod tests {
         let answer = WatchResponse { events, ..Default::default() };
         let mut encoded = Encoded::default();
         let mut get = |puts, deletes, previous, from| {
-            let events = encoded.events(&answer, Wants { puts, deletes, previous }, from)?;
+            let events =
+                encoded.events(&answer, Wants { puts, deletes, previous }, from, &Backlog::within(0))?;
             let part = WatchResponse::decode(events).unwrap().events;
             Some((part.len(), part[0].prev_kv.is_some()))
         };
