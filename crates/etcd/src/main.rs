@@ -49,6 +49,7 @@ fn main() -> ExitCode {
         Err(code) => return code,
     };
     end_at_panics();
+    member::repair::restore_process_name(&arguments[0], &logger);
     start::run(&config, &logger, &signals)
 }
 

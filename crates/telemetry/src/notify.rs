@@ -5,31 +5,48 @@ use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
 
 use crate::logging::Logger;
 use gotext::os_words;
 
 const READY: &[u8] = b"READY=1";
+/// The last extension must also cover opening the database.
+const EXTEND_TIMEOUT: &[u8] = b"EXTEND_TIMEOUT_USEC=120000000";
+const EXTEND_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Sends the message to the socket that `NOTIFY_SOCKET` names, if it names one.
 pub fn say_ready(logger: &Logger) {
     logger.info("notifying init daemon", &[]);
     let socket = std::env::var_os("NOTIFY_SOCKET").unwrap_or_default();
-    match send(&socket) {
+    match send(&socket, READY) {
         Ok(()) => logger.info("successfully notified init daemon", &[]),
         Err(error) => logger.error("failed to notify systemd for readiness", &[("error", error.into())]),
     }
 }
 
+/// Runs `work`, during which systemd does not time out the start. See sd_notify(3).
+pub async fn extending_start_timeout<T>(logger: &Logger, work: impl Future<Output = T>) -> T {
+    let (socket, mut work) = (std::env::var_os("NOTIFY_SOCKET").unwrap_or_default(), std::pin::pin!(work));
+    loop {
+        if let Err(error) = send(&socket, EXTEND_TIMEOUT) {
+            logger.warn("failed to extend systemd's start timeout", &[("error", error.into())]);
+        }
+        if let Ok(output) = tokio::time::timeout(EXTEND_INTERVAL, &mut work).await {
+            return output;
+        }
+    }
+}
+
 /// Sends the message to a socket. With an empty name nothing is sent. The error is Go's text.
-fn send(name: &OsStr) -> Result<(), String> {
+fn send(name: &OsStr, message: &[u8]) -> Result<(), String> {
     if name.is_empty() {
         return Ok(());
     }
     let sent = address(name).and_then(|address| {
         let socket = UnixDatagram::unbound()?;
         socket.connect_addr(&address)?;
-        socket.send(READY)
+        socket.send(message)
     });
     sent.map(drop).map_err(|error| {
         // The name may be too long, or contain a zero byte.
@@ -54,7 +71,7 @@ mod tests {
     /// What a socket at `address` receives when the message is sent to `name`.
     fn told(address: &SocketAddr, name: &str) -> Vec<u8> {
         let socket = UnixDatagram::bind_addr(address).unwrap();
-        send(OsStr::new(name)).unwrap();
+        send(OsStr::new(name), READY).unwrap();
         let mut bytes = [0; 64];
         let len = socket.recv(&mut bytes).unwrap();
         bytes[..len].to_vec()
@@ -73,8 +90,8 @@ mod tests {
 
     #[test]
     fn an_empty_name_is_ignored_and_a_missing_socket_is_named() {
-        assert_eq!(send(OsStr::new("")), Ok(()));
-        let why = |name: &str| send(OsStr::new(name)).unwrap_err();
+        assert_eq!(send(OsStr::new(""), READY), Ok(()));
+        let why = |name: &str| send(OsStr::new(name), READY).unwrap_err();
         assert_eq!(why("/none/x"), "dial unixgram /none/x: connect: no such file or directory");
         assert_eq!(why("@none/x"), "dial unixgram @none/x: connect: connection refused");
         let long = "x".repeat(200);

@@ -420,6 +420,15 @@ pub(crate) fn restart(shared: &Shared, finding: &str) {
         .fatal("failed to restart in place; start the member again", &[("error", error.to_string().into())])
 }
 
+/// Undoes the name `exe`, which a process gets when [`restart`] runs a binary that has been replaced.
+pub(crate) fn restore_process_name(argument: &str, logger: &Logger) {
+    if std::env::var_os(FINDING_VARIABLE).is_some()
+        && let Err(error) = std::fs::write("/proc/self/comm", argument.rsplit('/').next().unwrap_or(argument))
+    {
+        logger.warn("failed to restore the name of the process", &[("error", error.to_string().into())]);
+    }
+}
+
 /// Ends a process that cannot continue. If the database is corrupt and a repair is allowed, a new process takes its place.
 /// For the files, that is the same as a crash.
 #[track_caller]

@@ -127,6 +127,7 @@ impl Opening<'_> {
             evidence.wal = Wal::Partial;
             self.fetch(&repair, &expected, evidence).await.map(|repaired| (Step::Installed, repaired))
         };
+        let work = telemetry::notify::extending_start_timeout(self.logger, work);
         let (step, repaired) = waiting::run(self.listeners, server, work).map_err(Failure::Other)??;
         let kept = ("old-database-dir", repaired.archived.display().to_string().into());
         self.repairs

@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write};
+use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -302,7 +303,16 @@ fn create_parent(path: &Path) -> io::Result<()> {
 
 fn open_for_append(path: &Path) -> io::Result<File> {
     create_parent(path)?;
-    OpenOptions::new().append(true).create(true).mode(0o600).open(path)
+    // A standard stream cannot be opened by name if it is a socket, as under systemd, or a pipe of another user.
+    OpenOptions::new().append(true).create(true).mode(0o600).open(path).or_else(|error| match path.to_str() {
+        Some("/dev/stdout" | "/dev/fd/1" | "/proc/self/fd/1") => {
+            io::stdout().as_fd().try_clone_to_owned().map(File::from)
+        }
+        Some("/dev/stderr" | "/dev/fd/2" | "/proc/self/fd/2") => {
+            io::stderr().as_fd().try_clone_to_owned().map(File::from)
+        }
+        _ => Err(error),
+    })
 }
 
 fn folder_of(path: &Path) -> &Path {

@@ -32,7 +32,11 @@ fn run(dist: &Path, format: &str, scenario: &str) -> Result<usize, String> {
     let enter = repository("tests/e2e/tests/packages/machine/enter");
     let mut command = Command::new("unshare");
     command.args(NAMESPACES).arg("bash").args([&enter, scratch.path(), dist]).args([format, scenario]);
-    let output = harness::output(&mut command, harness::BUILD_LIMIT);
+    count_checks(&mut command, scenario)
+}
+
+fn count_checks(command: &mut Command, scenario: &str) -> Result<usize, String> {
+    let output = harness::output(command, harness::BUILD_LIMIT);
     let stdout = String::from_utf8_lossy(&output.stdout);
     let checks = stdout.lines().last().and_then(|line| line.strip_prefix("checks: ")?.parse().ok());
     checks
@@ -75,5 +79,19 @@ fn rpm_replaces_upgrades_and_removes() {
     let Some(package) = made("mainstay-etcd-", ".rpm") else { return };
     if can_make_a_machine() {
         run_all(&package, "rpm");
+    }
+}
+
+#[test]
+fn the_services_repair_rejoin_and_back_up_under_systemd() {
+    let Some(package) = made("mainstay-etcd_", ".deb") else { return };
+    if can_make_a_machine() {
+        let scratch = tempfile::tempdir().unwrap();
+        let mut command = Command::new(repository("tests/e2e/tests/packages/machine/boot"));
+        let checks = count_checks(command.args([scratch.path(), package.parent().unwrap()]), "systemd");
+        harness::say(&format!(
+            "systemd: {} checks passed",
+            checks.unwrap_or_else(|output| panic!("{output}"))
+        ));
     }
 }

@@ -9,24 +9,8 @@ rm -rf /usr/sbin/policy-rc.d /var/lib/etcd/* /etc/systemd/system/etcd.service*
 systemctl --quiet enable etcd
 drop_ins=/etc/systemd/system/etcd.service.d
 copy=/var/lib/etcd-before-mainstay-$(etcd --version | sed -n 's/^etcd Version: //p')
-checks=0
+. /run/machine/checks.sh
 
-check() {
-  checks=$((checks + 1))
-  "$@" || { echo "wrong: $*" && return 1; }
-}
-not() { ! "$@"; }
-finish() { echo "checks: $checks"; }
-
-eventually() {
-  for _ in $(seq 300); do
-    if "$@"; then return 0; fi
-    sleep 0.2
-  done
-  return 1
-}
-
-ctl() { etcdctl --dial-timeout 30s --command-timeout 30s "$@"; }
 is() { [ "$(systemctl is-enabled "${2:-etcd}" || true)" = "$1" ]; }
 running() { systemctl is-active "${1:-etcd}"; }
 pid() { cat /run/etcd.service.pid; }
