@@ -132,6 +132,9 @@ fn put_operation(out: &mut String, operation: &Operation) {
     if !operation.range_end.is_empty() {
         object.bytes("range_end", &operation.range_end);
     }
+    if operation.lease != 0 {
+        object.value("lease", &Value::Lease(operation.lease.cast_unsigned()));
+    }
     out.push('}');
 }
 

@@ -39,6 +39,8 @@ pub(crate) struct Operation {
     pub(crate) place: Place,
     pub(crate) key: Box<[u8]>,
     pub(crate) range_end: Box<[u8]>,
+    /// The lease that a put attaches; 0 for none.
+    pub(crate) lease: i64,
 }
 
 /// Where in a transaction an operation is.
@@ -159,6 +161,11 @@ impl Subject {
         subject
     }
 
+    /// Of a request whose content was not read.
+    pub fn of_unread(method: Method) -> Subject {
+        Subject::empty(describe(method).0)
+    }
+
     /// Of a request to create a watcher.
     pub fn of_watcher(key: &[u8], range_end: &[u8], start_revision: i64) -> Subject {
         let mut subject = Subject::empty(Class::Read);
@@ -257,15 +264,15 @@ impl Subject {
     /// Nested transactions are flattened, because JSON parsers accept less nesting than etcd does.
     fn read_txn(&mut self, txn: &Txn<'_>, place: Place) {
         for compare in &txn.compares {
-            self.add_operation("compare", place, compare.key, compare.end);
+            self.add_operation("compare", place, compare.key, compare.end, 0);
         }
         for (on_success, ops) in [(true, &txn.success), (false, &txn.failure)] {
             let place = Place { on_success: place.on_success.or(Some(on_success)), ..place };
             for op in ops {
                 match op {
-                    Op::Range(range) => self.add_operation("range", place, range.key, range.end),
-                    Op::Put(put) => self.add_operation("put", place, put.key, b""),
-                    Op::DeleteRange(delete) => self.add_operation("delete", place, delete.key, delete.end),
+                    Op::Range(range) => self.add_operation("range", place, range.key, range.end, 0),
+                    Op::Put(put) => self.add_operation("put", place, put.key, b"", put.lease),
+                    Op::DeleteRange(delete) => self.add_operation("delete", place, delete.key, delete.end, 0),
                     Op::Txn(nested) => self.read_txn(nested, Place { is_nested: true, ..place }),
                     Op::Empty => {}
                 }
@@ -276,10 +283,16 @@ impl Subject {
         }
     }
 
-    fn add_operation(&mut self, name: &'static str, place: Place, key: &[u8], range_end: &[u8]) {
+    fn add_operation(&mut self, name: &'static str, place: Place, key: &[u8], range_end: &[u8], lease: i64) {
         // Such a request is invalid, and its operations would take far more memory than their encoding.
         if !key.is_empty() {
-            self.operations.push(Operation { name, place, key: key.into(), range_end: range_end.into() });
+            self.operations.push(Operation {
+                name,
+                place,
+                key: key.into(),
+                range_end: range_end.into(),
+                lease,
+            });
         }
     }
 }

@@ -155,11 +155,15 @@ pub fn txn_within(
         budget,
         deferred: Vec::new(),
     };
-    let mut responses = Vec::new();
-    let done = run.run(request, &published.leases, Some(&mut responses)).map_err(status)?;
+    let start = out.len();
+    let done = run
+        .run(request, &published.leases, Some(out))
+        .map_err(status)
+        .inspect_err(|_| out.truncate(start))?;
+    let responses = out.len() - start;
     put_header(out, &published.ids, done.revision);
     put_number(out, 0x10, u64::from(done.succeeded));
-    out.extend_from_slice(&responses);
+    out[start..].rotate_left(responses);
     Ok(run.ranges.get())
 }
 

@@ -126,11 +126,7 @@ impl Connection {
             }
             match self.collect(slot, data) {
                 Collected::All => return,
-                Collected::TooLarge(len) => {
-                    let max = self.settings.max_message_bytes;
-                    let text = format!("grpc: received message larger than max ({len} vs. {max})");
-                    return self.fail_call(slot, code::RESOURCE_EXHAUSTED, &text, sink);
-                }
+                Collected::TooLarge(len) => return self.reject_oversized(slot, len, sink),
                 Collected::NoRoom => {
                     let text = "grpc: too many bytes of incomplete messages on this connection";
                     return self.fail_call(slot, code::RESOURCE_EXHAUSTED, text, sink);
@@ -202,8 +198,7 @@ impl Connection {
     ) {
         let max = self.settings.max_message_bytes;
         if message.len() > max {
-            let text = format!("grpc: received message larger than max ({} vs. {max})", message.len());
-            return self.fail_call(slot, code::RESOURCE_EXHAUSTED, &text, sink);
+            return self.reject_oversized(slot, message.len(), sink);
         }
         if packed == 0 {
             return self.deliver(slot, id, message, sink);
@@ -284,6 +279,30 @@ impl Connection {
         }
     }
 
+    fn reject_oversized<S: Sink>(&mut self, slot: usize, len: usize, sink: &mut S) {
+        let text =
+            format!("grpc: received message larger than max ({len} vs. {})", self.settings.max_message_bytes);
+        self.fail_call(slot, code::RESOURCE_EXHAUSTED, &text, sink);
+    }
+
+    /// The bytes of requests that have arrived only in part.
+    pub fn incomplete_bytes(&self) -> usize {
+        self.replies.streams.partial
+    }
+
+    /// Frees the memory of those requests. gRPC calls fail with `ResourceExhausted` and this text.
+    pub fn reject_incomplete<S: Sink>(&mut self, text: &str, sink: &mut S) {
+        for id in self.replies.streams.incomplete() {
+            let Some(slot) = self.replies.streams.find(id) else { continue };
+            if !self.replies.streams.at(slot).plain {
+                self.fail_call(slot, code::RESOURCE_EXHAUSTED, text, sink);
+            }
+            if let Some(slot) = self.replies.streams.find(id) {
+                self.replies.reset_slot(slot, Reason::Refused);
+            }
+        }
+    }
+
     /// The codec itself ends a call with an error status.
     pub(crate) fn fail_call<S: Sink>(&mut self, slot: usize, code: i32, text: &str, sink: &mut S) {
         let s = self.replies.streams.at(slot);
@@ -291,6 +310,8 @@ impl Connection {
         if owed {
             let call = (id, s.method, s.opened_ms);
             self.replies.tally.ended(call, code, text);
+        } else if code == code::RESOURCE_EXHAUSTED && s.is_answerable() && s.kind.one_request() && !s.plain {
+            sink.on_rejected(s.method, &s.meta);
         }
         let s = self.replies.streams.at(slot);
         // Marked as unknown to the sink, so that the stream is reset at once instead of waiting for

@@ -79,6 +79,9 @@ pub trait Sink {
     /// passed, its framing was broken, or the connection is gone. Nothing more can be sent on it.
     fn on_cancelled(&mut self, replies: &mut Replies, call: u32);
 
+    /// The request of a call that the sink does not know of was rejected for its size.
+    fn on_rejected(&mut self, _method: u16, _meta: &Metadata) {}
+
     /// A request that is not gRPC. Only called with [`Settings::plain`](crate::Settings::plain).
     fn on_plain(&mut self, replies: &mut Replies, call: u32, request: &PlainRequest<'_>);
 }

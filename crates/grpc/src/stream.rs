@@ -295,6 +295,15 @@ pub(crate) struct Streams {
 }
 
 impl Streams {
+    /// The streams that keep a part of a request.
+    pub(crate) fn incomplete(&self) -> Vec<u32> {
+        self.slots
+            .iter()
+            .filter(|s| !s.body.is_empty() || (!s.surfaced && s.kept() > 0))
+            .map(|s| s.id)
+            .collect()
+    }
+
     /// The slot of an open stream.
     #[inline]
     pub(crate) fn find(&mut self, id: u32) -> Option<usize> {

@@ -9,6 +9,12 @@ use etcdserver::apply::request::{Op, Put, Range, Txn};
 
 use crate::rules::{is_exempt, is_health_check};
 
+/// kube-apiserver marks an object before it deletes it, and a kubelet reports the final state of a pod first. An update
+/// that adds at most this much is never rejected.
+pub(crate) const DELETION_MARK_BYTES: i64 = 2 << 10;
+/// What a revision takes in the database besides its key and value.
+const REVISION_BYTES: usize = 64;
+
 /// An amount of live data, or a change of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Size {
@@ -75,6 +81,8 @@ pub enum Request<'a> {
     Put(&'a Put<'a>),
     /// A transaction.
     Txn(&'a Txn<'a>),
+    /// A request to create a watcher.
+    Watcher,
     /// Any other request that counts toward the rate.
     Other,
 }
@@ -99,7 +107,7 @@ impl<'a> Changes<'a> {
         let branches = match request {
             Request::Put(put) => [lookup.put(put).into_iter().collect(), Vec::new()],
             Request::Txn(txn) => lookup.txn(txn),
-            Request::Range(_) | Request::Other => Default::default(),
+            Request::Range(_) | Request::Watcher | Request::Other => Default::default(),
         };
         Changes { branches, is_forbidden: lookup.is_forbidden }
     }
@@ -189,19 +197,80 @@ impl Lookup<'_> {
     }
 }
 
+/// What happens to a request whose client exceeds a rate limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OverRate {
+    Pass,
+    Delay,
+    Reject,
+}
+
 impl Request<'_> {
-    /// Whether the request passes although its client exceeds a rate limit.
-    pub(crate) fn always_passes(self, store: &dyn Store) -> bool {
+    pub(crate) fn over_rate(self, store: &dyn Store) -> OverRate {
         match self {
-            Request::Other => false,
-            Request::Range(range) => {
-                range.end.is_empty() && (is_exempt(range.key) || is_health_check(range.key))
+            Request::Watcher => OverRate::Delay,
+            Request::Range(range)
+                if range.end.is_empty() && (is_exempt(range.key) || is_health_check(range.key)) =>
+            {
+                OverRate::Pass
             }
-            Request::Txn(txn) if !writes(txn) => false,
+            Request::Range(_) | Request::Other => OverRate::Reject,
+            Request::Txn(txn) if !writes(txn) => OverRate::Reject,
             Request::Put(_) | Request::Txn(_) => {
                 let changes = Changes::of(self, store, &|_| true);
-                !changes.is_forbidden && !changes.net(b"", &|_| true).grows()
+                let growth = changes.net(b"", &|_| true);
+                if changes.is_forbidden
+                    || (growth.grows() && !self.updates_object(growth, DELETION_MARK_BYTES))
+                {
+                    OverRate::Reject
+                } else if self.history_bytes(b"", store) > 0 {
+                    OverRate::Delay
+                } else {
+                    OverRate::Pass
+                }
             }
+        }
+    }
+
+    /// Whether the request enlarges an existing Kubernetes object by at most so many bytes.
+    pub(crate) fn updates_object(self, growth: Size, bytes_max: i64) -> bool {
+        let put = match self {
+            Request::Put(put) => put,
+            Request::Txn(txn) => match (&txn.success[..], &txn.failure[..]) {
+                ([Op::Put(put)], [] | [Op::Range(_)]) => put,
+                _ => return false,
+            },
+            _ => return false,
+        };
+        // `--etcd-prefix` can be anything, so protobuf, encrypted and JSON objects are also recognized by their values.
+        let is_object =
+            ["/registry/", "/kubernetes.io/"].iter().any(|root| put.key.starts_with(root.as_bytes()))
+                || ["k8s\0", "k8s:enc:", r#"{"apiVersion":"#, r#"{"kind":"#]
+                    .iter()
+                    .any(|start| put.value.starts_with(start.as_bytes()));
+        is_object && growth.keys <= 0 && growth.bytes <= bytes_max
+    }
+
+    /// The bytes that its puts under a prefix add to the database until the next compaction.
+    pub(crate) fn history_bytes(self, prefix: &[u8], store: &dyn Store) -> u64 {
+        let of_op = |op: &Op<'_>| match op {
+            Op::Put(put) => Request::Put(put).history_bytes(prefix, store),
+            Op::Txn(txn) => Request::Txn(txn).history_bytes(prefix, store),
+            Op::DeleteRange(_) | Op::Range(_) | Op::Empty => 0,
+        };
+        match self {
+            Request::Put(put) if put.key.starts_with(prefix) && !is_exempt(put.key) => {
+                let value = match store.stored(put.key) {
+                    Stored::Forbidden => return 0,
+                    Stored::Value(bytes) if put.ignore_value => bytes,
+                    Stored::Value(_) | Stored::Absent => put.value.len(),
+                };
+                (REVISION_BYTES + put.key.len() + value) as u64
+            }
+            Request::Txn(txn) => {
+                txn.success.iter().map(of_op).sum::<u64>().max(txn.failure.iter().map(of_op).sum())
+            }
+            _ => 0,
         }
     }
 }

@@ -5,10 +5,11 @@
 //! Must not know: sockets, threads, clocks, how the store counts keys, how a request is served.
 //!
 //! Reading order: `rules.rs` (what a file defines), `parse.rs` and `yaml.rs` (its format), `source.rs` (reloading),
-//! `growth.rs` (what a request adds), `limiter.rs` (the decisions), `ledger.rs` (writes in flight), `rate.rs`.
+//! `growth.rs` (what a request adds), `limiter.rs` (the decisions), `ledger.rs` (writes in flight), `rate.rs`, `history.rs`.
 
 mod error;
 mod growth;
+mod history;
 mod ledger;
 mod limiter;
 mod parse;
@@ -19,7 +20,8 @@ mod yaml;
 
 pub use error::{FileError, Problem, Rejection, is_rejection};
 pub use growth::{Request, Size, Store, Stored};
+pub use history::Space;
 pub use ledger::CallId;
-pub use limiter::{Limiter, Notice, Totals, Write};
+pub use limiter::{Allowance, Charge, Limiter, Notice, Totals, Write};
 pub use rules::Rules;
 pub use source::Source;

@@ -14,13 +14,35 @@ use parking_lot::{Mutex, RwLock};
 use usage::report::{ClientId, Limit};
 
 use crate::error::Rejection;
-use crate::growth::{Changes, Request, Size, Store};
+use crate::growth::{Changes, DELETION_MARK_BYTES, OverRate, Request, Size, Store};
+use crate::history::{History, Space};
 use crate::ledger::{CallId, Ledger, Reservation};
 use crate::rate::Buckets;
 use crate::rules::{ClientRule, Rules, Unit};
 
 /// The shortest time between two notices about one limit.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
+/// Kubernetes objects may grow by this much in one update, until their prefix exceeds its limit by a quarter or by as much.
+const STATUS_UPDATE_BYTES: u64 = 32 << 10;
+
+/// What a delayed request waits for.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Allowance {
+    /// The request rate of a client.
+    Requests(ClientId),
+    /// The rate at which a client creates watchers. It is separate, so that resuming them gets no request rejected.
+    Watchers(ClientId),
+    /// The rate at which the history of a prefix grows.
+    History(Arc<[u8]>),
+}
+
+/// What must be paid with [`Limiter::pay`] before a request proceeds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Charge {
+    /// Where it is taken from.
+    pub allowance: Allowance,
+    amount: u64,
+}
 
 /// The limits in force, and their state. Times are measured from any fixed moment.
 #[derive(Default)]
@@ -31,6 +53,7 @@ pub struct Limiter {
     hasher: RandomState,
     rejected: AtomicU64,
     warned: AtomicU64,
+    delayed: AtomicU64,
     is_stale: AtomicBool,
 }
 
@@ -44,6 +67,7 @@ struct Active {
 struct PrefixLimits {
     prefix: Arc<[u8]>,
     bounds: Vec<Bound>,
+    history: Mutex<History>,
 }
 
 struct ClientLimit {
@@ -106,9 +130,25 @@ pub struct Totals {
     pub rejected: u64,
     /// How often a request has exceeded a warn-only limit.
     pub warned: u64,
+    /// Requests that a limit has delayed.
+    pub delayed: u64,
+}
+
+impl PrefixLimits {
+    fn enforced(&self) -> Option<&Bound> {
+        self.bounds.iter().find(|bound| !bound.warn_only)
+    }
 }
 
 impl Active {
+    fn enforced_for(&self, client: &ClientId) -> Option<&ClientLimit> {
+        self.clients.iter().find(|limit| !limit.rule.warn_only && limit.rule.matches(client))
+    }
+
+    fn prefix(&self, prefix: &[u8]) -> Option<&PrefixLimits> {
+        self.prefixes.iter().find(|limits| *limits.prefix == *prefix)
+    }
+
     fn bounds(&self) -> impl Iterator<Item = &Bound> {
         let sizes = self.prefixes.iter().flat_map(|limits| &limits.bounds);
         sizes.chain(self.clients.iter().map(|limit| &limit.bound))
@@ -129,9 +169,11 @@ impl Active {
                 limits.filter_map(|(unit, max)| Some(self.bound(&rule.name, unit, max?, rule.warn_only)));
             match next.prefixes.iter_mut().find(|known| *known.prefix == *rule.prefix) {
                 Some(known) => known.bounds.extend(bounds),
-                None => next
-                    .prefixes
-                    .push(PrefixLimits { prefix: rule.prefix[..].into(), bounds: bounds.collect() }),
+                None => next.prefixes.push(PrefixLimits {
+                    prefix: rule.prefix[..].into(),
+                    bounds: bounds.collect(),
+                    history: Mutex::default(),
+                }),
             }
         }
         for rule in &rules.clients {
@@ -147,6 +189,20 @@ impl Active {
 }
 
 impl Bound {
+    /// Whether a request that adds `growth`, and so brings the prefix to `after`, is beyond this bound.
+    fn forbids(&self, request: Request<'_>, growth: Size, after: Size) -> bool {
+        let excess = self.amount(after).saturating_sub(self.limit);
+        let has_headroom = excess <= (self.limit / 4).max(STATUS_UPDATE_BYTES);
+        let tolerated = if has_headroom { STATUS_UPDATE_BYTES.cast_signed() } else { DELETION_MARK_BYTES };
+        self.amount(growth) > 0 && excess > 0 && !request.updates_object(growth, tolerated)
+    }
+
+    fn count_excess(&self, client: &dyn Fn() -> String) {
+        let mut excess = self.excess.lock();
+        excess.total += 1;
+        excess.client.get_or_insert_with(client);
+    }
+
     fn amount(&self, size: Size) -> u64 {
         u64::try_from(if self.unit == Unit::Keys { size.keys } else { size.bytes }).unwrap_or(0)
     }
@@ -181,24 +237,72 @@ impl Limiter {
     }
 
     /// Counts a request toward the rate of its client. The first matching rule that is enforced applies, and so does
-    /// every matching warn-only rule.
+    /// every matching warn-only rule. A request that must wait instead of being rejected gets a charge.
     pub fn check_rate(
         &self,
         client: &ClientId,
         request: Request<'_>,
         store: &dyn Store,
         now: Duration,
-    ) -> Result<(), Rejection> {
-        let (active, id) = (self.active.read(), self.hasher.hash_one(client));
-        let matching = || active.clients.iter().filter(|limit| limit.rule.matches(client));
-        let enforced = matching().find(|limit| !limit.rule.warn_only);
-        let applying = matching().filter(|limit| limit.rule.warn_only).chain(enforced);
-        let exceeded: Vec<&Bound> =
+    ) -> Result<Option<Charge>, Rejection> {
+        let is_watcher = matches!(request, Request::Watcher);
+        let (active, id) = (self.active.read(), self.hasher.hash_one((client, is_watcher)));
+        let warning =
+            active.clients.iter().filter(|limit| limit.rule.warn_only && limit.rule.matches(client));
+        let applying = warning.chain(active.enforced_for(client));
+        let mut exceeded: Vec<&Bound> =
             applying.filter(|limit| !limit.buckets.lock().take(id, now)).map(|limit| &limit.bound).collect();
-        if exceeded.is_empty() || request.always_passes(store) {
-            return Ok(());
+        let verdict = if exceeded.is_empty() { OverRate::Pass } else { request.over_rate(store) };
+        if verdict == OverRate::Pass {
+            return Ok(None);
         }
-        self.record(&exceeded, &|| client.to_string())
+        let delaying = exceeded.pop_if(|bound| verdict == OverRate::Delay && !bound.warn_only);
+        self.record(&exceeded, &|| client.to_string())?;
+        let allowance = if is_watcher { Allowance::Watchers } else { Allowance::Requests };
+        Ok(delaying.map(|_| Charge { allowance: allowance(client.clone()), amount: 1 }))
+    }
+
+    /// What a write must pay for the history that it adds under limited prefixes.
+    pub fn history_charges(&self, request: Request<'_>, store: &dyn Store, space: Space) -> Vec<Charge> {
+        if space.rate().is_none() {
+            return Vec::new();
+        }
+        let charge = |limits: &PrefixLimits| {
+            let amount = limits.enforced().map_or(0, |_| request.history_bytes(&limits.prefix, store));
+            (amount > 0).then(|| Charge { allowance: Allowance::History(limits.prefix.clone()), amount })
+        };
+        self.active.read().prefixes.iter().filter_map(charge).collect()
+    }
+
+    /// Pays a charge under the limits that are in force now. The error is the time after which to try again. Waiting costs
+    /// nothing, so requests that are cancelled do not delay later ones.
+    pub fn pay(&self, charge: &Charge, space: Space, now: Duration) -> Result<(), Duration> {
+        let active = self.active.read();
+        match &charge.allowance {
+            Allowance::Requests(client) | Allowance::Watchers(client) => {
+                let id = self.hasher.hash_one((client, matches!(charge.allowance, Allowance::Watchers(_))));
+                active.enforced_for(client).map_or(Ok(()), |limit| limit.buckets.lock().borrow(id, now))
+            }
+            Allowance::History(prefix) => {
+                let limits = active.prefix(prefix).filter(|limits| limits.enforced().is_some());
+                limits.map_or(Ok(()), |limits| limits.history.lock().take(charge.amount, space, now))
+            }
+        }
+    }
+
+    /// Counts a request that waits for an allowance.
+    pub fn count_delay(&self, allowance: &Allowance, client: &ClientId) {
+        let active = self.active.read();
+        let bound = match allowance {
+            Allowance::Requests(_) | Allowance::Watchers(_) => {
+                active.enforced_for(client).map(|limit| &limit.bound)
+            }
+            Allowance::History(prefix) => active.prefix(prefix).and_then(PrefixLimits::enforced),
+        };
+        if let Some(bound) = bound {
+            bound.count_excess(&|| client.to_string());
+        }
+        self.delayed.fetch_add(1, Relaxed);
     }
 
     /// Checks a write against the limits of prefixes. If it passes, its growth is reserved until [`Limiter::release`].
@@ -219,12 +323,10 @@ impl Limiter {
         }
         let mut ledger = self.ledger.lock();
         let mut exceeded = Vec::new();
-        for (PrefixLimits { prefix, bounds }, _) in &growing {
+        for (PrefixLimits { prefix, bounds, .. }, _) in &growing {
             let net = changes.net(prefix, &|key| !ledger.is_credited(key));
             let after = store.used(prefix).unwrap_or_default() + ledger.reserved(prefix) + net;
-            exceeded.extend(
-                bounds.iter().filter(|bound| bound.amount(net) > 0 && bound.amount(after) > bound.limit),
-            );
+            exceeded.extend(bounds.iter().filter(|bound| bound.forbids(write.request, net, after)));
         }
         self.record(&exceeded, client)?;
         let growth = growing.iter().map(|(limits, gross)| (limits.prefix.clone(), *gross)).collect();
@@ -242,9 +344,7 @@ impl Limiter {
     /// Counts a request against the bounds that it exceeds, and rejects it if one of them is enforced.
     fn record(&self, exceeded: &[&Bound], client: &dyn Fn() -> String) -> Result<(), Rejection> {
         for bound in exceeded {
-            let mut excess = bound.excess.lock();
-            excess.total += 1;
-            excess.client.get_or_insert_with(client);
+            bound.count_excess(client);
             self.warned.fetch_add(u64::from(bound.warn_only), Relaxed);
         }
         let Some(bound) = exceeded.iter().find(|bound| !bound.warn_only) else { return Ok(()) };
@@ -287,7 +387,11 @@ impl Limiter {
 
     /// The counts for metrics.
     pub fn totals(&self) -> Totals {
-        Totals { rejected: self.rejected.load(Relaxed), warned: self.warned.load(Relaxed) }
+        Totals {
+            rejected: self.rejected.load(Relaxed),
+            warned: self.warned.load(Relaxed),
+            delayed: self.delayed.load(Relaxed),
+        }
     }
 }
 

@@ -31,17 +31,27 @@ impl Buckets {
 
     /// Takes a token, and returns whether there was one.
     pub(crate) fn take(&mut self, client: u64, now: Duration) -> bool {
+        self.take_within(client, now, self.window).is_ok()
+    }
+
+    /// Takes a token up to one interval before it is added, so that a request that has waited comes before new ones.
+    /// The error is the time until that is possible.
+    pub(crate) fn borrow(&mut self, client: u64, now: Duration) -> Result<(), Duration> {
+        self.take_within(client, now, self.window + self.interval)
+    }
+
+    fn take_within(&mut self, client: u64, now: Duration, window: Duration) -> Result<(), Duration> {
         let full_at = if self.full_at.len() < CLIENTS_MAX {
             self.full_at.entry(client).or_default()
         } else {
             self.full_at.get_mut(&client).unwrap_or(&mut self.overflow_full_at)
         };
         let after = now.max(*full_at) + self.interval;
-        let has_token = after <= now + self.window;
-        if has_token {
-            *full_at = after;
+        if after > now + window {
+            return Err(after - now - window);
         }
-        has_token
+        *full_at = after;
+        Ok(())
     }
 
     /// Forgets the clients whose buckets are full.

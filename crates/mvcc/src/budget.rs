@@ -75,6 +75,11 @@ impl Budget {
         Budget { cancelled: Some(cancelled), ..Budget::unlimited() }
     }
 
+    /// The same budget, with so many units.
+    pub fn with_limit(self, limit: u64) -> Budget {
+        Budget { limit, ..self }
+    }
+
     /// The same budget, with another rule for the disk.
     pub fn with_disk(self, disk: DiskAccess) -> Budget {
         Budget { disk, ..self }

@@ -5,5 +5,6 @@
 //! Reading order: `read.rs` (JSON to messages), `number.rs`, `write.rs` (messages to JSON).
 
 mod number;
+pub mod parts;
 pub mod read;
 pub mod write;

@@ -36,41 +36,50 @@ pub fn message(kind: &Message, bytes: &[u8], style: Style, out: &mut Vec<u8>) ->
 /// `false` if they are not.
 fn in_order(kind: &Message, bytes: &[u8], style: Style, out: &mut Vec<u8>) -> Result<bool, Malformed> {
     out.push(b'{');
-    let (mut last, mut is_first, mut in_list) = (0, true, false);
+    let mut object = Object::default();
     for part in Fields::new(bytes) {
         let part = part?;
         let Some(field) = kind.field(part.number).filter(|field| fits(field, part.value)) else { continue };
-        if part.number < last || (part.number == last && !field.repeated) {
+        if part.number < object.last || (part.number == object.last && !field.repeated) {
             return Ok(false);
         }
-        if is_default(field, part.value) {
-            continue;
+        if !is_default(field, part.value) {
+            object.begin_value(field, style, out);
+            values(field, part.value, style, out)?;
         }
-        if part.number == last {
-            style.comma(out);
-        } else {
-            last = part.number;
-            if std::mem::take(&mut in_list) {
-                out.push(b']');
-            }
-            if !std::mem::take(&mut is_first) {
-                style.comma(out);
-            }
-            out.push(b'"');
-            out.extend_from_slice(field.name.as_bytes());
-            out.extend_from_slice(b"\":");
-            if field.repeated {
-                in_list = true;
-                out.push(b'[');
-            }
-        }
-        values(field, part.value, style, out)?;
     }
-    if in_list {
-        out.push(b']');
-    }
-    out.push(b'}');
+    object.close(out);
     Ok(true)
+}
+
+/// The punctuation of an object that is being written.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Object {
+    /// The number of the last field; 0 before the first.
+    last: u32,
+    in_list: bool,
+}
+
+impl Object {
+    pub(crate) fn begin_value(&mut self, field: &Field, style: Style, out: &mut Vec<u8>) {
+        if field.number == self.last {
+            return style.comma(out);
+        }
+        if self.in_list {
+            out.push(b']');
+        }
+        if self.last != 0 {
+            style.comma(out);
+        }
+        *self = Object { last: field.number, in_list: field.repeated };
+        out.push(b'"');
+        out.extend_from_slice(field.name.as_bytes());
+        out.extend_from_slice(if field.repeated { b"\":[" } else { b"\":" });
+    }
+
+    pub(crate) fn close(self, out: &mut Vec<u8>) {
+        out.extend_from_slice(if self.in_list { b"]}" } else { b"}" });
+    }
 }
 
 fn is_packed(field: &Field) -> bool {
@@ -78,7 +87,7 @@ fn is_packed(field: &Field) -> bool {
 }
 
 /// A field with a wire type that it cannot have is an unknown one.
-fn fits(field: &Field, value: Value<'_>) -> bool {
+pub(crate) fn fits(field: &Field, value: Value<'_>) -> bool {
     match value {
         Value::Varint(_) => field.kind.wire_type() == 0,
         Value::Bytes(_) => field.kind.wire_type() == 2 || is_packed(field),
@@ -87,7 +96,7 @@ fn fits(field: &Field, value: Value<'_>) -> bool {
 }
 
 /// Whether a value is left out: the default of a field without presence, or an empty list of numbers.
-fn is_default(field: &Field, value: Value<'_>) -> bool {
+pub(crate) fn is_default(field: &Field, value: Value<'_>) -> bool {
     if field.repeated {
         return is_packed(field) && value == Value::Bytes(b"");
     }
@@ -95,7 +104,12 @@ fn is_default(field: &Field, value: Value<'_>) -> bool {
     !can_be_absent && (value == Value::Varint(0) || value == Value::Bytes(b""))
 }
 
-fn values(field: &Field, value: Value<'_>, style: Style, out: &mut Vec<u8>) -> Result<(), Malformed> {
+pub(crate) fn values(
+    field: &Field,
+    value: Value<'_>,
+    style: Style,
+    out: &mut Vec<u8>,
+) -> Result<(), Malformed> {
     match value {
         Value::Varint(number) => scalar(field.kind, number, out),
         Value::Bytes(mut packed) if is_packed(field) => {
@@ -168,7 +182,7 @@ pub fn string(text: &str, style: Style, out: &mut Vec<u8>) {
 
 /// The same message with its fields in ascending order. Of a field that is not repeated, the last value
 /// counts.
-fn sorted(kind: &Message, bytes: &[u8]) -> Result<Vec<u8>, Malformed> {
+pub(crate) fn sorted(kind: &Message, bytes: &[u8]) -> Result<Vec<u8>, Malformed> {
     let mut parts = Fields::new(bytes).collect::<Result<Vec<_>, _>>()?;
     parts.sort_by_key(|part| part.number);
     let mut out = Vec::with_capacity(bytes.len());

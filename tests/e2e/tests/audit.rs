@@ -294,3 +294,27 @@ fn a_log_that_cannot_be_opened_prevents_the_start() {
     assert_eq!(member.wait(harness::PATIENCE), Some(1));
     assert!(member.log().contains("cannot open --audit-log-path"), "{}", member.log());
 }
+
+#[test]
+fn leases_in_transactions_denied_observers_and_oversized_puts_are_recorded() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = dir.path().join("audit.log");
+    let mut member = start(dir.path(), &log, &[]);
+    enable_auth(&member);
+    runtime().block_on(async {
+        let alice = Link::new(&member.client_url()).as_user("alice", "alice-secret").await;
+        alice.call(pb::LeaseGrantRequest { ttl: 600, id: 0xab }).await.unwrap();
+        let leased = Request::RequestPut(pb::PutRequest { lease: 0xab, ..put("a/1", 1) });
+        alice.call(txn(vec![leased], vec![])).await.unwrap();
+        let mut leaders = alice.stream(api::v3electionpb::LeaderRequest { name: "b".into() }).await.unwrap();
+        assert_eq!(leaders.message().await.unwrap(), None);
+        alice.call(put("a/2", 3_000_000)).await.unwrap_err();
+    });
+    member.stop();
+    let expected = [
+        json!({"ops": [{"op": "put", "branch": "success", "key": "a/1", "lease": "00000000000000ab"}]}),
+        json!({"user": "alice", "name": "b", "outcome": "denied"}),
+        json!({"user": "alice", "method": PUT, "outcome": "failed", "code": "ResourceExhausted"}),
+    ];
+    assert_logged(&records(&log), &expected);
+}

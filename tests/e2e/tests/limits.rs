@@ -195,7 +195,6 @@ fn a_rate_covers_all_connections_of_one_client_only() {
         let lease = alice[0].call(pb::LeaseGrantRequest { ttl: 60, id: 0 }).await.unwrap().id;
         for _ in 0..10 {
             assert_eq!(alice[0].renew(lease).await.unwrap(), 60);
-            alice[0].call(put("a/1", 10)).await.unwrap();
             alice[0].call(delete("a/2")).await.unwrap();
             alice[0].call(pb::StatusRequest {}).await.unwrap();
             assert_eq!(alice[0].call(get("health")).await.unwrap_err().code(), Code::PermissionDenied);
@@ -204,17 +203,10 @@ fn a_rate_covers_all_connections_of_one_client_only() {
 }
 
 #[test]
-fn a_rate_applies_to_the_gateway_and_to_new_watchers() {
+fn a_rate_applies_to_the_gateway_but_not_to_health_checks() {
     let dir = tempfile::tempdir().unwrap();
     let member = start(dir.path(), "clients: [{name: local, address: 127.0.0.0/8, requests-per-second: 1}]");
     until("a rejection", || post(&member, "/v3/kv/range", r#"{"key": "YQ=="}"#).starts_with("HTTP/1.1 429"));
-    let runtime = runtime();
-    until("a rejected watcher", || {
-        runtime.block_on(async {
-            let (_requests, mut watch) = Link::new(&member.client_url()).watch_all(0).await.unwrap();
-            watch.message().await.unwrap().unwrap().cancel_reason.contains("limit \"local\" exceeded")
-        })
-    });
     run(&ours().etcdctl, &["--endpoints", &member.endpoint(), "endpoint", "health"]).ok();
     assert_eq!(member.http("/readyz").unwrap().0, 200);
 }
@@ -284,4 +276,76 @@ fn an_invalid_file_prevents_the_start() {
     assert_eq!(member.wait(PATIENCE), Some(1));
     assert!(member.log().contains("limits.yaml: line 4: max-bytes must be a size"), "{}", member.log());
     assert!(!data.join("member").exists());
+}
+
+/// Resumed watchers were cancelled for good, and rewrites were not limited at all.
+#[test]
+fn watchers_and_rewrites_beyond_the_rate_are_delayed() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = start(dir.path(), "clients: [{name: all, requests-per-second: 20, burst: 1}]");
+    runtime().block_on(async {
+        let (link, began) = (Link::new(&member.client_url()), Instant::now());
+        let (_requests, mut responses) = crate::serving::watch(&link, &["a"; 22]).await;
+        assert!(began.elapsed() >= Duration::from_secs(1));
+        let began = Instant::now();
+        for _ in 0..11 {
+            link.call(put("a", 1)).await.unwrap();
+            let response = post(&member, "/v3/kv/put", r#"{"key": "YQ==", "value": "YQ=="}"#);
+            assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+        }
+        assert!(began.elapsed() >= Duration::from_secs(1));
+        let mut events = 0;
+        while events < 22 * 22 {
+            events += crate::serving::next(&mut responses).await.events.len();
+        }
+    });
+    assert!(metric(&member, "mainstay_limits_delayed_total") > 0);
+    assert_eq!(metric(&member, "mainstay_limits_rejected_total"), 0);
+}
+
+/// A client that rewrote one key within its prefix limit raised NOSPACE for everybody.
+#[test]
+fn a_loop_waits_once_history_fills_half_the_database_and_continues_without_the_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("limits.yaml");
+    fs::write(&file, "prefixes: [{name: app, prefix: app/, max-bytes: 2MB}]").unwrap();
+    let flags = [&format!("--limits-file={}", file.display()), "--quota-backend-bytes=268435456"];
+    let cluster = Cluster::start(&[&ours()], dir.path(), &flags);
+    runtime().block_on(async {
+        let link = Link::new(&cluster.member(0).client_url());
+        let mut writes = JoinSet::new();
+        while metric(cluster.member(0), "mainstay_limits_delayed_total") == 0 {
+            if writes.is_empty() {
+                let link = link.clone();
+                writes.spawn(async move { link.call(put("app/state", 1_000_000)).await.unwrap() });
+            }
+            if let Ok(done) = tokio::time::timeout(Duration::from_millis(50), writes.join_next()).await {
+                done.unwrap().unwrap();
+            }
+        }
+        link.call(put("other", 1_000_000)).await.unwrap();
+        fs::write(&file, "prefixes: []").unwrap();
+        writes.join_all().await;
+    });
+}
+
+#[test]
+fn accounting_includes_json_responses_and_excludes_denied_writes() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = start(dir.path(), "prefixes: []");
+    enable_auth(&member);
+    runtime().block_on(async {
+        let link = Link::new(&member.client_url());
+        let alice = link.as_user("alice", "alice-secret").await;
+        alice.call(put("a/1", 500_000)).await.unwrap();
+        alice.call(put("b", 1)).await.unwrap_err();
+        alice.call(delete("b")).await.unwrap_err();
+        let ops = ["a/2", "b"].map(|key| Request::RequestPut(put(key, 1)));
+        alice.call(txn(ops.to_vec(), vec![])).await.unwrap_err();
+        link.as_user("root", "root-secret").await.call(pb::AuthDisableRequest {}).await.unwrap();
+    });
+    post(&member, "/v3/kv/range", r#"{"key": "YS8x"}"#);
+    let clients = report(&member).clients;
+    let of = |user: &str| clients.iter().find(|client| client.id.user == user).unwrap();
+    assert_eq!((of("alice").writes, of("").sent_bytes / 100_000), (1, 5));
 }

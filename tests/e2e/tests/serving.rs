@@ -3,9 +3,11 @@
 use std::path::Path;
 
 use api::etcdserverpb as pb;
+use e2e::raw::{Raw, flag, frame, kind, message, request_headers};
 use e2e::rpc::{Answers, Link, runtime};
 use harness::{Binaries, Cluster, PATIENCE, ours, run, skip};
 use pb::watch_request::RequestUnion;
+use prost::Message;
 
 const THREADS: &str = "--network-threads=4";
 
@@ -18,7 +20,7 @@ fn range(key: &str, end: &str) -> pb::RangeRequest {
 }
 
 /// Opens one stream with a watcher for each key. The first value keeps it open.
-async fn watch(link: &Link, keys: &[&str]) -> (impl Sized + use<>, Answers<pb::WatchResponse>) {
+pub(crate) async fn watch(link: &Link, keys: &[&str]) -> (impl Sized + use<>, Answers<pb::WatchResponse>) {
     let create = |key: &str| {
         let create = pb::WatchCreateRequest { key: key.to_owned().into(), ..Default::default() };
         pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
@@ -33,7 +35,7 @@ async fn watch(link: &Link, keys: &[&str]) -> (impl Sized + use<>, Answers<pb::W
     (requests, responses)
 }
 
-async fn next(responses: &mut Answers<pb::WatchResponse>) -> pb::WatchResponse {
+pub(crate) async fn next(responses: &mut Answers<pb::WatchResponse>) -> pb::WatchResponse {
     tokio::time::timeout(PATIENCE, responses.message()).await.unwrap().unwrap().unwrap()
 }
 
@@ -154,4 +156,77 @@ fn a_response_that_exceeds_the_memory_is_rejected_and_its_pages_are_not() {
         }
         assert_eq!(link.call(pb::RangeRequest { limit: 2, ..range("k", "l") }).await.unwrap().kvs.len(), 2);
     });
+}
+
+fn peak_mebibytes(pid: impl std::fmt::Display) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let line = status.lines().find(|line| line.starts_with("VmHWM:")).unwrap();
+    line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() >> 10
+}
+
+/// Sends the same bytes as the request of so many calls, and returns once the server has read them.
+fn pipeline(endpoint: &str, method: &str, calls: u32, bytes: &[u8]) -> Raw {
+    let (mut raw, headers) = (Raw::open(endpoint), request_headers(&format!("/etcdserverpb.{method}")));
+    for stream in (0..calls).map(|call| 2 * call + 1) {
+        assert!(raw.send(&frame(kind::HEADERS, flag::END_HEADERS, stream, &headers)));
+        assert!(bytes.chunks(16_384).all(|chunk| raw.send(&frame(kind::DATA, 0, stream, chunk))));
+    }
+    assert!(raw.send(&frame(kind::PING, 0, 0, &[0; 8])) && raw.wait_for(kind::PING, PATIENCE).is_some());
+    raw
+}
+
+/// Both were limited only for each connection.
+#[test]
+fn unread_gets_and_incomplete_puts_stay_within_the_memory() {
+    let scratch = tempfile::tempdir().unwrap();
+    let Some(binaries) = with_memory(128, scratch.path()) else { return };
+    let cluster = Cluster::start(&[&binaries], scratch.path(), &[]);
+    let (member, large) = (cluster.member(0), put("large", 1_000_000));
+    runtime().block_on(async {
+        let link = Link::new(&member.client_url());
+        link.call(large.clone()).await.unwrap();
+        let before = peak_mebibytes(member.pid());
+        let reader =
+            pipeline(&member.endpoint(), "KV/Range", 500, &message(&range("large", "").encode_to_vec()));
+        let start = &message(&large.encode_to_vec())[..900_000];
+        let _writers: Vec<_> = (0..50).map(|_| pipeline(&member.endpoint(), "KV/Put", 10, start)).collect();
+        link.call(large.clone()).await.unwrap();
+        link.call(range("small", "")).await.unwrap();
+        let growth = peak_mebibytes(member.pid()) - before;
+        assert!(growth < 300, "{growth} MiB");
+        drop(reader);
+        link.call(range("large", "")).await.unwrap();
+    });
+}
+
+/// The proxy queued 64 MiB for every stream.
+#[test]
+fn the_proxy_closes_stalled_streams_and_keeps_serving_one_that_is_read() {
+    let scratch = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(&[&ours()], scratch.path(), &[]);
+    let (address, endpoint) = (format!("127.0.0.1:{}", harness::free_port()), cluster.member(0).endpoint());
+    let arguments = [
+        "grpc-proxy",
+        "start",
+        "--listen-addr",
+        &address,
+        "--advertise-client-url",
+        &address,
+        "--endpoints",
+        &endpoint,
+    ];
+    let _proxy = e2e::process::Running::start(&ours().etcd, &arguments);
+    crate::limits::until("the proxy", || std::net::TcpStream::connect(&address).is_ok());
+    let create = pb::WatchCreateRequest { key: "key".into(), start_revision: 2, ..Default::default() };
+    let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let mut stalled = pipeline(&address, "Watch/Watch", 500, &message(&request.encode_to_vec()));
+    runtime().block_on(async {
+        let link = Link::new(&format!("http://{address}"));
+        let (_requests, mut responses) = watch(&link, &["key"]).await;
+        for version in 1..=200 {
+            link.call(put("key", 3000)).await.unwrap();
+            assert_eq!(next(&mut responses).await.events[0].kv.as_ref().unwrap().version, version);
+        }
+    });
+    assert!(stalled.wait_for(kind::RST_STREAM, PATIENCE).is_some());
 }

@@ -38,6 +38,7 @@ fn limits_and_audit(page: &mut Page, shared: &Shared) {
     if let Some(limiter) = &shared.limits {
         let totals = limiter.totals();
         page.value("mainstay_limits_file_valid", flag(limiter.is_file_valid()));
+        page.value("mainstay_limits_delayed_total", totals.delayed as f64);
         page.value("mainstay_limits_rejected_total", totals.rejected as f64);
         page.value("mainstay_limits_warnings_total", totals.warned as f64);
     }

@@ -42,6 +42,10 @@ pub(crate) enum Mail {
     Done(ReplyTo, Done),
     /// The entry that issued the token of a call has been applied here.
     TokenKnown(ReplyTo),
+    /// A request that a limit has delayed may proceed.
+    Admitted(ReplyTo),
+    /// For the audit log: a call fails, although its client is going to see a success.
+    HiddenError(ReplyTo, Status),
     /// Calls that took long. This comes before their answers.
     Slow(Vec<(ReplyTo, CallStats)>),
     /// Calls that belong to the slowest ones. This comes before their answers too.

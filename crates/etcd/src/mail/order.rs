@@ -128,12 +128,19 @@ pub(crate) struct Pipes {
 }
 
 impl Pipes {
-    /// Passes on what is new about calls to their pipes.
-    pub(crate) fn fill(&mut self, connection: &mut grpc::Connection) {
+    /// Passes on what is new about calls to their pipes. `sent` gets the length of each message.
+    pub(crate) fn fill(&mut self, connection: &mut grpc::Connection, mut sent: impl FnMut(&Source, usize)) {
         connection.take_changed(&mut self.changed);
         for call in self.changed.drain(..) {
             let Some(pipe) = self.open.get(&call) else { continue };
-            if pipe.fill(|| connection.take(call)) {
+            let take = || {
+                let taken = connection.take(call);
+                if let (Taken::Message(message), Some(source)) = (&taken, pipe.source.get()) {
+                    sent(source, message.len());
+                }
+                taken
+            };
+            if pipe.fill(take) {
                 self.open.remove(&call);
             }
         }

@@ -79,6 +79,9 @@ impl CallAudit {
                     record.responded(response);
                 }
             }
+            Mail::HiddenError(to, status) => {
+                self.end((to.connection, to.stream), Outcome::of_status(status.code, &status.message), 0);
+            }
             _ => {}
         }
     }
@@ -110,6 +113,15 @@ impl Handler<'_> {
                 (self.attribution.source.id.clone(), Subject::of_request(method, message));
             audit.begin((self.connection, call), Record::new(client, method.path(), subject));
         }
+    }
+
+    /// Records a request that was rejected before it was read, so that its keys are unknown.
+    pub(super) fn audit_rejection(&self, method: Method) {
+        let Some(audit) = &self.services.audit else { return };
+        let mut record =
+            Record::new(self.attribution.source.id.clone(), method.path(), Subject::of_unread(method));
+        record.ended(Outcome::of_status(Code::ResourceExhausted.number(), ""), 0);
+        audit.log.submit(record);
     }
 
     /// Names the user of a call whose token was not known yet when it began.

@@ -72,6 +72,8 @@ pub(crate) struct Client {
     pub(crate) backlog: Backlog,
     /// What its watch streams have queued, as far as the budget knows.
     pub(super) watch_bytes: usize,
+    /// The same for its incomplete requests.
+    pub(super) incomplete_bytes: usize,
 }
 
 impl Client {
@@ -116,6 +118,7 @@ impl Client {
             timer: None,
             backlog: Backlog::default(),
             watch_bytes: 0,
+            incomplete_bytes: 0,
         }
     }
 
@@ -194,7 +197,7 @@ impl Client {
         }
         services.end_audits(number, self.connection.replies());
         services.end_traces(number, self.connection.replies(), self.stream.as_deref());
-        let Some(stream) = self.stream.clone() else { return self.hand_on() };
+        let Some(stream) = self.stream.clone() else { return self.hand_on(number, services) };
         let mut share = TURN_WRITE_BYTES;
         loop {
             let out = self.connection.output();
@@ -228,9 +231,13 @@ impl Client {
     }
 
     /// Passes answers on to the callers in this process.
-    fn hand_on(&mut self) -> State {
+    fn hand_on(&mut self, number: u32, services: &mut Services) -> State {
         if let Some(pipes) = &mut self.pipes {
-            pipes.fill(&mut self.connection);
+            pipes.fill(&mut self.connection, |source, bytes| {
+                if number == Door::Gateway.connection() {
+                    services.registry.open(&source.id).sent_bytes.add(bytes as u64);
+                }
+            });
         }
         if self.connection.is_closed() { State::Closed } else { State::Open }
     }
@@ -293,7 +300,25 @@ impl Client {
             .map(|(call, _)| call);
         services.watch.drop_connection(number, watches);
         services.watch.delivery.memory().count(&mut self.watch_bytes, 0);
+        services.incomplete.change(std::mem::take(&mut self.incomplete_bytes), 0);
         services.watch_wake.notify_one();
+    }
+
+    /// Updates the budget of incomplete requests. Returns whether this connection has just added to a full one.
+    pub(super) fn count_incomplete(&mut self, services: &Services) -> bool {
+        let before = std::mem::replace(&mut self.incomplete_bytes, self.connection.incomplete_bytes());
+        if before != self.incomplete_bytes {
+            services.incomplete.change(before, self.incomplete_bytes);
+        }
+        self.incomplete_bytes > before && services.incomplete.is_full()
+    }
+
+    pub(super) fn reject_incomplete(&mut self, number: u32, services: &mut Services) {
+        let mut handler =
+            Handler::new(services, &mut self.calls, number, self.common_name.as_ref(), &mut self.attribution);
+        self.connection.reject_incomplete(api::ErrorCode::TooManyRequests.message(), &mut handler);
+        self.count_incomplete(services);
+        services.touch(number, self);
     }
 }
 

@@ -74,7 +74,8 @@ impl Services {
             Mail::Plain(to, part) => self.deliver_plain(to, part, clients),
             Mail::TokenKnown(to) => self.release(to, clients),
             Mail::Inside(order) => self.take_order(order, clients),
-            Mail::Stop => {}
+            Mail::Admitted(to) => self.resume(to, clients),
+            Mail::HiddenError(..) | Mail::Stop => {}
         }
     }
 

@@ -81,7 +81,9 @@ impl Handler<'_> {
             let tell = |done| shared.tell_call(to, Mail::Done(to, done));
             let outlet = Outlet { permits: &permits, tell: &tell };
             // As in etcd, the stream ends without giving the reason.
-            let _why = gone.or(async { observe(&service, &prefix, &outlet).await }).await;
+            if let Err(status) = gone.or(async { observe(&service, &prefix, &outlet).await }).await {
+                shared.tell_call(to, Mail::HiddenError(to, status));
+            }
             tell(Done::End(Ok(())));
         });
     }

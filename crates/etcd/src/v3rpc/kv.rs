@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use api::Status;
-use api::error::Code;
+use api::error::{Code, ErrorCode};
 use api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, TxnRequest};
 use api::methods::Method;
 use authn::Credentials;
@@ -11,8 +11,9 @@ use bytes::Bytes;
 use etcdserver::apply::policy::field;
 use etcdserver::apply::quota;
 use etcdserver::apply::request::{DeleteRange, Put, Range, Txn, to_propose};
+use etcdserver::apply::txn::{delete_needs, for_each_need, put_needs};
 use etcdserver::apply::validate;
-use etcdserver::auth::Caller;
+use etcdserver::auth::{Caller, Need};
 use etcdserver::effect::{Asker, Proposal, ReplyTo};
 use etcdserver::read::{self, RangeStream};
 use grpc::Replies;
@@ -27,28 +28,31 @@ use crate::member::handle::State;
 /// While more than this is queued for a streamed range, no more is read.
 const STREAM_QUEUE_BYTES: usize = 1 << 20;
 /// If reads have made more bytes of answers than this in one turn, lists wait for a turn of their own.
-/// Otherwise the lists of one connection would delay everybody's gets. Reads of single keys never wait.
+/// Otherwise the lists of one connection would delay everybody's gets.
 const TURN_ANSWER_BYTES: usize = 256 << 10;
 /// A read that returns little counts there as if it had made this many bytes for each unit of its work.
 const BYTES_PER_WORK: usize = 16;
 
+type CheckNeed<'a> = dyn FnMut(Need<'_>) -> Result<(), ErrorCode> + 'a;
+
 impl Handler<'_> {
     pub(super) fn put(&mut self, call: u32, message: &[u8]) -> Result<(), Status> {
         let put = Put::parse(message)?;
-        self.attribution.account.wrote(put.key, message.len());
         let cost = quota::put_cost(&put);
         if self.exceeds_quota(cost) {
             return self.refuse_for_quota(call);
         }
         validate::put(&put)?;
-        self.propose_at_cost(cost, call, field::PUT, to_propose::<PutRequest>(message, put.odd)?)
+        self.propose_at_cost(cost, call, field::PUT, to_propose::<PutRequest>(message, put.odd)?)?;
+        self.count_write(call, put.key, |check| put_needs(&put).try_for_each(check));
+        Ok(())
     }
 
     pub(super) fn delete_range(&mut self, call: u32, message: &[u8]) -> Result<(), Status> {
         let delete = DeleteRange::parse(message)?;
-        self.attribution.account.wrote(delete.key, message.len());
         validate::delete_range(&delete)?;
         self.propose(call, field::DELETE_RANGE, to_propose::<DeleteRangeRequest>(message, delete.odd)?)?;
+        self.count_write(call, delete.key, |check| delete_needs(&delete).try_for_each(check));
         self.doubt_under_alarm(call)
     }
 
@@ -87,16 +91,38 @@ impl Handler<'_> {
         if txn.is_read_only() {
             return self.read(replies, call, Method::KvTxn, message, txn.is_serializable());
         }
-        self.attribution.account.wrote(accounting::first_key(&txn), message.len());
         // Its answer is made when it is applied, which cannot wait for others to read theirs.
-        if self.services.unread.is_full() && super::unread::reads_lists(&txn) {
+        if (self.services.unread.is_full() || self.services.offload.is_backlogged())
+            && super::unread::reads_lists(&txn)
+        {
             return Err(self.services.refuse_for_unread());
         }
         self.propose_at_cost(cost, call, field::TXN, to_propose::<TxnRequest>(message, txn.odd)?)?;
+        self.count_write(call, accounting::first_key(&txn), |check| for_each_need(&txn, check));
         if validate::may_keep_deleted(&txn) || self.may_split_members(&txn) {
             self.doubt_last(call)?;
         }
         Ok(())
+    }
+
+    /// Attributes the write that a call has just proposed to its client, unless it is going to be denied.
+    fn count_write(
+        &self,
+        call: u32,
+        key: &[u8],
+        check_needs: impl FnOnce(&mut CheckNeed<'_>) -> Result<(), ErrorCode>,
+    ) {
+        let last = self.services.turn.proposals.last();
+        let Some(proposal) = last.filter(|last| last.reply_to == Some(self.reply_to(call))) else { return };
+        let store = &self.services.shared.published.load().store;
+        // Checking a lease takes time in proportion to its keys.
+        let mut check = |need: Need<'_>| match need {
+            Need::LeaseKeys(_) => Ok(()),
+            need => store.auth.check(caller_of(proposal), need, &store.leases),
+        };
+        if !store.auth.enabled() || check_needs(&mut check).is_ok() {
+            self.attribution.account.wrote(key, proposal.body.len());
+        }
     }
 
     /// Whether older members could carry out the last transaction of the batch although it must be refused.
@@ -166,6 +192,9 @@ impl Services {
     /// Whether a read has to wait for a later turn. While too much is unread, a connection that reads its own responses
     /// may still try it with a small budget, so that short lists do not wait for other clients.
     pub(super) fn has_no_room(&self, method: Method, request: &[u8], replies: &Replies) -> bool {
+        if self.is_overfull() && super::unread::is_behind(replies) {
+            return true;
+        }
         let must_wait = if self.unread.is_full() {
             method == Method::KvRangeStream
                 || replies.queued_bytes() - replies.paced_bytes() > TURN_ANSWER_BYTES
@@ -173,6 +202,10 @@ impl Services {
             self.answered_bytes > TURN_ANSWER_BYTES
         };
         must_wait && super::unread::may_be_long(method, request)
+    }
+
+    fn is_overfull(&self) -> bool {
+        self.unread.is_overfull_with(self.answered_bytes)
     }
 
     /// Puts a read off to a turn of its own.
@@ -208,8 +241,11 @@ impl Services {
         match method {
             Method::KvRange | Method::KvTxn => {
                 let parsed = Request::parse(method, request)?;
-                let is_crowded = !parsed.is_single_key()
-                    && (self.answered_bytes > TURN_ANSWER_BYTES || self.unread.is_full());
+                let is_crowded = if parsed.is_single_key() {
+                    self.is_overfull()
+                } else {
+                    self.answered_bytes > TURN_ANSWER_BYTES || self.unread.is_full()
+                };
                 let (budget, began) = (self.offload.budget(is_crowded), self.lap);
                 let response = parsed.execute(&state.store, caller, &budget, self.buffer_for(&parsed));
                 self.count_read(state, &parsed);

@@ -10,7 +10,7 @@ use etcdserver::apply::request::{Put, Range, Txn};
 use etcdserver::auth::{Access, Caller};
 use etcdserver::effect::ReplyTo;
 use grpc::Replies;
-use limits::{CallId, Limiter, Request, Size, Store, Stored, Write};
+use limits::{CallId, Charge, Limiter, Request, Size, Space, Store, Stored, Write};
 
 use super::{Handler, Services};
 use crate::mail::{Door, Mail};
@@ -48,46 +48,60 @@ impl Handler<'_> {
         method: Method,
         message: &[u8],
     ) -> Result<(), Status> {
-        match method {
-            Method::KvPut => self.admit_write(call, Request::Put(&Put::parse(message)?))?,
-            Method::KvTxn => self.admit_write(call, Request::Txn(&Txn::parse(message)?))?,
-            Method::KvRange | Method::KvRangeStream => {
-                self.check_rate(Request::Range(&Range::parse(message)?))?;
-            }
-            Method::ElectionProclaim => {
-                let request: ProclaimRequest = api::wire::decode(Bytes::copy_from_slice(message))?;
-                let key = request.leader.unwrap_or_default().key;
-                self.check_rate(Request::Put(&Put { key: &key, value: &request.value, ..Put::default() }))?;
-            }
-            Method::Lock | Method::ElectionCampaign | Method::ElectionLeader | Method::ElectionObserve => {
-                self.check_rate(Request::Other)?;
-            }
-            _ => {}
-        }
-        let handled = self.dispatch(replies, call, method, message);
-        if handled.is_err() {
-            self.services.release_reservation(self.reply_to(call));
-        }
-        handled
+        let charges = with_request(method, message, |request| {
+            let charges = self.charges(request)?;
+            // A write that would be rejected must not wait, or use up the allowance of others.
+            self.reserve(call, method, request)?;
+            Ok(charges)
+        })?;
+        let Some(delay) = self.delay(call, charges) else {
+            return self.dispatch_reserved(replies, call, method, message);
+        };
+        self.services.release_reservation(self.reply_to(call));
+        self.postpone(call, method, message, delay)
     }
 
-    /// Counts a request toward the rate of its client. A call of the lock or election service counts once, and not
-    /// with each of the calls that it consists of.
-    pub(super) fn check_rate(&self, request: Request<'_>) -> Result<(), Status> {
+    /// Continues a call whose delay is over.
+    pub(super) fn dispatch_delayed(
+        &mut self,
+        replies: &mut Replies,
+        call: u32,
+        method: Method,
+        message: &[u8],
+    ) -> Result<(), Status> {
+        self.admit(method.row(), &grpc::Metadata::default(), message)?;
+        with_request(method, message, |request| self.reserve(call, method, request))?;
+        self.dispatch_reserved(replies, call, method, message)
+    }
+
+    fn dispatch_reserved(
+        &mut self,
+        replies: &mut Replies,
+        call: u32,
+        method: Method,
+        message: &[u8],
+    ) -> Result<(), Status> {
+        self.dispatch(replies, call, method, message)
+            .inspect_err(|_| self.services.release_reservation(self.reply_to(call)))
+    }
+
+    /// Counts a request toward the rate of its client, and returns what it must wait for. A call of the lock or election
+    /// service counts once, and not with each of the calls that it consists of.
+    pub(super) fn charges(&self, request: Request<'_>) -> Result<Vec<Charge>, Status> {
         let shared = &self.services.shared;
         let Some(limiter) = shared.limits.as_ref().filter(|_| self.connection != Door::Services.connection())
         else {
-            return Ok(());
+            return Ok(Vec::new());
         };
         let (client, state) = (&self.attribution.source.id, shared.published.load());
         let view = UserView { shared, state: &state, user: &client.user };
-        Ok(limiter.check_rate(client, request, &view, shared.uptime())?)
+        let rate = limiter.check_rate(client, request, &view, shared.uptime())?;
+        Ok(rate.into_iter().chain(limiter.history_charges(request, &view, space(shared))).collect())
     }
 
-    fn admit_write(&self, call: u32, request: Request<'_>) -> Result<(), Status> {
-        self.check_rate(request)?;
+    fn reserve(&self, call: u32, method: Method, request: Request<'_>) -> Result<(), Status> {
         let shared = &self.services.shared;
-        let Some(limiter) = &shared.limits else { return Ok(()) };
+        let Some(limiter) = shared.limits.as_ref().filter(|_| proposes_puts(method)) else { return Ok(()) };
         let (client, state) = (&self.attribution.source.id, shared.published.load());
         let view = UserView { shared, state: &state, user: &client.user };
         // The member responds within the request timeout, unless it drops the proposal of a cancelled call.
@@ -95,6 +109,38 @@ impl Handler<'_> {
         let write = Write { call: self.services.call_id(self.reply_to(call)), request, expires };
         Ok(limiter.reserve(&write, &view, &|| client.to_string())?)
     }
+}
+
+/// Whether a call of this method proposes puts itself, rather than through further calls.
+fn proposes_puts(method: Method) -> bool {
+    matches!(method, Method::KvPut | Method::KvTxn)
+}
+
+/// Calls `check` if limits apply to this method.
+fn with_request<T: Default>(
+    method: Method,
+    message: &[u8],
+    check: impl FnOnce(Request<'_>) -> Result<T, Status>,
+) -> Result<T, Status> {
+    match method {
+        Method::KvPut => check(Request::Put(&Put::parse(message)?)),
+        Method::KvTxn => check(Request::Txn(&Txn::parse(message)?)),
+        Method::KvRange | Method::KvRangeStream => check(Request::Range(&Range::parse(message)?)),
+        Method::ElectionProclaim => {
+            let request: ProclaimRequest = api::wire::decode(Bytes::copy_from_slice(message))?;
+            let key = request.leader.unwrap_or_default().key;
+            check(Request::Put(&Put { key: &key, value: &request.value, ..Put::default() }))
+        }
+        Method::Lock | Method::ElectionCampaign | Method::ElectionLeader | Method::ElectionObserve => {
+            check(Request::Other)
+        }
+        _ => Ok(T::default()),
+    }
+}
+
+pub(super) fn space(shared: &Shared) -> Space {
+    let state = shared.published.load();
+    Space { in_use: state.size_in_use(), quota: state.store.quota.limit() }
 }
 
 impl Services {

@@ -14,6 +14,8 @@ use watchstream::WatchMemory;
 const UNREAD_SHARE: usize = 8;
 const UNREAD_BYTES_MIN: usize = 32 << 20;
 const UNREAD_BYTES_MAX: usize = 1 << 30;
+/// Beyond this fraction of memory in incomplete requests, those of the connection that has most are rejected.
+const INCOMPLETE_SHARE: usize = 4;
 /// A read leaves this fraction of memory to writes, raft and the kernel.
 const RESERVE_SHARE: u64 = 32;
 const RESERVE_BYTES_MAX: u64 = 256 << 20;
@@ -35,6 +37,8 @@ pub(super) const TXN_RESPONSE_TOO_LARGE: Status = Status::fixed(
 pub(crate) struct MemoryBudget {
     limit: u64,
     pub(super) responses: Arc<Pool>,
+    /// Requests that have arrived only in part.
+    pub(super) requests: Arc<Pool>,
     pub(super) watches: Arc<WatchMemory>,
 }
 
@@ -43,7 +47,8 @@ impl MemoryBudget {
     pub(crate) fn within(limit: u64) -> MemoryBudget {
         let bytes = usize::try_from(limit).unwrap_or(usize::MAX);
         let responses = Pool::new((bytes / UNREAD_SHARE).clamp(UNREAD_BYTES_MIN, UNREAD_BYTES_MAX));
-        MemoryBudget { limit, responses, watches: WatchMemory::within(bytes) }
+        let requests = Pool::new((bytes / INCOMPLETE_SHARE).max(UNREAD_BYTES_MIN));
+        MemoryBudget { limit, responses, requests, watches: WatchMemory::within(bytes) }
     }
 
     /// The guard of a read whose result will be copied so many times before it is sent.

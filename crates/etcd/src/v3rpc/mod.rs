@@ -11,7 +11,7 @@
 //! `watch.rs`, `cluster.rs`, `maintenance.rs`, `snapshot.rs`, `downgrade.rs`, `health.rs`; `rights.rs` (callers
 //! and their permissions), `auth.rs`; `inside.rs` (calls of this process), `lock_queue.rs`, `lock.rs`,
 //! `election.rs`; `stats.rs`, `traces.rs`, `usage.rs` (metrics, log lines, spans and accounting); `limits.rs`,
-//! `audit.rs`.
+//! `throttle.rs`, `audit.rs`.
 
 mod audit;
 mod auth;
@@ -42,6 +42,7 @@ mod snapshot;
 mod stats;
 mod stop;
 mod thread;
+mod throttle;
 mod traces;
 mod unread;
 mod usage;
@@ -136,6 +137,9 @@ pub(crate) struct Services {
     short_answer: Vec<u8>,
     /// Answers that clients have not read yet.
     pub(crate) unread: Arc<Account>,
+    /// Requests that have arrived only in part.
+    incomplete: Arc<Account>,
+    throttle: throttle::Throttle,
     memory: MemoryBudget,
     refusals: unread::Refusals,
     batch: Vec<MemberInput>,
@@ -193,6 +197,8 @@ impl Services {
             held: rights::HeldBytes::default(),
             traces: shared.traces.as_ref().map(|traces| Box::new(CallTraces::new(traces))),
             audit: shared.audit.clone().map(|log| Box::new(audit::CallAudit::new(log))),
+            incomplete: memory.requests.account(shared.networks.len(), Arc::default()),
+            throttle: throttle::Throttle::new(),
             thread,
             shared,
             turn: Turn::default(),

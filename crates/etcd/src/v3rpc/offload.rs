@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use api::Status;
 use api::error::ErrorCode;
-use api::methods::Method;
+use bytes::Bytes;
 use etcdserver::apply::deferred::DeferredTxn;
 use etcdserver::effect::ReplyTo;
 use etcdserver::fair::FairQueue;
@@ -49,6 +49,8 @@ const BULK_AHEAD_BYTES: usize = 64 << 20;
 /// Clients that read less than this in such an interval are not worth waiting for.
 const DRAIN_MIN_BYTES: usize = 2 << 20;
 const DRAIN_INTERVAL: Duration = Duration::from_millis(100);
+
+const DEFERRED_TXNS_MAX: usize = 4_096;
 
 /// Reads that wait for the same workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +89,15 @@ impl Class {
         }
     }
 
+    /// The work of one read. It limits the responses that many workers hold at once to about 32 MiB in each class.
+    fn work_max(self) -> u64 {
+        match self {
+            Class::Scan | Class::Bulk => u64::MAX,
+            Class::Disk => 8 << 10,
+            Class::Get => 512,
+        }
+    }
+
     /// How many waiting reads a worker takes at once. Their responses are sent together.
     fn batch_max(self) -> usize {
         if self == Class::Get { 16 } else { 1 }
@@ -117,8 +128,15 @@ struct Job {
 }
 
 enum Output {
-    Read { read: Read, response: Response, took: Duration, work: u64 },
-    Encoded(Vec<u8>),
+    Read {
+        read: Read,
+        response: Response,
+        took: Duration,
+        work: u64,
+    },
+    /// The read needs more than its class allows.
+    Exhausted(Read),
+    Encoded([Bytes; 2]),
 }
 
 /// Runs the jobs of one worker.
@@ -138,16 +156,6 @@ impl Work {
         match self {
             Work::Read(_, Interruption::Uncached(revision)) => Some(*revision),
             _ => None,
-        }
-    }
-
-    /// How often its result is copied. That of a transaction is one buffer that grows, and JSON is longer than protobuf.
-    fn copies(&self, to: ReplyTo) -> u64 {
-        match self {
-            _ if to.connection == Door::Gateway.connection() => 2,
-            Work::Read(read, _) if read.method == Method::KvRange => 0,
-            Work::Read(..) => 1,
-            Work::Txn(_) => 2,
         }
     }
 
@@ -174,13 +182,12 @@ impl Work {
                 let caller = authn::caller(identity.as_deref());
                 let response =
                     Request::parse(read.method, &read.request)?.execute(&state, caller, budget, Vec::new());
+                if budget.interruption() == Some(Interruption::Exhausted) {
+                    return Ok(Output::Exhausted(read));
+                }
                 Ok(Output::Read { read, response, took: began.elapsed(), work: budget.spent() })
             }
-            Work::Txn(txn) => {
-                let mut encoded = Vec::new();
-                txn.finish(budget)?.encode(&state.ids, &mut encoded);
-                Ok(Output::Encoded(encoded))
-            }
+            Work::Txn(txn) => Ok(Output::Encoded(txn.finish(budget)?.into_pieces(&state.ids))),
         }
     }
 }
@@ -211,6 +218,11 @@ impl Offload {
             drain_since: Instant::now(),
             is_draining: true,
         }
+    }
+
+    /// Whether a further transaction that may defer its ranges must be rejected. Each pins a view while it waits.
+    pub(super) fn is_backlogged(&self) -> bool {
+        self.queues[Class::Bulk as usize].len() >= DEFERRED_TXNS_MAX
     }
 
     fn has_bulk(&self) -> bool {
@@ -296,12 +308,13 @@ impl Services {
     fn next_job(&mut self, class: Class, is_full: bool, clients: &mut Clients) -> Option<Job> {
         loop {
             let to = self.offload.queues[class as usize].pop()?;
-            let Some(calls) = clients.get_mut(&to.connection).map(|client| &mut client.calls) else {
-                continue;
-            };
+            let Some(client) = clients.get_mut(&to.connection) else { continue };
+            let must_wait = self.unread.is_overfull_with(0)
+                && (class == Class::Scan || unread::is_behind(client.connection.replies()));
+            let calls = &mut client.calls;
             match calls.remove(&to.stream) {
                 Some(Waiting::Queued(Work::Read(read, _)))
-                    if is_full && unread::may_be_long(read.method, &read.request) =>
+                    if must_wait || (is_full && unread::may_be_long(read.method, &read.request)) =>
                 {
                     calls.insert(to.stream, Waiting::Read(read));
                     self.put_off(to);
@@ -314,9 +327,12 @@ impl Services {
                     } else {
                         DiskAccess::Unchecked
                     };
+                    // The JSON gateway joins the pieces of a response.
+                    let copies = u64::from(to.connection == Door::Gateway.connection());
                     let budget = Budget::until(cancelled)
+                        .with_limit(class.work_max())
                         .with_disk(disk)
-                        .with_guard(self.memory.guard(work.copies(to)));
+                        .with_guard(self.memory.guard(copies));
                     return Some(Job { to, work, budget });
                 }
                 // The call has ended.
@@ -338,8 +354,14 @@ impl Services {
                 let request = Request::parse(read.method, &read.request)?;
                 self.respond((&request, &read.request, read.since), response, replies, to.stream)
             }
-            Output::Encoded(encoded) => {
-                replies.reply_bytes(to.stream, encoded.into());
+            Output::Exhausted(read) => self.offload.push(
+                to,
+                Class::Scan,
+                Work::Read(read, Interruption::Exhausted),
+                &mut client.calls,
+            ),
+            Output::Encoded(pieces) => {
+                replies.reply_pieces(to.stream, pieces);
                 Ok(())
             }
         });

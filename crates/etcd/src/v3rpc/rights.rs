@@ -237,23 +237,37 @@ impl<'a> Handler<'a> {
     }
 }
 
+impl Client {
+    /// A handler that continues an open call.
+    pub(super) fn handler_for<'a>(
+        &'a mut self,
+        to: ReplyTo,
+        services: &'a mut Services,
+    ) -> (Handler<'a>, &'a mut Replies) {
+        if self.pipes.is_some() {
+            self.attribution = Attribution::new(self.source_of(to.stream).clone());
+        }
+        let Client { connection, calls, common_name, attribution, .. } = self;
+        (
+            Handler::new(services, calls, to.connection, common_name.as_ref(), attribution),
+            connection.replies(),
+        )
+    }
+}
+
 impl Services {
     /// Continues a held call.
     pub(super) fn release(&mut self, to: ReplyTo, clients: &mut Clients) {
         let Some(client) = clients.get_mut(&to.connection) else { return };
         let call = to.stream;
-        if client.pipes.is_some() {
-            client.attribution = Attribution::new(client.source_of(call).clone());
-        }
-        let Client { connection, calls, common_name, attribution, .. } = &mut **client;
-        match calls.remove(&call) {
+        match client.calls.remove(&call) {
             Some(Waiting::Held(mut held)) => {
-                let mut handler = Handler::new(self, calls, to.connection, common_name.as_ref(), attribution);
+                let (mut handler, replies) = client.handler_for(to, self);
                 handler.who = held.who.clone();
                 handler.attribute();
                 handler.audit_user(call);
                 handler.with_leader = held.with_leader;
-                let (method, replies) = (held.method, connection.replies());
+                let method = held.method;
                 let messages = std::mem::take(&mut held.messages);
                 if method.row().kind == Kind::BidiStream {
                     handler.open(call, method, held.with_leader);
@@ -268,7 +282,7 @@ impl Services {
                 }
             }
             Some(other) => {
-                calls.insert(call, other);
+                client.calls.insert(call, other);
             }
             None => {}
         }

@@ -122,6 +122,12 @@ impl grpc::Sink for Handler<'_> {
         self.forget(call);
     }
 
+    fn on_rejected(&mut self, method: u16, meta: &Metadata) {
+        self.who = Credentials::of(meta, self.common_name);
+        self.attribute();
+        self.audit_rejection(method_of(method));
+    }
+
     fn on_plain(&mut self, replies: &mut Replies, call: u32, request: &PlainRequest<'_>) {
         let Some(request) = plain::request(request) else {
             replies.plain_reply(
@@ -161,7 +167,7 @@ impl Handler<'_> {
         match method {
             Method::Watch => {
                 let source = self.attribution.source.clone();
-                self.calls.insert(call, Waiting::Watch { with_leader, who, source });
+                self.calls.insert(call, Waiting::Watch { with_leader, who, source, delayed: None });
                 self.services.open_watches(self.connection, call);
             }
             Method::LeaseKeepAlive => {
@@ -177,7 +183,10 @@ impl Handler<'_> {
         let answer = match self.calls.get_mut(&call) {
             Some(Waiting::Held(held)) => held.push(message),
             _ => match method {
-                Method::Watch => self.watch_message(replies, call, message),
+                Method::Watch => match self.postpones_watch(replies, call, message) {
+                    Ok(false) => self.watch_message(replies, call, message),
+                    postponed => postponed.map(drop),
+                },
                 Method::LeaseKeepAlive => {
                     self.keep_alive(replies, call, message);
                     Ok(())

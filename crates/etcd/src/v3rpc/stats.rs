@@ -223,17 +223,14 @@ fn late(method: Method, took: Duration, limit: Duration) -> Option<CallStats> {
 
 /// The answers of a read-only transaction in short: how many keys each of its ranges found.
 fn txn_response(answer: &[u8]) -> String {
-    use api::etcdserverpb::{TxnResponse, response_op::Response};
-    use prost::Message;
-    let Ok(response) = TxnResponse::decode(answer) else { return String::new() };
-    let parts: Vec<String> = response
-        .responses
-        .iter()
-        .map(|op| match &op.response {
-            Some(Response::ResponseRange(range)) => format!("range_response_count:{}", range.kvs.len()),
-            _ => String::new(),
-        })
-        .collect();
+    // Decoding the response would copy it.
+    fn embedded(message: &[u8], number: u32) -> impl Iterator<Item = &[u8]> {
+        let fields = api::wire::Fields::new(message).map_while(Result::ok);
+        fields.filter(move |field| field.number == number).filter_map(|field| field.value.bytes())
+    }
+    let count = |range| format!("range_response_count:{}", embedded(range, 2).count());
+    let parts: Vec<String> =
+        embedded(answer, 3).map(|op| embedded(op, 1).next().map(count).unwrap_or_default()).collect();
     format!("responses:<{}> size:{}", parts.join(" "), answer.len() - added_len(answer))
 }
 

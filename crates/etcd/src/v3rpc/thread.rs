@@ -324,6 +324,12 @@ impl Thread {
             client.is_dirty = true;
             services.turn.dirty.push(number);
         }
+        if client.count_incomplete(services)
+            && let Some((number, largest)) =
+                clients.iter_mut().max_by_key(|(_, client)| client.incomplete_bytes)
+        {
+            largest.reject_incomplete(*number, services);
+        }
         drop(connections);
         self.move_timer(number);
         self.flush.notify_one();

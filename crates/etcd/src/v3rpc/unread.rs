@@ -108,6 +108,11 @@ pub(super) fn may_be_long(method: Method, request: &[u8]) -> bool {
     }
 }
 
+/// Whether responses other than watch events wait for the client of a connection.
+pub(super) fn is_behind(replies: &grpc::Replies) -> bool {
+    replies.queued_bytes() > replies.paced_bytes()
+}
+
 /// Remembers that a call was refused for lack of memory. Its caller will try again, so clients that do not read
 /// are looked for as if it waited.
 #[derive(Default)]

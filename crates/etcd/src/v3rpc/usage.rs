@@ -39,7 +39,14 @@ impl Handler<'_> {
 
     fn identify_client(&mut self) {
         let shared = &self.services.shared;
-        let user = shared.auth.user_of(&shared.published.load().store.auth, &self.who);
+        let (auth, certificate) =
+            (&shared.published.load().store.auth, &self.attribution.source.id.certificate);
+        // The gateway does not pass a certificate on. It accepts one with a name only while authentication is disabled.
+        let user = if self.who == Credentials::None && !auth.enabled() && !certificate.is_empty() {
+            shared.auth.name_that_counts(Some(certificate.clone())).map(|name| name.to_string())
+        } else {
+            shared.auth.user_of(auth, &self.who)
+        };
         // A token of another member may become known here later.
         let is_final = user.is_some() || self.who == Credentials::None;
         let attribution = &mut *self.attribution;

@@ -12,6 +12,7 @@ use etcdserver::effect::{Identity, Proposal};
 
 use super::offload::{CancelOnDrop, Work};
 use super::renewals::Renewals;
+use super::throttle::Delayed;
 use super::{lock_queue, maintenance, rights};
 
 /// A call that cannot be answered yet, and what is needed to answer it.
@@ -58,7 +59,11 @@ pub(crate) enum Waiting {
         who: Credentials,
         /// Its client.
         source: Arc<accounting::Source>,
+        /// The requests that a limit delays.
+        delayed: Option<Box<Delayed>>,
     },
+    /// A write that a limit delays.
+    Delayed(Method, Credentials, Box<Delayed>),
     /// A call whose token is not known here yet.
     Held(Box<rights::Held>),
     /// A streamed range, which goes on when the queued messages have been sent.
@@ -98,7 +103,9 @@ impl Waiting {
     /// Whether it only ends when its client or another one does something.
     pub(super) fn is_endless(&self) -> bool {
         match self {
-            Waiting::Watch { .. } | Waiting::KeepAlive { .. } | Waiting::Health => true,
+            Waiting::Watch { .. } | Waiting::KeepAlive { .. } | Waiting::Health | Waiting::Delayed(..) => {
+                true
+            }
             Waiting::ForLock(listener) => listener.is_endless(),
             Waiting::Feed(feed) => feed.is_endless,
             _ => false,
@@ -141,8 +148,12 @@ mod tests {
     /// Watches through a member whose disk was full told nothing for as long as that lasted, while the cluster went on.
     #[test]
     fn without_news_watches_end_and_keepalives_go_on() {
-        let watch =
-            |with_leader| Waiting::Watch { with_leader, who: Credentials::None, source: Arc::default() };
+        let watch = |with_leader| Waiting::Watch {
+            with_leader,
+            who: Credentials::None,
+            source: Arc::default(),
+            delayed: None,
+        };
         assert!(watch(true).needs_news() && !watch(false).needs_news());
         let renewals = Box::default();
         assert!(!Waiting::KeepAlive { renewals, with_leader: true, who: Credentials::None }.needs_news());

@@ -50,6 +50,12 @@ fn place_of(stream: u64) -> (u32, u32) {
     ((stream >> 32) as u32, stream as u32)
 }
 
+/// Whether a request creates a watcher.
+pub(super) fn is_creation(message: &[u8]) -> Result<bool, Status> {
+    let request: pb::WatchRequest = api::wire::decode(Bytes::copy_from_slice(message))?;
+    Ok(matches!(request.request_union, Some(RequestUnion::CreateRequest(_))))
+}
+
 impl WatchService {
     pub(super) fn new(shared: &Shared, memory: Arc<WatchMemory>) -> WatchService {
         let interval = shared.config.watch_progress_interval.as_millis() as u64;
@@ -186,8 +192,7 @@ impl Handler<'_> {
 
     fn create_watch(&mut self, replies: &mut Replies, call: u32, create: pb::WatchCreateRequest) {
         let state = self.state();
-        let allowed =
-            self.check_watch(call, &state, &create).and_then(|()| self.check_rate(limits::Request::Other));
+        let allowed = self.check_watch(call, &state, &create);
         let record = self.watcher_record(&create);
         let traced = self.services.traces.is_some().then(|| create.clone());
         let filters = create.filters;

@@ -10,7 +10,7 @@ use mvcc::{Budget, RangeQuery, View};
 
 use super::Failure;
 use super::reply::{Reply, put_bytes, put_number};
-use super::txn::{ANSWER_MAX_BYTES, Reader, nest, range_pieces};
+use super::txn::{ANSWER_MAX_BYTES, Reader, nest, range_pieces, reserve_for_long};
 
 /// Fields of `TxnResponse` and of `ResponseOp`.
 const RESPONSES: u32 = 3;
@@ -84,7 +84,7 @@ fn fill_op(encoded: &[u8], ranges: &mut Ranges, budget: &Budget, out: &mut Vec<u
         let deferred = if field.number == RESPONSE_RANGE { ranges.next().flatten() } else { None };
         // Beyond the limit the response will be rejected, whatever follows.
         if let Some(range) = deferred.filter(|_| out.len() <= ANSWER_MAX_BYTES) {
-            range_pieces(&Reader::View(&range.view), &range.query, budget, out, &mut |_| ())?;
+            range_pieces(&Reader::View(&range.view), &range.query, budget, out, &mut reserve_for_long)?;
         }
         Ok(())
     })

@@ -230,6 +230,17 @@ impl Reply {
         self.encode_body(out);
     }
 
+    /// The response message in two pieces, so that the results of a transaction are not copied.
+    pub fn into_pieces(mut self, ids: &HeaderIds) -> [Bytes; 2] {
+        let tail = match &mut self {
+            Reply::Txn { responses, .. } => std::mem::take(responses),
+            _ => Bytes::new(),
+        };
+        let mut head = Vec::new();
+        self.encode(ids, &mut head);
+        [head.into(), tail]
+    }
+
     /// Appends everything after the header.
     pub(crate) fn encode_body(&self, out: &mut Vec<u8>) {
         match self {

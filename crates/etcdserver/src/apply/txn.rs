@@ -27,6 +27,17 @@ use planted::Fault;
 /// No longer answer can be sent: this is etcd's limit of a message.
 pub(crate) const ANSWER_MAX_BYTES: usize = i32::MAX as usize;
 
+/// A response of this length is not copied again.
+const LONG_RESPONSE_BYTES: usize = 4 << 20;
+
+/// Reserves address space for the longest response once `out` is long. Only the pages that are written take memory, whereas
+/// a buffer that doubles needs up to three times its length.
+pub(super) fn reserve_for_long(out: &mut Vec<u8>) {
+    if (LONG_RESPONSE_BYTES..2 * LONG_RESPONSE_BYTES).contains(&out.len()) {
+        let _grows_as_usual_otherwise = out.try_reserve_exact(ANSWER_MAX_BYTES - out.len());
+    }
+}
+
 /// The source that ranges read from: a view, or a write transaction under way.
 pub(crate) enum Reader<'r, 's> {
     View(&'r View),
@@ -382,7 +393,10 @@ impl Run<'_, '_, '_> {
             return Ok(());
         }
         let (start, mut beat) = (out.len(), beat(self.pulse));
-        let read = range_pieces(&self.reader, &query, self.budget, out, &mut |_| beat());
+        let read = range_pieces(&self.reader, &query, self.budget, out, &mut |out| {
+            beat();
+            reserve_for_long(out);
+        });
         let Reader::Writer(txn) = &self.reader else { return read.map(|_| ()) };
         match read {
             Ok(_) => self.deferred.push(None),

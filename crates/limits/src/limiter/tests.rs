@@ -127,7 +127,7 @@ fn notices_are_rate_limited_and_count_every_request() {
     };
     assert_eq!([0, 1, 9, 10].map(requests_at), [1, 0, 0, 3]);
     assert_eq!(limiter.maintain(Duration::from_secs(99)), []);
-    assert_eq!(limiter.totals(), Totals { rejected: 0, warned: 4 });
+    assert_eq!(limiter.totals(), Totals { rejected: 0, warned: 4, delayed: 0 });
 }
 
 #[test]
@@ -162,4 +162,58 @@ fn the_first_enforced_rate_applies_and_spares_what_does_not_grow() {
     let reads =
         ["health", "/registry/health", "a/1"].map(|key| check("bob", Request::Range(&get(key))).is_ok());
     assert_eq!(reads, [true, true, false]);
+}
+
+/// `kubectl delete` failed under a full prefix, because kube-apiserver first adds `deletionTimestamp`.
+#[test]
+fn existing_kubernetes_objects_may_grow_a_little_beyond_the_limit() {
+    let store = Keys(&[("a/1", 1_000_000), ("a/2", 100)]);
+    for (limit, key, start, growth, expected) in [
+        ("1MB", "a/2", "k8s\0", 30_000, true),
+        ("1MB", "a/2", "k8s\0", 40_000, false),
+        ("1MB", "a/3", "k8s\0", 0, false),
+        ("1MB", "a/2", "other", 1, false),
+        ("0", "a/2", "k8s:enc:aescbc:", 16, true),
+        ("0", "a/2", r#"{"apiVersion":"#, 2000, true),
+        ("0", "a/2", "k8s\0", 3000, false),
+    ] {
+        let limiter = limiter(&format!("prefixes: [{{name: a, prefix: a/, max-bytes: {limit}}}]"));
+        let mut value = start.as_bytes().to_vec();
+        value.resize(100 + growth, 0);
+        let update = txn(&[Op::Put(Put { key: key.as_bytes(), value: &value, ..Put::default() })], &[]);
+        let write = Write { call: call(1), request: Request::Txn(&update), expires: EXPIRES };
+        assert_eq!(
+            limiter.reserve(&write, &store, &String::new).is_ok(),
+            expected,
+            "{limit} {key} {start} {growth}"
+        );
+    }
+}
+
+#[test]
+fn rewrites_and_watchers_wait_for_separate_allowances_and_deletes_for_none() {
+    let limiter = limiter("clients: [{name: all, requests-per-second: 10, burst: 1}]");
+    let check = |request| limiter.check_rate(&ClientId::default(), request, &STORE, Duration::ZERO).unwrap();
+    let [rewrite, removal, exempt] =
+        [put("a/1", 7), delete("a/1"), put("compact_rev_key", 1)].map(|op| txn(&[op], &[]));
+    for request in [Request::Watcher, Request::Txn(&rewrite)] {
+        assert_eq!(check(request), None);
+        let (charge, space) = (check(request).unwrap(), Space { in_use: 0, quota: 100 });
+        let paid = (0..1000).filter(|ms| limiter.pay(&charge, space, Duration::from_millis(*ms)).is_ok());
+        assert_eq!(paid.count(), 10);
+    }
+    assert_eq!([check(Request::Txn(&removal)), check(Request::Txn(&exempt))], [None, None]);
+}
+
+#[test]
+fn history_is_charged_to_enforced_prefixes_once_the_database_is_half_full() {
+    let limiter = limiter(
+        "prefixes: [{name: a, prefix: a/, max-keys: 9}, {name: b, prefix: '', max-keys: 9, warn-only: true}]",
+    );
+    let touch = Op::Put(Put { key: b"a/1", ignore_value: true, ..Put::default() });
+    let write = txn(&[touch, put("b", 50), put("a/forbidden", 50)], &[]);
+    let charges =
+        |in_use| limiter.history_charges(Request::Txn(&write), &STORE, Space { in_use, quota: 100 });
+    assert_eq!(charges(50), []);
+    assert_eq!(charges(51), [Charge { allowance: Allowance::History(b"a/"[..].into()), amount: 74 }]);
 }

@@ -182,6 +182,7 @@ static FAMILIES: &[Family] = &[
     family("mainstay_database_corrupt", Kind::Gauge, "1 while this member knows that its database is corrupt or missing; otherwise absent."),
     family("mainstay_disk_full", Kind::Gauge, "1 while this member's disk is full; otherwise absent."),
     family("mainstay_disk_stalled_seconds", Kind::Gauge, "Age of this member's oldest unfinished disk operation; 0 if there is none."),
+    family("mainstay_limits_delayed_total", Kind::Counter, "Requests that a limit of --limits-file has delayed."),
     family("mainstay_limits_file_valid", Kind::Gauge, "0 while --limits-file cannot be used and earlier limits are in force, otherwise 1."),
     family("mainstay_limits_rejected_total", Kind::Counter, "Requests that a limit of --limits-file has rejected."),
     family("mainstay_limits_warnings_total", Kind::Counter, "Times that a request has exceeded a warn-only limit of --limits-file."),

@@ -73,6 +73,12 @@ impl Account {
         self.bytes().saturating_add(bytes) <= self.limit()
     }
 
+    /// Whether the account would hold about twice its limit with so many bytes more.
+    pub fn is_overfull_with(&self, bytes: usize) -> bool {
+        let total = self.bytes().saturating_add(bytes);
+        total > self.guaranteed && total - self.guaranteed > self.limit()
+    }
+
     fn limit(&self) -> usize {
         let of_others = self.pool.bytes.load(Ordering::Relaxed).saturating_sub(self.bytes());
         self.pool.max.saturating_sub(of_others).max(self.guaranteed).saturating_add(self.excused())
@@ -156,6 +162,11 @@ impl Share {
         Body::new(Counted { left: self.part(text), has_length })
     }
 
+    /// A body whose parts are made as the client reads them. Without a `length` it is sent in chunks.
+    pub fn lazy_body(parts: impl Iterator<Item = Bytes> + Send + 'static, length: Option<u64>) -> Body {
+        Body::new(Lazy { parts: Box::new(parts), left: length })
+    }
+
     /// A part of a streamed answer, which counts until it was sent.
     pub fn part(self: &Arc<Share>, text: Vec<u8>) -> Bytes {
         let _held = self.hold(text.capacity());
@@ -188,6 +199,29 @@ struct Text {
 impl AsRef<[u8]> for Text {
     fn as_ref(&self) -> &[u8] {
         &self.text
+    }
+}
+
+struct Lazy {
+    parts: Box<dyn Iterator<Item = Bytes> + Send>,
+    left: Option<u64>,
+}
+
+impl HttpBody for Lazy {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let Some(part) = self.parts.next() else { return Poll::Ready(None) };
+        self.left = self.left.map(|left| left - part.len() as u64);
+        Poll::Ready(Some(Ok(Frame::data(part))))
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.left.map(SizeHint::with_exact).unwrap_or_default()
     }
 }
 

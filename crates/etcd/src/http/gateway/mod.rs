@@ -26,6 +26,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
 use grpc::Metadata;
+use protojson::parts::Parts;
 use protojson::read;
 use protojson::write::{self, Style};
 
@@ -41,6 +42,9 @@ const TEXT_PER_BYTE: usize = 2;
 /// Answers from this size on are turned into JSON on another thread, because all other calls of this one
 /// would have to wait.
 const LARGE_BYTES: usize = 256 << 10;
+
+/// From this size on, the text is made as the client reads it. That costs a second pass, for its length.
+const LAZY_BYTES: usize = 4 << 20;
 
 /// Answers a request below one of the gateway's prefixes.
 pub(super) async fn answer(shared: &Arc<Shared>, arrival: &Arrival, request: Request) -> Response {
@@ -132,23 +136,44 @@ async fn unary(
 ) -> Result<Response, Status> {
     let message = request_message(caller, row, body).await?;
     let answer = within(limit, caller.unary(row.method, meta, message)).await?;
+    let kind = schema::message(row.response).expect("every method's messages are in the table");
+    if answer.len() >= LAZY_BYTES {
+        return lazy_body(kind, answer, unread, !wants_trailers).await.map(answered);
+    }
     let is_large = answer.len() >= LARGE_BYTES;
     let held = unread.hold(answer.len());
     let shown = move || {
         let _held = held;
-        let kind = schema::message(row.response).expect("every method's messages are in the table");
         let mut out = Vec::with_capacity(answer.len() * 3 / 2 + 128);
         write::message(kind, &answer, Style::Whole, &mut out).map(|()| out)
     };
-    let json = if is_large {
-        tokio::task::spawn_blocking(shown)
-            .await
-            .map_err(|error| Status::new(Code::Internal, error.to_string()))?
-    } else {
-        shown()
-    };
+    let json = if is_large { on_worker(shown).await? } else { shown() };
     // A client that accepts trailers gets the answer in chunks, as in etcd, although there are no trailers.
     Ok(answered(unread.body(json?, !wants_trailers)))
+}
+
+async fn on_worker<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| Status::new(Code::Internal, error.to_string()))
+}
+
+async fn lazy_body(
+    kind: &'static schema::Message,
+    response: Bytes,
+    unread: &Arc<Share>,
+    has_length: bool,
+) -> Result<Body, Status> {
+    let held = unread.hold(response.len());
+    let measure = move || -> Result<(Parts, u64), Status> {
+        let parts = Parts::new(kind, response)?;
+        let length = parts.clone().try_fold(0, |sum, part| part.map(|part| sum + part.len() as u64))?;
+        Ok((parts, length))
+    };
+    let ((parts, length), unread) = (on_worker(measure).await??, unread.clone());
+    let parts = parts.map(move |part| {
+        let _counts_until_the_end = &held;
+        unread.part(part.expect("the first pass has succeeded"))
+    });
+    Ok(Share::lazy_body(parts, has_length.then_some(length)))
 }
 
 /// Answers with one line for each message. Nothing is sent before the first one, as in etcd.
