@@ -15,7 +15,11 @@ concurrency:
 jobs:
   # The README's command, as an ordinary user and with nothing installed by .ci/run.
   quick:
-    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4

@@ -78,3 +78,14 @@ jobs:
         with:
           arguments: --workspace
           command: check advisories
+
+  arm64:
+    # Later versions of QEMU cannot change the page size.
+    runs-on: ubuntu-22.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup default 1.95 && rustup target add aarch64-unknown-linux-gnu
+      - run: sudo apt-get update -q && sudo apt-get install -y -q crossbuild-essential-arm64 qemu-user-static rpm
+      - run: cargo xtask dist --target aarch64-unknown-linux-gnu
+      - run: sudo tests/arm64.sh target/dist

@@ -20,11 +20,13 @@ pub(crate) mod profile;
 mod release;
 mod rpm;
 mod sbom;
+mod target;
 
 use std::path::{Path, PathBuf};
 
 use self::release::Release;
-use crate::shell::{Cmd, Doing, Failure, Result, root, target_dir};
+pub(crate) use self::target::Target;
+use crate::shell::{Cmd, Doing, Result, root, target_dir};
 
 pub(crate) const PROGRAMS: [&str; 3] = ["etcd", "etcdctl", "etcdutl"];
 
@@ -39,47 +41,65 @@ const STATIC: [&str; 4] = [
     "getrandom_backend=\"linux_getrandom\"",
 ];
 
-pub(crate) fn run() -> Result<()> {
-    pack(&build()?)
+/// Makes the release for this machine, and for `target` if that is another. The manual pages and the multi-architecture
+/// image need both.
+pub(crate) fn run(target: Target) -> Result<()> {
+    let host = Target::host()?;
+    // A profile fits only the architecture on which it was recorded.
+    let cross = if target == host { None } else { Some((target, build_with(target, Vec::new())?)) };
+    pack_all(&[(host, build()?)].into_iter().chain(cross).collect::<Vec<_>>())
 }
 
 /// Builds the programs of a release. Returns their folder.
 pub(crate) fn build() -> Result<PathBuf> {
-    build_with(profile::flags()?)
+    build_with(Target::host()?, profile::flags()?)
 }
 
-fn build_with(mut flags: Vec<String>) -> Result<PathBuf> {
-    let target = target()?;
+fn build_with(target: Target, mut flags: Vec<String>) -> Result<PathBuf> {
     flags.extend(std::env::var("RUSTFLAGS").unwrap_or_default().split_whitespace().map(str::to_owned));
-    flags.extend(STATIC.map(str::to_owned));
+    flags.extend(STATIC.iter().chain(target.rustflags).map(ToString::to_string));
     // Naming the target keeps these flags away from build scripts, which are not linked statically.
-    Cmd::cargo(["build", "--profile", "dist", "--bins", "--target", &target])
+    target
+        .with_linker(Cmd::cargo(["build", "--profile", "dist", "--bins", "--target", &target.triple()]))?
         .args(PROGRAMS.iter().flat_map(|p| ["--package", p]))
         .env("CARGO_ENCODED_RUSTFLAGS", &flags.join("\u{1f}"))
         .run()?;
-    Ok(target_dir().join(&target).join("dist"))
+    Ok(target_dir().join(target.triple()).join("dist"))
 }
 
 /// Makes the files of a release from a directory with the three binaries.
 pub(crate) fn pack(programs: &Path) -> Result<()> {
+    pack_all(&[(Target::host()?, programs.to_owned())])
+}
+
+/// The same for several targets, of which the first is this machine.
+fn pack_all(builds: &[(Target, PathBuf)]) -> Result<()> {
     let built = target_dir().join("dist");
-    let release = Release::of_checkout()?;
-    let folder = built.join(release.name());
     // The binaries may be those of the previous run, in the directory that is about to be replaced.
-    let staged = built.join("staged");
-    empty_directory(&staged)?;
-    for program in PROGRAMS {
-        copy(&programs.join(program), &staged.join(program))?;
+    let staged = |target: Target| built.join(format!("staged-{}", target.architecture));
+    let mut releases = Vec::new();
+    for (target, programs) in builds {
+        empty_directory(&staged(*target))?;
+        for program in PROGRAMS {
+            copy(&programs.join(program), &staged(*target).join(program))?;
+        }
+        releases.push(Release::of_checkout(*target)?);
     }
     remove_previous_release(&built)?;
-    std::fs::rename(&staged, &folder).doing(folder.display())?;
-    let dependencies = dependencies::list()?;
-    let mut made = vec![
-        tarball(&built, &folder, &release)?,
-        image::make(&built, &folder, &release)?,
-        sbom::write(&built, &release, &dependencies)?,
-    ];
-    made.extend(packages::make(&built, &folder, &release, &dependencies)?);
+    let (native, mut made) = (built.join(releases[0].name()), Vec::new());
+    for release in &releases {
+        let (folder, dependencies) = (built.join(release.name()), dependencies::list(release.target)?);
+        std::fs::rename(staged(release.target), &folder).doing(folder.display())?;
+        made.extend([
+            tarball(&built, &folder, release)?,
+            image::make(&built, &release.name(), std::slice::from_ref(release))?,
+            sbom::write(&built, release, &dependencies)?,
+        ]);
+        made.extend(packages::make(&built, &native, release, &dependencies)?);
+    }
+    if releases.len() > 1 {
+        made.push(image::make(&built, &format!("etcd-v{}-linux", releases[0].tracked), &releases)?);
+    }
     let mut sums = String::new();
     for path in &made {
         let file = path.file_name().unwrap_or_default().to_string_lossy();
@@ -125,15 +145,6 @@ fn tarball(built: &Path, folder: &Path, release: &Release) -> Result<PathBuf> {
         .args(["--use-compress-program=gzip -n9", "-cf", &tarball, &name])
         .run()?;
     Ok(built.join(tarball))
-}
-
-/// The build target of this machine, with glibc: it has name lookups built in, so they work in static
-/// programs.
-fn target() -> Result<String> {
-    if std::env::consts::OS != "linux" {
-        return Err(Failure::new("releases are built on Linux"));
-    }
-    Ok(format!("{}-unknown-linux-gnu", std::env::consts::ARCH))
 }
 
 fn empty_directory(path: &Path) -> Result<()> {

@@ -44,6 +44,8 @@ usage: cargo xtask VERB
   fuzz [ARGS]      fuzz the parsers of external input with AFL++: [--minutes N] [TARGET...] (default: an hour each)
   profile          record a profile of the release binaries for profile-guided optimization
   dist             build the tarball, container image, SBOM and packages of a release, in target/dist
+  dist --target TRIPLE
+                   also cross-compile for aarch64-unknown-linux-gnu or x86_64-unknown-linux-gnu
   dist --binaries DIR
                    build the same artifacts from etcd, etcdctl and etcdutl in DIR, without compiling them
 ";
@@ -65,7 +67,8 @@ fn main() -> ExitCode {
         ("drill", arguments) => drill::run(arguments),
         ("fuzz", arguments) => fuzz::run(arguments),
         ("profile", []) => dist::profile::record(),
-        ("dist", []) => dist::run(),
+        ("dist", []) => dist::Target::host().and_then(dist::run),
+        ("dist", [flag, triple]) if flag == "--target" => dist::Target::parse(triple).and_then(dist::run),
         ("dist", [flag, programs]) if flag == "--binaries" => dist::pack(Path::new(programs)),
         ("dist", [programs]) if !programs.starts_with('-') => dist::pack(Path::new(programs)),
         ("help" | "--help" | "-h", _) => {

@@ -25,7 +25,7 @@ pub(super) fn build(input: &Input<'_>) -> Result<PathBuf> {
         Cmd::new("chmod").args(["755"]).args([&path]).output()?;
     }
     normalize_modes(tree)?;
-    let file = output.join(format!("{name}_{version}_{}.deb", release.architecture));
+    let file = output.join(format!("{name}_{version}_{}.deb", release.target.architecture));
     Cmd::new("dpkg-deb")
         .args(["--root-owner-group", "--build"])
         .args([tree, &file])
@@ -53,7 +53,7 @@ fn control(input: &Input<'_>) -> Result<String> {
          Conflicts: {replaced}\nReplaces: {replaced}\nProvides: {}\nDescription: {}\n {}\n",
         package.name(),
         release.package_version(),
-        release.architecture,
+        release.target.architecture,
         usage.split_whitespace().next().unwrap_or_default(),
         provides.join(", "),
         package.summary(),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::PROGRAMS;
+use super::{PROGRAMS, Target};
 use crate::shell::{Cmd, Result};
 
 /// One version of a crate.
@@ -15,10 +15,11 @@ pub(super) struct Dependency {
 }
 
 /// Lists each dependency once, sorted by name.
-pub(super) fn list() -> Result<Vec<Dependency>> {
+pub(super) fn list(target: Target) -> Result<Vec<Dependency>> {
     let tree =
         Cmd::cargo(["tree", "--edges", "normal", "--prefix", "none", "--format", "{p}|{l}|", "--locked"])
             .args(PROGRAMS.iter().flat_map(|program| ["--package", program]))
+            .args(["--target", &target.triple()])
             .output()?;
     Ok(tree.lines().filter_map(parse).collect::<BTreeSet<_>>().into_iter().collect())
 }

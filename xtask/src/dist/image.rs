@@ -28,17 +28,73 @@ struct Blob {
     bytes: u64,
 }
 
-/// Makes `NAME.image.tar` from the binaries in `folder`.
-pub(super) fn make(built: &Path, folder: &Path, release: &Release) -> Result<PathBuf> {
-    let (name, seconds) = (release.name(), &release.seconds);
-    let work = built.join("image");
+impl Blob {
+    /// Its OCI descriptor. `more` has further fields, each after a comma.
+    fn descriptor(&self, kind: &str, more: &str) -> String {
+        let Blob { digest, bytes } = self;
+        format!(
+            r#"{{"mediaType":"application/vnd.oci.image.{kind}","digest":"sha256:{digest}","size":{bytes}{more}}}"#
+        )
+    }
+}
+
+/// The image of one architecture.
+struct Image {
+    manifest: Blob,
+    config: Blob,
+    layer: Blob,
+}
+
+/// Makes `NAME.image.tar` from the directories of these releases in `built`. Versions of Docker that do not read OCI
+/// layouts load only the first.
+pub(super) fn make(built: &Path, name: &str, releases: &[Release]) -> Result<PathBuf> {
+    let (work, tag) = (built.join("image"), format!("v{}", releases[0].tracked));
     empty_directory(&work)?;
-    let (root, layout) = (work.join("root"), work.join("layout"));
+    let layout = work.join("layout");
     let blobs = layout.join("blobs/sha256");
+    std::fs::create_dir_all(&blobs).doing(blobs.display())?;
+    let images =
+        releases.iter().map(|release| add_image(&work, &blobs, &built.join(release.name()), release));
+    let images = images.collect::<Result<Vec<Image>>>()?;
+    let names = format!(
+        r#","annotations":{{"io.containerd.image.name":"docker.io/mainstay/etcd:{tag}","org.opencontainers.image.ref.name":"{tag}"}}"#
+    );
+    let top = if let [image] = &images[..] {
+        image.manifest.descriptor("manifest.v1+json", &names)
+    } else {
+        let entries = images.iter().zip(releases).map(|(image, release)| {
+            let platform =
+                format!(r#","platform":{{"architecture":"{}","os":"linux"}}"#, release.target.architecture);
+            image.manifest.descriptor("manifest.v1+json", &platform)
+        });
+        store_text(&index(&entries.collect::<Vec<_>>()), &blobs)?.descriptor("index.v1+json", &names)
+    };
+    write(&layout.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#)?;
+    write(&layout.join("index.json"), &index(&[top]))?;
+    let list = format!(
+        r#"[{{"Config":"blobs/sha256/{}","RepoTags":["mainstay/etcd:{tag}"],"Layers":["blobs/sha256/{}"]}}]"#,
+        images[0].config.digest, images[0].layer.digest
+    );
+    write(&layout.join("manifest.json"), &list)?;
+    let image = built.join(format!("{name}.image.tar"));
+    tar(&layout, &image, &releases[0].seconds, &["blobs", "index.json", "manifest.json", "oci-layout"])?;
+    std::fs::remove_dir_all(&work).doing(work.display())?;
+    Ok(image)
+}
+
+fn index(descriptors: &[String]) -> String {
+    let manifests = descriptors.join(",");
+    format!(
+        r#"{{"schemaVersion":2,"mediaType":"application/vnd.oci.image.index.v1+json","manifests":[{manifests}]}}"#
+    )
+}
+
+/// Stores the blobs of an image with the binaries in `folder`.
+fn add_image(work: &Path, blobs: &Path, folder: &Path, release: &Release) -> Result<Image> {
+    let (root, seconds) = (work.join(release.target.architecture), &release.seconds);
     for dir in ["usr/local/bin", "etc", "tmp", "var/etcd", "var/lib/etcd"] {
         std::fs::create_dir_all(root.join(dir)).doing(dir)?;
     }
-    std::fs::create_dir_all(&blobs).doing(blobs.display())?;
     for program in PROGRAMS {
         copy(&folder.join(program), &root.join("usr/local/bin").join(program))?;
     }
@@ -53,14 +109,8 @@ pub(super) fn make(built: &Path, folder: &Path, release: &Release) -> Result<Pat
     let layer = work.join("layer.tar");
     tar(&root, &layer, seconds, &["."])?;
     let content = sum(&layer)?;
-    Cmd::new("gzip").dir(&work).args(["-n9", "layer.tar"]).run()?;
-    let layer = store(&work.join("layer.tar.gz"), &blobs)?;
-
-    describe(&work, &layout, &content, &layer, release)?;
-    let image = built.join(format!("{name}.image.tar"));
-    tar(&layout, &image, seconds, &["blobs", "index.json", "manifest.json", "oci-layout"])?;
-    std::fs::remove_dir_all(&work).doing(work.display())?;
-    Ok(image)
+    Cmd::new("gzip").dir(work).args(["-n9", "layer.tar"]).run()?;
+    describe(blobs, &content, store(&work.join("layer.tar.gz"), blobs)?, release)
 }
 
 /// The certificates that the image trusts. Mozilla's list is preferred to the system's bundle, which also contains the
@@ -95,49 +145,25 @@ fn ca_certificates() -> Result<String> {
     Ok(bundle)
 }
 
-/// Writes the files that describe a layer: configuration, manifest, and the two lists of images.
-fn describe(work: &Path, layout: &Path, content: &str, layer: &Blob, release: &Release) -> Result<()> {
-    let (processor, words, tag) = (release.architecture, &release.time, format!("v{}", release.tracked));
-    let blobs = layout.join("blobs/sha256");
-    let config = work.join("config.json");
-    write(
-        &config,
-        &format!(
-            r#"{{"architecture":"{processor}","os":"linux","created":"{words}","config":{{"Env":["PATH=/usr/local/bin:/usr/bin:/bin"],"Cmd":["/usr/local/bin/etcd"],"WorkingDir":"/","ExposedPorts":{{"2379/tcp":{{}},"2380/tcp":{{}}}}}},"rootfs":{{"type":"layers","diff_ids":["sha256:{content}"]}},"history":[{{"created":"{words}","created_by":"cargo xtask dist"}}]}}"#
-        ),
-    )?;
-    let config = store(&config, &blobs)?;
-    let manifest = work.join("manifest.json");
-    let part = |kind: &str, blob: &Blob| {
-        let Blob { digest, bytes } = blob;
-        format!(
-            r#"{{"mediaType":"application/vnd.oci.image.{kind}","digest":"sha256:{digest}","size":{bytes}}}"#
-        )
-    };
-    write(
-        &manifest,
-        &format!(
-            r#"{{"schemaVersion":2,"mediaType":"application/vnd.oci.image.manifest.v1+json","config":{},"layers":[{}]}}"#,
-            part("config.v1+json", &config),
-            part("layer.v1.tar+gzip", layer)
-        ),
-    )?;
-    let manifest = store(&manifest, &blobs)?;
-    write(&layout.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#)?;
-    write(
-        &layout.join("index.json"),
-        &format!(
-            r#"{{"schemaVersion":2,"mediaType":"application/vnd.oci.image.index.v1+json","manifests":[{{"mediaType":"application/vnd.oci.image.manifest.v1+json","digest":"sha256:{}","size":{},"annotations":{{"io.containerd.image.name":"docker.io/mainstay/etcd:{tag}","org.opencontainers.image.ref.name":"{tag}"}}}}]}}"#,
-            manifest.digest, manifest.bytes
-        ),
-    )?;
-    write(
-        &layout.join("manifest.json"),
-        &format!(
-            r#"[{{"Config":"blobs/sha256/{}","RepoTags":["mainstay/etcd:{tag}"],"Layers":["blobs/sha256/{}"]}}]"#,
-            config.digest, layer.digest
-        ),
-    )
+/// Stores the configuration and the manifest of a layer.
+fn describe(blobs: &Path, content: &str, layer: Blob, release: &Release) -> Result<Image> {
+    let (processor, words) = (release.target.architecture, &release.time);
+    let config = format!(
+        r#"{{"architecture":"{processor}","os":"linux","created":"{words}","config":{{"Env":["PATH=/usr/local/bin:/usr/bin:/bin"],"Cmd":["/usr/local/bin/etcd"],"WorkingDir":"/","ExposedPorts":{{"2379/tcp":{{}},"2380/tcp":{{}}}}}},"rootfs":{{"type":"layers","diff_ids":["sha256:{content}"]}},"history":[{{"created":"{words}","created_by":"cargo xtask dist"}}]}}"#
+    );
+    let config = store_text(&config, blobs)?;
+    let manifest = format!(
+        r#"{{"schemaVersion":2,"mediaType":"application/vnd.oci.image.manifest.v1+json","config":{},"layers":[{}]}}"#,
+        config.descriptor("config.v1+json", ""),
+        layer.descriptor("layer.v1.tar+gzip", "")
+    );
+    Ok(Image { manifest: store_text(&manifest, blobs)?, config, layer })
+}
+
+fn store_text(text: &str, blobs: &Path) -> Result<Blob> {
+    let path = blobs.join("new");
+    write(&path, text)?;
+    store(&path, blobs)
 }
 
 /// Makes a tarball. The same files and the same time give the same bytes.

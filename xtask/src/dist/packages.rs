@@ -88,10 +88,10 @@ pub(super) struct Input<'a> {
     pub(super) output: &'a Path,
 }
 
-/// Makes both packages in both formats from the binaries in `binaries`.
+/// Makes both packages in both formats from the directory of the release in `built`. `native` has binaries that run here.
 pub(super) fn make(
     built: &Path,
-    binaries: &Path,
+    native: &Path,
     release: &Release,
     dependencies: &[Dependency],
 ) -> Result<Vec<PathBuf>> {
@@ -107,7 +107,7 @@ pub(super) fn make(
     for package in [Package::Server, Package::Client] {
         for build in &formats {
             empty_directory(&work)?;
-            add_programs(package, binaries, &tree, release)?;
+            add_programs(package, &built.join(release.name()), native, &tree, release)?;
             add_services(package, &tree)?;
             add_documents(package, &tree, dependencies)?;
             made.push(build(&Input { package, release, tree: &tree, output: built })?);
@@ -151,10 +151,16 @@ fn script(path: &Path) -> Result<String> {
     Ok(text)
 }
 
-fn add_programs(package: Package, binaries: &Path, tree: &Path, release: &Release) -> Result<()> {
+fn add_programs(
+    package: Package,
+    binaries: &Path,
+    native: &Path,
+    tree: &Path,
+    release: &Release,
+) -> Result<()> {
     for program in package.programs() {
-        let binary = binaries.join(program);
-        copy(&binary, &tree.join("usr/bin").join(program))?;
+        let binary = native.join(program);
+        copy(&binaries.join(program), &tree.join("usr/bin").join(program))?;
         let page = manual::page(&binary, program, release)?;
         write(&tree.join(format!("usr/share/man/man1/{program}.1")), &page)?;
         for (shell, place) in SHELLS.iter().filter(|_| program != "etcd") {

@@ -27,7 +27,8 @@ pub(crate) fn record() -> Result<()> {
     if counts.exists() {
         std::fs::remove_dir_all(&counts).doing(counts.display())?;
     }
-    let programs = super::build_with(vec![format!("-Cprofile-generate={}", counts.display())])?;
+    let programs =
+        super::build_with(super::Target::host()?, vec![format!("-Cprofile-generate={}", counts.display())])?;
     eprintln!("putting them to work");
     Cmd::cargo(["run", "--profile", "bench", "--package", "bench", "--", "compare", "--side", "ours"])
         .args(["--no-bad-days", "--kills", "0"])

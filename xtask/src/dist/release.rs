@@ -3,6 +3,7 @@
 //! The tarball, the image and the SBOM are named after the tracked etcd release, because scripts written for
 //! upstream etcd look for those names. Packages carry Mainstay's own version.
 
+use super::Target;
 use crate::shell::{Cmd, Doing, Failure, Result, root};
 
 /// Earlier packages had version 3.7.4 without an epoch. Every version with an epoch sorts above that.
@@ -20,13 +21,12 @@ pub(super) struct Release {
     pub(super) seconds: String,
     /// The commit time in RFC 3339 format, in UTC.
     pub(super) time: String,
-    /// Go's name for the architecture.
-    pub(super) architecture: &'static str,
+    pub(super) target: Target,
 }
 
 impl Release {
     /// Describes the checked-out commit.
-    pub(super) fn of_checkout() -> Result<Release> {
+    pub(super) fn of_checkout(target: Target) -> Result<Release> {
         let history = Cmd::new("git").args(["log", "--format=%ct"]).output()?;
         let times: Vec<u64> =
             history.lines().map(|line| line.parse().doing("a commit time")).collect::<Result<_>>()?;
@@ -36,13 +36,13 @@ impl Release {
             revision: revision(&times)?,
             time: format_time(&seconds, "+%Y-%m-%dT%H:%M:%SZ")?,
             seconds,
-            architecture: architecture()?,
+            target,
         })
     }
 
     /// The base name of the tarball, formed like upstream's.
     pub(super) fn name(&self) -> String {
-        format!("etcd-v{}-{}-{}", self.tracked, std::env::consts::OS, self.architecture)
+        format!("etcd-v{}-{}-{}", self.tracked, std::env::consts::OS, self.target.architecture)
     }
 
     /// The package version without the epoch, as it appears in file names.
@@ -78,14 +78,6 @@ fn tracked() -> Result<String> {
     version
         .map(str::to_owned)
         .ok_or_else(|| Failure::new(format!("{} does not define TRACKED", path.display())))
-}
-
-fn architecture() -> Result<&'static str> {
-    match std::env::consts::ARCH {
-        "x86_64" => Ok("amd64"),
-        "aarch64" => Ok("arm64"),
-        other => Err(Failure::new(format!("etcd has no releases for {other}"))),
-    }
 }
 
 #[cfg(test)]

@@ -19,12 +19,13 @@ pub(super) fn build(input: &Input<'_>) -> Result<PathBuf> {
     normalize_modes(tree)?;
     let (file, top) = (tree.with_file_name("package.spec"), tree.with_file_name("rpm"));
     write(&file, &spec(input)?)?;
+    let architecture = release.target.machine;
     Cmd::new("rpmbuild")
+        .args(["--target", architecture])
         .args(["-bb", "--quiet", "--define", &format!("_topdir {}", top.display())])
         .args([&file])
         .env("SOURCE_DATE_EPOCH", &release.seconds)
         .run()?;
-    let architecture = std::env::consts::ARCH;
     let name = format!("{}-{}.{architecture}.rpm", package.name(), release.package_version());
     copy(&top.join("RPMS").join(architecture).join(&name), &output.join(&name))?;
     Ok(output.join(name))
