@@ -242,13 +242,7 @@ impl Request<'_> {
             },
             _ => return false,
         };
-        // `--etcd-prefix` can be anything, so protobuf, encrypted and JSON objects are also recognized by their values.
-        let is_object =
-            ["/registry/", "/kubernetes.io/"].iter().any(|root| put.key.starts_with(root.as_bytes()))
-                || ["k8s\0", "k8s:enc:", r#"{"apiVersion":"#, r#"{"kind":"#]
-                    .iter()
-                    .any(|start| put.value.starts_with(start.as_bytes()));
-        is_object && growth.keys <= 0 && growth.bytes <= bytes_max
+        growth.keys <= 0 && growth.bytes <= bytes_max && is_kubernetes_object(put)
     }
 
     /// The bytes that its puts under a prefix add to the database until the next compaction.
@@ -273,6 +267,15 @@ impl Request<'_> {
             _ => 0,
         }
     }
+}
+
+/// `--etcd-prefix` can be anything, so protobuf, encrypted and JSON objects are also recognized by their values.
+fn is_kubernetes_object(put: &Put<'_>) -> bool {
+    let starts = |bytes: &[u8], texts: [&str; 2]| texts.iter().any(|text| bytes.starts_with(text.as_bytes()));
+    let contains = |text: &str| put.value.windows(text.len()).any(|part| part == text.as_bytes());
+    starts(put.key, ["/registry/", "/kubernetes.io/"])
+        || starts(put.value, ["k8s\0", "k8s:enc:"])
+        || (starts(put.value, [r#"{"apiVersion":"#, r#"{"kind":"#]) && contains(r#""creationTimestamp":"#))
 }
 
 fn writes(txn: &Txn<'_>) -> bool {

@@ -8,7 +8,6 @@ use grpc::Replies;
 use transport::http::plain::PlainAnswer;
 
 use super::client::Client;
-use super::offload::{Class, Work};
 use super::{Clients, Read, Services, Waiting, stats};
 use crate::mail::Mail;
 
@@ -156,8 +155,7 @@ impl Services {
             }
             (Ok(Reply::DeferredTxn(txn)), _) => {
                 if client.connection.replies().is_open(to.stream) {
-                    let queued = self.offload.push(to, Class::Bulk, Work::Txn(txn), &mut client.calls);
-                    queued.expect("a transaction is never rejected");
+                    self.offload.push_txn(to, txn, &mut client.calls);
                 }
                 return;
             }

@@ -6,6 +6,7 @@ use api::Status;
 use api::methods::Method;
 use api::v3electionpb::ProclaimRequest;
 use bytes::Bytes;
+use etcdserver::apply::alarm::NOSPACE;
 use etcdserver::apply::request::{Put, Range, Txn};
 use etcdserver::auth::{Access, Caller};
 use etcdserver::effect::ReplyTo;
@@ -52,7 +53,11 @@ impl Handler<'_> {
             let charges = self.charges(request)?;
             // A write that would be rejected must not wait, or use up the allowance of others.
             self.reserve(call, method, request)?;
-            Ok(charges)
+            let is_doomed = || {
+                message.len() > self.services.shared.config.max_request_bytes as usize
+                    || self.state().store.alarms.any(NOSPACE)
+            };
+            Ok(if !charges.is_empty() && is_doomed() { Vec::new() } else { charges })
         })?;
         let Some(delay) = self.delay(call, charges) else {
             return self.dispatch_reserved(replies, call, method, message);

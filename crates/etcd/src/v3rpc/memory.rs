@@ -51,6 +51,11 @@ impl MemoryBudget {
         MemoryBudget { limit, responses, requests, watches: WatchMemory::within(bytes) }
     }
 
+    /// Whether the process uses three quarters of its memory. This asks the kernel.
+    pub(super) fn is_tight(&self) -> bool {
+        memory::anonymous().is_some_and(|used| used > self.limit / 4 * 3)
+    }
+
     /// The guard of a read whose result will be copied so many times before it is sent.
     pub(super) fn guard(&self, copies: u64) -> ReadGuard {
         let ceiling = self.limit - (self.limit / RESERVE_SHARE).min(RESERVE_BYTES_MAX);

@@ -109,7 +109,7 @@ pub(crate) enum Work {
     /// A read, and why it was interrupted on the network thread.
     Read(Read, Interruption),
     /// Completes the response to a transaction that has been applied.
-    Txn(Box<DeferredTxn>),
+    Txn { txn: Box<DeferredTxn>, _counted: Arc<()> },
 }
 
 /// Stops a worker when it is dropped, which is when its call ends.
@@ -161,7 +161,7 @@ impl Work {
 
     fn run_within_memory(self, shared: &Shared, budget: &Budget) -> Result<Output, Status> {
         let too_large =
-            if matches!(self, Work::Txn(_)) { TXN_RESPONSE_TOO_LARGE } else { RESPONSE_TOO_LARGE };
+            if matches!(self, Work::Txn { .. }) { TXN_RESPONSE_TOO_LARGE } else { RESPONSE_TOO_LARGE };
         let output = self.run(shared, budget);
         if budget.interruption() != Some(Interruption::OutOfMemory) {
             return output;
@@ -187,7 +187,7 @@ impl Work {
                 }
                 Ok(Output::Read { read, response, took: began.elapsed(), work: budget.spent() })
             }
-            Work::Txn(txn) => Ok(Output::Encoded(txn.finish(budget)?.into_pieces(&state.ids))),
+            Work::Txn { txn, .. } => Ok(Output::Encoded(txn.finish(budget)?.into_pieces(&state.ids))),
         }
     }
 }
@@ -197,6 +197,8 @@ pub(super) struct Offload {
     /// Both by [`Class`]. The flows are connections.
     queues: [FairQueue<u32, ReplyTo>; Class::ALL.len()],
     running: [usize; Class::ALL.len()],
+    /// Each deferred transaction holds a reference.
+    deferred: Arc<()>,
     pub(super) wake: Rc<Notify>,
     /// How many of the next reads check the page cache.
     checks: u32,
@@ -212,6 +214,7 @@ impl Offload {
         Offload {
             queues: Class::ALL.map(|_| FairQueue::new(1)),
             running: Default::default(),
+            deferred: Arc::default(),
             wake: Rc::default(),
             checks: 0,
             drained: 0,
@@ -222,7 +225,12 @@ impl Offload {
 
     /// Whether a further transaction that may defer its ranges must be rejected. Each pins a view while it waits.
     pub(super) fn is_backlogged(&self) -> bool {
-        self.queues[Class::Bulk as usize].len() >= DEFERRED_TXNS_MAX
+        Arc::strong_count(&self.deferred) > DEFERRED_TXNS_MAX
+    }
+
+    pub(super) fn push_txn(&mut self, to: ReplyTo, txn: Box<DeferredTxn>, calls: &mut Calls) {
+        let work = Work::Txn { txn, _counted: self.deferred.clone() };
+        self.push(to, Class::Bulk, work, calls).expect("a transaction is never rejected");
     }
 
     fn has_bulk(&self) -> bool {
@@ -310,7 +318,8 @@ impl Services {
             let to = self.offload.queues[class as usize].pop()?;
             let Some(client) = clients.get_mut(&to.connection) else { continue };
             let must_wait = self.unread.is_overfull_with(0)
-                && (class == Class::Scan || unread::is_behind(client.connection.replies()));
+                && (unread::is_behind(client.connection.replies())
+                    || (class == Class::Scan && self.memory.is_tight()));
             let calls = &mut client.calls;
             match calls.remove(&to.stream) {
                 Some(Waiting::Queued(Work::Read(read, _)))

@@ -1,4 +1,4 @@
-//! Holds the requests that limits delay. Those that wait for the same allowance proceed in order.
+//! Holds the requests that limits delay. Each allowance has a queue.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::{Rc, Weak};
@@ -31,7 +31,9 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The delayed requests of a network thread.
 pub(super) struct Throttle {
     queues: BTreeMap<Allowance, Weak<Queue>>,
-    memory: Arc<Semaphore>,
+    write_memory: Arc<Semaphore>,
+    /// Separate, because a watch request that finds no space ends its stream.
+    watch_memory: Arc<Semaphore>,
 }
 
 struct Queue {
@@ -79,7 +81,8 @@ impl Delayed {
 
 impl Throttle {
     pub(super) fn new() -> Throttle {
-        Throttle { queues: BTreeMap::new(), memory: Arc::new(Semaphore::new(THREAD_BYTES_MAX)) }
+        let [write_memory, watch_memory] = [(); 2].map(|()| Arc::new(Semaphore::new(THREAD_BYTES_MAX)));
+        Throttle { queues: BTreeMap::new(), write_memory, watch_memory }
     }
 
     fn existing(&self, allowance: &Allowance) -> Option<Rc<Queue>> {
@@ -107,15 +110,16 @@ impl Handler<'_> {
     pub(super) fn delay(&mut self, call: u32, mut charges: Vec<Charge>) -> Option<Delay> {
         let to = self.reply_to(call);
         let Services { shared, throttle, .. } = &mut *self.services;
-        let must_wait = |charge: &Charge| {
-            let is_busy =
-                throttle.existing(&charge.allowance).is_some_and(|queue| queue.head.try_lock().is_err());
-            is_busy || pay(shared, charge).is_err()
-        };
+        let must_wait =
+            |charge: &Charge| throttle.existing(&charge.allowance).is_some() || pay(shared, charge).is_err();
         let charges = charges.split_off(charges.iter().position(must_wait)?);
         shared.limits.as_ref()?.count_delay(&charges[0].allowance, &self.attribution.source.id);
         let queues: Vec<Rc<Queue>> = charges.iter().map(|charge| throttle.queue(&charge.allowance)).collect();
-        let (shared, budgets) = (shared.clone(), [throttle.memory.clone(), queues[0].memory.clone()]);
+        let memory = match charges[0].allowance {
+            Allowance::Watchers(_) => &throttle.watch_memory,
+            Allowance::Requests(_) | Allowance::History(_) => &throttle.write_memory,
+        };
+        let (shared, budgets) = (shared.clone(), [memory.clone(), queues[0].memory.clone()]);
         let wait = async move {
             for (queue, charge) in queues.iter().zip(charges) {
                 let _head = queue.head.lock().await;

@@ -28,7 +28,7 @@ use planted::Fault;
 pub(crate) const ANSWER_MAX_BYTES: usize = i32::MAX as usize;
 
 /// A response of this length is not copied again.
-const LONG_RESPONSE_BYTES: usize = 4 << 20;
+const LONG_RESPONSE_BYTES: usize = 16 << 20;
 
 /// Reserves address space for the longest response once `out` is long. Only the pages that are written take memory, whereas
 /// a buffer that doubles needs up to three times its length.

@@ -174,7 +174,8 @@ fn existing_kubernetes_objects_may_grow_a_little_beyond_the_limit() {
         ("1MB", "a/3", "k8s\0", 0, false),
         ("1MB", "a/2", "other", 1, false),
         ("0", "a/2", "k8s:enc:aescbc:", 16, true),
-        ("0", "a/2", r#"{"apiVersion":"#, 2000, true),
+        ("0", "a/2", r#"{"apiVersion":"a/v1","metadata":{"creationTimestamp":"#, 2000, true),
+        ("0", "a/2", r#"{"kind":"log""#, 1, false),
         ("0", "a/2", "k8s\0", 3000, false),
     ] {
         let limiter = limiter(&format!("prefixes: [{{name: a, prefix: a/, max-bytes: {limit}}}]"));

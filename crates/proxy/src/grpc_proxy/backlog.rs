@@ -1,7 +1,7 @@
 //! Limits the memory of the watch responses that clients have not read.
 //!
-//! At the limit, the proxy stops reading events from the cluster. If clients do not catch up soon, the streams that are
-//! furthest behind are closed, and their clients resume them from the last revision that they have received.
+//! At the limit, the proxy stops reading the watches whose clients are behind. It then closes streams that are hardly read,
+//! and their clients resume them from the last revision that they have received.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -24,7 +24,8 @@ const BYTES_MAX: u64 = 96 << 20;
 const RESPONSE_BYTES: usize = 128;
 /// What the entry of a stream costs, if its connection is closed before the next recount.
 const STREAM_BYTES: usize = 2 << 10;
-/// How long all watchers may wait for those that are behind.
+/// A stream is stalled if its client reads less than this within [`PATIENCE`].
+const PROGRESS_BYTES_MIN: usize = 256 << 10;
 const PATIENCE: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -46,6 +47,8 @@ struct Lag {
     queued: usize,
     /// The memory that only this stream uses for it.
     private: usize,
+    /// What its client still has to read in this round in order not to count as stalled.
+    owed: usize,
 }
 
 /// Events that count until the last stream has sent them.
@@ -88,7 +91,7 @@ impl Backlog {
             let cost =
                 RESPONSE_BYTES + lengths.iter().filter(|length| **length < SHARE_MIN_BYTES).sum::<usize>();
             let (queue, mut streams) = (caller.queue(), self.streams.borrow_mut());
-            let lag = streams.entry(queue.id()).or_insert(Lag { queue, queued: 0, private: 0 });
+            let lag = streams.entry(queue.id()).or_insert(Lag { queue, queued: 0, private: 0, owed: 0 });
             let cost = cost + if lag.queued == 0 { STREAM_BYTES } else { 0 };
             lag.queued = queued.max(lag.queued + lengths.iter().sum::<usize>());
             lag.private += cost;
@@ -111,37 +114,37 @@ impl Backlog {
         let mut streams = self.streams.borrow_mut();
         streams.retain(|_, lag| {
             let queued = lag.queue.bytes().min(lag.queued);
+            lag.owed = lag.owed.saturating_sub(lag.queued - queued);
             (lag.private, lag.queued) = (lag.private * queued / lag.queued, queued);
             queued > 0
         });
         self.private.set(streams.values().map(|lag| lag.private).sum());
     }
 
-    /// Returns once further events may be sent.
-    pub(super) async fn wait_for_space(&self, logger: &Logger) {
-        if self.bytes() <= self.limit {
-            return;
-        }
-        let _relieving = self.relieving.lock().await;
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes() > self.limit
+    }
+
+    /// Waits for up to [`PATIENCE`] until clients have read enough, and closes stalled streams if they have not.
+    pub(super) async fn relieve(&self, logger: &Logger) {
+        let Ok(_relieving) = self.relieving.try_lock() else { return sleep(POLL_INTERVAL).await };
         let deadline = Instant::now() + PATIENCE;
+        self.recount();
+        self.streams.borrow_mut().values_mut().for_each(|lag| lag.owed = lag.queued.min(PROGRESS_BYTES_MIN));
         while !self.is_relieved() && Instant::now() < deadline {
-            self.recount();
-            if self.is_relieved() || self.streams.borrow().is_empty() {
-                return;
-            }
             sleep(POLL_INTERVAL).await;
+            self.recount();
         }
-        if !self.is_relieved() {
-            let text = "closed the watch streams that were furthest behind, because their responses exhausted the memory";
-            logger.warn(text, &[("streams", self.evict().into())]);
+        if let evicted @ 1.. = self.evict() {
+            let text = "closed watch streams whose clients are not reading, because their responses exhausted the memory";
+            logger.warn(text, &[("streams", evicted.into())]);
         }
     }
 
     /// Returns the number of streams that it has closed.
     fn evict(&self) -> u64 {
-        self.recount();
         let streams = self.streams.borrow();
-        let mut behind: Vec<&Lag> = streams.values().collect();
+        let mut behind: Vec<&Lag> = streams.values().filter(|lag| lag.owed > 0).collect();
         behind.sort_by_key(|lag| lag.queued);
         let mut evicted = 0;
         while !self.is_relieved()

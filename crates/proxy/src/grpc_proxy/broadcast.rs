@@ -193,7 +193,11 @@ impl Broadcast {
             }
         }
         drop(encoded);
-        proxy.backlog.wait_for_space(&proxy.logger).await;
+        while proxy.backlog.is_full()
+            && self.watchers.borrow().values().any(|watcher| watcher.outlet.is_behind())
+        {
+            proxy.backlog.relieve(&proxy.logger).await;
+        }
     }
 }
 

@@ -259,6 +259,10 @@ impl Drop for Stream {
 }
 
 impl Outlet {
+    pub(super) fn is_behind(&self) -> bool {
+        self.caller.queue().bytes() > 0
+    }
+
     fn send(&self, answer: &WatchResponse) {
         self.send_pieces([answer.encode_to_vec().into(), Bytes::new()]);
     }
