@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use api::etcdserverpb::{AlarmMember, AlarmType};
+use tokio::time::Instant;
 use usage::report::Report;
 
 use crate::facts::{self, Cluster, Contact, Denial, HashError, Observation, Problem};
@@ -60,8 +61,10 @@ pub struct Alarm {
 }
 
 /// The state of a member that responds.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Status {
+    /// When it arrived. While a member's poll is late, rounds repeat its previous status.
+    pub received: Option<Instant>,
     /// Its etcd version.
     pub version: String,
     /// The leader that it knows.
@@ -197,6 +200,7 @@ impl Status {
     fn of(seen: &Observation) -> Status {
         let status = &seen.status;
         Status {
+            received: seen.statuses.latest().map(|sample| sample.at),
             version: status.version.clone(),
             leader: seen.has_leader().then_some(MemberId(status.leader)),
             term: (!seen.is_status_denied).then_some(status.raft_term),

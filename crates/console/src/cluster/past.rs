@@ -74,8 +74,7 @@ pub(crate) async fn load(app: &Rc<App>, period: Period) -> Past {
     }
     let responses = app.recordings.0.borrow().get(&period).and_then(|one| one.responses.clone());
     let (cluster, journal, now) = (app.feed.cluster(), app.feed.journal(), unix_ms());
-    let mut events: Vec<_> =
-        journal.events.iter().map(|event| ("console".to_owned(), event.clone())).collect();
+    let mut events: Vec<_> = journal.events().map(|event| ("console".to_owned(), event.clone())).collect();
     let mut tracks = Vec::new();
     for member in &cluster.members {
         let response = responses.as_ref().and_then(|responses| responses.get(&member.id)).cloned();

@@ -21,7 +21,7 @@ pub enum State {
 }
 
 /// The result of all checks.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Health {
     /// The number of findings that are errors.
     pub errors: usize,
