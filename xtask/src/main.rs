@@ -32,7 +32,7 @@ usage: cargo xtask VERB
                    --record lowers the recorded sizes
   recipes          follow the recipes of CONTRIBUTING.md in a copy of the tree, and check their results
   codegen          generate crates/api/src/gen from crates/api/proto
-  codegen FOLDER   generate crates/etcdutl/src/inspect/kubernetes.txt, the fields of Kubernetes objects, from a
+  codegen FOLDER   generate crates/kubernetes/src/schema.txt, the fields of Kubernetes objects, from a
                    directory with checkouts of api, apimachinery, apiextensions-apiserver and kube-aggregator
   peers [VERSION]  build the upstream etcd releases that tests compare against, outside the source tree
   bench [ARGS]     build release binaries, benchmark them against upstream etcd and write docs/bench.md;

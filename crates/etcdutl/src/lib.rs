@@ -21,5 +21,4 @@ pub mod restore;
 pub mod snapshot_db;
 mod target;
 
-pub use inspect::{object_name, readable_value};
 pub use recovery::FINDING_IDS;

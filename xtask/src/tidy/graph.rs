@@ -39,6 +39,7 @@ const OUTER: &[&str] = &[
     "proxy",
     "etcd",
     "cli",
+    "kubernetes",
     "etcdutl",
     "backup",
     "doctor",

@@ -45,9 +45,9 @@ pub(crate) struct Decoded<'a> {
 
 impl<'a> Decoded<'a> {
     pub(crate) fn new(raw: &'a [u8]) -> Decoded<'a> {
-        let (yaml, problem) = match etcdutl::readable_value(raw) {
+        let (yaml, problem) = match kubernetes::readable(raw) {
             Ok(text) => (Some(text).filter(|text| text != raw), None),
-            Err(problem) => (None, Some(problem)),
+            Err(problem) => (None, Some(problem.to_string())),
         };
         Decoded { raw, yaml, json: indent_json(raw), problem }
     }

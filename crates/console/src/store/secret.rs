@@ -21,7 +21,7 @@ pub(crate) fn is_secret(kv: &KeyValue) -> bool {
 }
 
 fn kind(value: &[u8]) -> Option<String> {
-    if let Some(name) = etcdutl::object_name(value) {
+    if let Some(name) = kubernetes::name(value) {
         return name.split(' ').nth(1).map(str::to_owned);
     }
     json_kind(value).or_else(|| has_yaml_secret(value).then(|| "Secret".to_owned()))
@@ -55,8 +55,8 @@ mod tests {
 
     #[test]
     fn secrets_are_recognized_by_key_and_by_value() {
-        let protobuf: &[u8] = include_bytes!("../../../etcdutl/testdata/kubernetes/core.v1.Secret.pb");
-        let deployment: &[u8] = include_bytes!("../../../etcdutl/testdata/kubernetes/apps.v1.Deployment.pb");
+        let protobuf: &[u8] = include_bytes!("../../../kubernetes/testdata/core.v1.Secret.pb");
+        let deployment: &[u8] = include_bytes!("../../../kubernetes/testdata/apps.v1.Deployment.pb");
         for (key, value, expected) in [
             ("/kubernetes.io/secrets/default/a", &b"k8s:enc:aescbc:v1:"[..], true),
             ("/copy", protobuf, true),

@@ -150,7 +150,7 @@ fn row(app: &App, event: &Event) -> Markup {
                 } @else if is_secret(kv) {
                     (badge(Tone::Neutral, "Masked"))
                 } @else {
-                    (text::name(etcdutl::object_name(&kv.value).as_ref().map_or(&kv.value[..], String::as_bytes)))
+                    (text::name(kubernetes::name(&kv.value).as_ref().map_or(&kv.value[..], String::as_bytes)))
                 }
             }
             td.number { @if !is_deletion { (units::bytes(kv.value.len() as u64)) } }

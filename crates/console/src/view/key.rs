@@ -71,7 +71,7 @@ fn facts(kv: &KeyValue) -> Markup {
     let lease = format!("{:016x}", kv.lease);
     html! {
         dl.facts.small {
-            @if let Some(name) = etcdutl::object_name(&kv.value) { (fact("Kubernetes object", text::name(name.as_bytes()))) }
+            @if let Some(name) = kubernetes::name(&kv.value) { (fact("Kubernetes object", text::name(name.as_bytes()))) }
             (fact("Size", html! { span title=(units::plural(kv.value.len() as u64, "byte")) { (units::bytes(kv.value.len() as u64)) } }))
             (fact("Version", kv.version))
             (fact("Created at revision", kv.create_revision))

@@ -12,7 +12,7 @@ use mvcc::Revision;
 use mvcc::schema::{self, Bucket};
 use prost::Message;
 
-use super::{Output, object};
+use super::Output;
 
 /// How much is shown.
 #[derive(Clone, Copy, Debug)]
@@ -203,7 +203,7 @@ impl KeyVersion {
         let Some(kv) = &self.kv else { return format!("revision {}: deleted\n", self.revision) };
         let lease = if kv.lease == 0 { String::new() } else { format!(", lease {:x}", kv.lease) };
         let size = quantity::bytes(kv.value.len() as u64);
-        let what = object::name(&kv.value).unwrap_or_else(|| beginning(&kv.value));
+        let what = kubernetes::name(&kv.value).unwrap_or_else(|| beginning(&kv.value));
         format!("revision {}: version {}, {size}{lease}: {what}\n", self.revision, kv.version)
     }
 }
@@ -250,7 +250,7 @@ pub(crate) fn value(view: &bolt::View, query: &KeyQuery) -> Outcome {
     };
     match query.output {
         Output::Json => out(version.json(&query.key)),
-        Output::Text => out(object::readable(&kv.value).map_err(Exit::error)?),
+        Output::Text => out(kubernetes::readable(&kv.value).map_err(Exit::error)?),
     }
 }
 

@@ -1,10 +1,11 @@
 //! Converts Kubernetes objects from the stored protobuf to JSON.
 //!
-//! `kubernetes.txt` lists the fields; `xtask/codegen/src/kubernetes.rs` describes its format. Objects and
+//! `schema.txt` lists the fields; `xtask/codegen/src/kubernetes.rs` describes its format. Objects and
 //! fields that it does not list, because they are from another group or a later version, are reported and
 //! never silently left out.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use api::wire::{DEPTH_MAX, Fields, Value as Wire};
 use base64::Engine;
@@ -13,7 +14,10 @@ use serde_json::{Map, Value};
 use time::OffsetDateTime;
 use time::macros::format_description;
 
-const TABLE: &str = include_str!("kubernetes.txt");
+use crate::Error;
+
+const TABLE: &str = include_str!("schema.txt");
+static SCHEMA: LazyLock<Schema> = LazyLock::new(Schema::read);
 
 #[derive(Clone, Copy, Debug)]
 struct Field {
@@ -42,17 +46,20 @@ pub(super) struct Object {
 }
 
 /// Converts an object, given its group with version and its kind.
-pub(super) fn object(group: &str, kind: &str, bytes: &[u8]) -> Result<Object, String> {
-    let schema = Schema::read();
-    let at = schema.0.keys().find(|at| **at == (group, kind));
-    let at = *at.ok_or_else(|| format!("{kind} of {group} is not known here"))?;
-    let mut reader = Reader { schema: &schema, unknown: Vec::new() };
+pub(super) fn object(group: &str, kind: &str, bytes: &[u8]) -> Result<Object, Error> {
+    let unknown = || Error::UnknownKind { api_version: group.to_owned(), kind: kind.to_owned() };
+    let at = SCHEMA.find(group, kind).ok_or_else(unknown)?;
+    let mut reader = Reader { schema: &SCHEMA, unknown: Vec::new() };
     let mut fields = Map::from_iter([("apiVersion".into(), group.into()), ("kind".into(), kind.into())]);
-    reader.fields(at, bytes, kind, DEPTH_MAX, &mut fields)?;
+    reader.fields(at, bytes, kind, DEPTH_MAX, &mut fields).map_err(Error::Malformed)?;
     Ok(Object { value: fields.into(), unknown: reader.unknown })
 }
 
 impl Schema {
+    fn find(&self, group: &str, kind: &str) -> Option<(&'static str, &'static str)> {
+        self.0.keys().find(|at| **at == (group, kind)).copied()
+    }
+
     fn read() -> Schema {
         let mut messages: BTreeMap<(&str, &str), Message> = BTreeMap::new();
         let (mut group, mut message) = ("", "");

@@ -3,7 +3,7 @@
 
 use api::wire::{Fields, Value};
 
-use super::{kubernetes, yaml};
+use super::{Error, protobuf, yaml};
 
 /// The prefix of objects in protobuf.
 const HEAD: &[u8] = b"k8s\0";
@@ -23,13 +23,13 @@ pub fn name(value: &[u8]) -> Option<String> {
 }
 
 /// A value in readable form: an object as YAML, anything else unchanged.
-pub fn readable(value: &[u8]) -> Result<Vec<u8>, String> {
+pub fn readable(value: &[u8]) -> Result<Vec<u8>, Error> {
     if let Some(envelope) = value.strip_prefix(HEAD) {
         let part = |message, number| field(message, number).unwrap_or_default();
         let kind = part(envelope, 1);
         let word = |number| String::from_utf8_lossy(part(kind, number)).into_owned();
-        let object = kubernetes::object(&word(1), &word(2), part(envelope, 2))?;
-        let mut text = yaml::text(&object.value)?;
+        let object = protobuf::object(&word(1), &word(2), part(envelope, 2))?;
+        let mut text = yaml::text(&object.value).map_err(Error::Yaml)?;
         for what in object.unknown {
             text.push_str(&format!("# not known here, and left out: {what}\n"));
         }
@@ -37,7 +37,7 @@ pub fn readable(value: &[u8]) -> Result<Vec<u8>, String> {
     }
     match serde_json::from_slice::<serde_json::Value>(value) {
         Ok(object) if object.get("apiVersion").is_some() && object.get("kind").is_some() => {
-            Ok(yaml::text(&object)?.into_bytes())
+            Ok(yaml::text(&object).map_err(Error::Yaml)?.into_bytes())
         }
         _ => Ok(value.to_vec()),
     }
@@ -74,7 +74,7 @@ mod tests {
     /// Objects with every field set, from the tests of Kubernetes' API definitions. `UPDATE_EXPECT` does not change them.
     #[test]
     fn objects_read_as_kubernetes_writes_them() {
-        let folder = std::env::var("KUBERNETES_OBJECTS").unwrap_or_else(|_| "testdata/kubernetes".to_owned());
+        let folder = std::env::var("KUBERNETES_OBJECTS").unwrap_or_else(|_| "testdata".to_owned());
         let (mut count, mut differ) = (0, 0);
         for entry in std::fs::read_dir(&folder).unwrap() {
             let path = entry.unwrap().path();
@@ -87,7 +87,7 @@ mod tests {
             let seen = seen.map(|seen| String::from_utf8(seen).unwrap());
             if seen.as_ref() != Ok(&expected) {
                 differ += 1;
-                let seen = seen.unwrap_or_else(|error| error);
+                let seen = seen.unwrap_or_else(|error| error.to_string());
                 let line = expected.lines().zip(seen.lines()).find(|(expected, seen)| expected != seen);
                 println!("{}: {line:?}", path.display());
             }
