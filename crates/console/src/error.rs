@@ -5,6 +5,8 @@ use std::fmt;
 use api::ErrorCode;
 use axum::http::StatusCode;
 
+use crate::action::validate::Rejection;
+
 #[derive(Debug)]
 pub(crate) enum Error {
     NotFound,
@@ -16,6 +18,8 @@ pub(crate) enum Error {
     Conflict,
     /// The key did not exist at the requested revision.
     NoSuchVersion,
+    /// The write would break a Kubernetes object.
+    Rejected(Rejection),
     Masked,
     /// The member is not in the cluster, or does not respond.
     MemberUnavailable,
@@ -46,6 +50,7 @@ impl Error {
             Error::NotFound | Error::NoSuchVersion => StatusCode::NOT_FOUND,
             Error::Parameter(_) | Error::Form(_) => StatusCode::BAD_REQUEST,
             Error::ReadOnly | Error::Masked => StatusCode::FORBIDDEN,
+            Error::Rejected(_) => StatusCode::UNPROCESSABLE_ENTITY,
             Error::Conflict => StatusCode::CONFLICT,
             Error::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
             Error::TooManyStreams => StatusCode::TOO_MANY_REQUESTS,
@@ -59,6 +64,7 @@ impl Error {
             Error::NotFound => "Page not found",
             Error::Parameter(_) | Error::Form(_) => "Invalid request",
             Error::ReadOnly => "The console is read-only",
+            Error::Rejected(_) => "The value cannot be saved",
             Error::Conflict => "The key has changed",
             Error::NoSuchVersion => "No such version",
             Error::Masked => "The value is masked",
@@ -77,6 +83,10 @@ impl Error {
     pub(crate) fn advice(&self) -> Option<&'static str> {
         match self {
             Error::ReadOnly => Some("Restart etcdctl console with --allow-writes."),
+            Error::Rejected(_) => Some(
+                "Nothing was written. One undecodable object makes the API server fail to list its resource. Correct the \
+                 value, or change the object with kubectl.",
+            ),
             Error::Conflict => Some("Review the current value, then try again."),
             Error::TooManyStreams => Some("Close another tab that shows changes."),
             Error::TooLarge(_) => Some(
@@ -108,6 +118,7 @@ impl fmt::Display for Error {
             Error::Parameter(name) => write!(f, "The parameter \"{name}\" is missing or invalid."),
             Error::Form(error) => write!(f, "The form cannot be read: {error}."),
             Error::ReadOnly => f.write_str("Nothing was changed."),
+            Error::Rejected(rejection) => rejection.fmt(f),
             Error::Conflict => {
                 f.write_str("Another client has modified the key in the meantime. Nothing was written.")
             }

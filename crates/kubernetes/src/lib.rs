@@ -2,15 +2,17 @@
 //!
 //! Must not know: files, the network, keys and revisions.
 //!
-//! Reading order: `object.rs` (the envelope), `protobuf.rs` (the conversion to JSON), `yaml.rs`.
+//! Reading order: `object.rs` (the envelope), `protobuf.rs` (the conversion to JSON), `check.rs` (the types of
+//! fields), `yaml.rs`.
 
+mod check;
 mod object;
 mod protobuf;
 mod yaml;
 
 use std::fmt;
 
-pub use object::{name, readable};
+pub use object::{Encoding, Object, decode, name, readable};
 
 /// Why a value cannot be decoded. The texts name fields, and never quote their values.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,10 +3,88 @@
 
 use api::wire::{Fields, Value};
 
-use super::{Error, protobuf, yaml};
+use super::protobuf::{WireType, check_wire};
+use super::{Error, check, protobuf, yaml};
 
 /// The prefix of objects in protobuf.
 const HEAD: &[u8] = b"k8s\0";
+
+/// How an object is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Encoding {
+    /// The default for built-in kinds.
+    Protobuf,
+    /// The default for custom resources.
+    Json,
+    /// Optional for custom resources. This crate does not decode it.
+    Cbor,
+    /// Only the API server has the key.
+    Encrypted,
+}
+
+impl Encoding {
+    /// What a value appears to be, even if it is malformed. `None` if it is not an object.
+    pub fn of(value: &[u8]) -> Option<Encoding> {
+        let prefixes = [
+            (HEAD, Encoding::Protobuf),
+            (b"k8s:enc:", Encoding::Encrypted),
+            (b"\xd9\xd9\xf7", Encoding::Cbor),
+        ];
+        let prefixed = prefixes.into_iter().find(|(prefix, _)| value.starts_with(prefix));
+        prefixed.map(|(_, encoding)| encoding).or_else(|| {
+            let object = serde_json::from_slice::<serde_json::Value>(value).ok()?;
+            (object["apiVersion"].is_string() && object["kind"].is_string()).then_some(Encoding::Json)
+        })
+    }
+}
+
+/// A decoded object.
+#[derive(Debug)]
+pub struct Object {
+    /// Its fields, as JSON has them.
+    pub fields: serde_json::Value,
+    /// The protobuf fields that the schema lacks, by place and number.
+    pub unknown: Vec<String>,
+}
+
+/// Decodes protobuf or JSON, and checks the envelope and the type of every known field. Of a custom resource, only the
+/// metadata is known.
+///
+/// # Errors
+/// The value is not a valid object, or is protobuf of an unknown kind.
+pub fn decode(value: &[u8]) -> Result<Object, Error> {
+    let object = match value.strip_prefix(HEAD) {
+        Some(envelope) => {
+            check_envelope(envelope).map_err(Error::Malformed)?;
+            convert(envelope)?
+        }
+        None => {
+            let invalid =
+                |error| Error::Malformed(format!("it is neither protobuf nor valid JSON ({error})"));
+            Object { fields: serde_json::from_slice(value).map_err(invalid)?, unknown: Vec::new() }
+        }
+    };
+    check::object(&object.fields)?;
+    Ok(object)
+}
+
+/// The envelope is `runtime.Unknown` of k8s.io/apimachinery.
+fn check_envelope(envelope: &[u8]) -> Result<(), String> {
+    check_wire(envelope, &[WireType::Bytes; 4], "the envelope")?;
+    // After an insertion, the end of the object can pass for further fields of the envelope.
+    if !Fields::new(envelope).flatten().zip(1..).all(|(field, nth)| field.number == nth && nth <= 4) {
+        return Err("the envelope has unexpected fields".to_owned());
+    }
+    let (kind, object) = field(envelope, 1).zip(field(envelope, 2)).ok_or("the envelope is incomplete")?;
+    check_wire(kind, &[WireType::Bytes; 2], "the kind")?;
+    check_wire(object, &[], "the object")
+}
+
+fn convert(envelope: &[u8]) -> Result<Object, Error> {
+    let part = |message, number| field(message, number).unwrap_or_default();
+    let word = |number| String::from_utf8_lossy(part(part(envelope, 1), number)).into_owned();
+    protobuf::object(&word(1), &word(2), part(envelope, 2))
+}
 
 /// The name of an object, like `apps/v1 Deployment default/web`; `None` if the value is not an object in
 /// protobuf.
@@ -25,11 +103,8 @@ pub fn name(value: &[u8]) -> Option<String> {
 /// A value in readable form: an object as YAML, anything else unchanged.
 pub fn readable(value: &[u8]) -> Result<Vec<u8>, Error> {
     if let Some(envelope) = value.strip_prefix(HEAD) {
-        let part = |message, number| field(message, number).unwrap_or_default();
-        let kind = part(envelope, 1);
-        let word = |number| String::from_utf8_lossy(part(kind, number)).into_owned();
-        let object = protobuf::object(&word(1), &word(2), part(envelope, 2))?;
-        let mut text = yaml::text(&object.value).map_err(Error::Yaml)?;
+        let object = convert(envelope)?;
+        let mut text = yaml::text(&object.fields).map_err(Error::Yaml)?;
         for what in object.unknown {
             text.push_str(&format!("# not known here, and left out: {what}\n"));
         }
@@ -82,6 +157,8 @@ mod tests {
                 continue;
             }
             count += 1;
+            let fields = decode(&std::fs::read(&path).unwrap()).unwrap().fields;
+            assert_eq!(decode(fields.to_string().as_bytes()).unwrap().fields, fields);
             let expected = std::fs::read_to_string(path.with_extension("yaml")).unwrap();
             let seen = readable(&std::fs::read(&path).unwrap());
             let seen = seen.map(|seen| String::from_utf8(seen).unwrap());
@@ -93,5 +170,14 @@ mod tests {
             }
         }
         assert!(count > 5 && differ == 0, "{differ} of {count} differ");
+    }
+
+    #[test]
+    fn no_inserted_or_removed_byte_goes_unnoticed() {
+        let stored = include_bytes!("../testdata/core.v1.Service.pb");
+        for at in 0..stored.len() {
+            assert!(decode(&[&stored[..at], b"2", &stored[at..]].concat()).is_err(), "inserted at {at}");
+            assert!(decode(&[&stored[..at], &stored[at + 1..]].concat()).is_err(), "removed at {at}");
+        }
     }
 }

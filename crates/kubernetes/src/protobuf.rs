@@ -14,36 +14,28 @@ use serde_json::{Map, Value};
 use time::OffsetDateTime;
 use time::macros::format_description;
 
-use crate::Error;
+use crate::{Error, Object};
 
 const TABLE: &str = include_str!("schema.txt");
-static SCHEMA: LazyLock<Schema> = LazyLock::new(Schema::read);
+pub(crate) static SCHEMA: LazyLock<Schema> = LazyLock::new(Schema::read);
 
 #[derive(Clone, Copy, Debug)]
-struct Field {
-    name: &'static str,
-    kind: &'static str,
+pub(crate) struct Field {
+    pub(crate) name: &'static str,
+    pub(crate) kind: &'static str,
     is_left_out: bool,
 }
 
 #[derive(Debug, Default)]
-struct Message {
-    fields: BTreeMap<u32, Field>,
+pub(crate) struct Message {
+    pub(crate) fields: BTreeMap<u32, Field>,
     /// Whether JSON has, in place of this message, the value of the last of its fields that is present.
-    is_choice: bool,
+    pub(crate) is_choice: bool,
 }
 
 /// The known messages of Kubernetes, by group with version and by name.
 #[derive(Debug)]
-struct Schema(BTreeMap<(&'static str, &'static str), Message>);
-
-/// A converted object, and its unknown fields.
-#[derive(Debug)]
-pub(super) struct Object {
-    pub(super) value: Value,
-    /// The unknown fields, by place and number.
-    pub(super) unknown: Vec<String>,
-}
+pub(crate) struct Schema(pub(crate) BTreeMap<(&'static str, &'static str), Message>);
 
 /// Converts an object, given its group with version and its kind.
 pub(super) fn object(group: &str, kind: &str, bytes: &[u8]) -> Result<Object, Error> {
@@ -52,11 +44,11 @@ pub(super) fn object(group: &str, kind: &str, bytes: &[u8]) -> Result<Object, Er
     let mut reader = Reader { schema: &SCHEMA, unknown: Vec::new() };
     let mut fields = Map::from_iter([("apiVersion".into(), group.into()), ("kind".into(), kind.into())]);
     reader.fields(at, bytes, kind, DEPTH_MAX, &mut fields).map_err(Error::Malformed)?;
-    Ok(Object { value: fields.into(), unknown: reader.unknown })
+    Ok(Object { fields: fields.into(), unknown: reader.unknown })
 }
 
 impl Schema {
-    fn find(&self, group: &str, kind: &str) -> Option<(&'static str, &'static str)> {
+    pub(crate) fn find(&self, group: &str, kind: &str) -> Option<(&'static str, &'static str)> {
         self.0.keys().find(|at| **at == (group, kind)).copied()
     }
 
@@ -153,6 +145,18 @@ impl Reader<'_> {
             });
             return Ok(Value::Array(items.collect::<Result<_, String>>()?));
         }
+        match kind {
+            "time" | "microtime" => check_wire(bytes(wire, place)?, &[WireType::Varint; 2], place)?,
+            "quantity" | "json" => check_wire(bytes(wire, place)?, &[WireType::Bytes], place)?,
+            "int-or-string" => {
+                check_wire(
+                    bytes(wire, place)?,
+                    &[WireType::Varint, WireType::Varint, WireType::Bytes],
+                    place,
+                )?;
+            }
+            _ => {}
+        }
         Ok(match (kind, wire) {
             ("s", _) => text(wire, place)?.into(),
             ("y", _) => STANDARD.encode(bytes(wire, place)?).into(),
@@ -194,7 +198,7 @@ impl Reader<'_> {
 }
 
 /// The group and name of a message. A message of another group has that group before its name.
-fn message_of(group: &'static str, kind: &'static str) -> (&'static str, &'static str) {
+pub(crate) fn message_of(group: &'static str, kind: &'static str) -> (&'static str, &'static str) {
     kind.rsplit_once('.').unwrap_or((group, kind))
 }
 
@@ -214,6 +218,26 @@ fn bytes<'a>(wire: Wire<'a>, place: &str) -> Result<&'a [u8], String> {
 
 fn text(wire: Wire<'_>, place: &str) -> Result<String, String> {
     String::from_utf8(bytes(wire, place)?.to_vec()).map_err(|_| format!("{place} is not UTF-8"))
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum WireType {
+    Varint,
+    Bytes,
+}
+
+/// Checks a message that the schema does not describe. `types` are those of its first fields, from number 1 on.
+pub(crate) fn check_wire(message: &[u8], types: &[WireType], place: &str) -> Result<(), String> {
+    for field in Fields::new(message) {
+        let field = field.map_err(|error| format!("{place}: {error}"))?;
+        match (types.get(field.number as usize - 1), field.value) {
+            (None, _)
+            | (Some(WireType::Varint), Wire::Varint(_))
+            | (Some(WireType::Bytes), Wire::Bytes(_)) => {}
+            _ => return Err(format!("field {} of {place} has the wrong type", field.number)),
+        }
+    }
+    Ok(())
 }
 
 /// The first field with this number in a small message.

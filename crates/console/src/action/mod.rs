@@ -2,6 +2,7 @@
 
 pub(crate) mod command;
 mod run;
+pub(crate) mod validate;
 
 use api::ErrorCode;
 use api::etcdserverpb::AlarmType;

@@ -12,6 +12,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use client::{Client, Context};
 use futures_util::{StreamExt, stream};
 
+use super::validate::validate;
 use super::{Action, Change, Write};
 use crate::app::{App, Visit};
 use crate::error::Error;
@@ -25,6 +26,7 @@ pub(crate) async fn run(visit: &Visit<'_>, action: Action) -> Result<Response, E
     let store = app.store()?;
     let done = match action {
         Action::Write(write) => {
+            let _shown_in_the_review = validate(&store, &write).await?;
             return Ok(Redirect::to(&apply(app, &write).await?.to_string()).into_response());
         }
         Action::Snapshot(member) => return snapshot(&app.connection.to(&member.endpoint)?).await,

@@ -39,6 +39,14 @@ impl Store {
         Ok(self.call(RangeRequest { revision, ..range(key, &[]) }).await?.kvs.pop())
     }
 
+    pub(crate) async fn first(&self, prefix: &[u8]) -> Result<Option<KeyValue>, Error> {
+        Ok(self
+            .call(RangeRequest { limit: 1, ..range(prefix, &client::prefix_end(prefix)) })
+            .await?
+            .kvs
+            .pop())
+    }
+
     /// The store's revision. Unlike a status request, this needs only the permission to read the key.
     pub(crate) async fn revision(&self, key: &[u8]) -> Result<i64, Error> {
         let response = self.call(RangeRequest { count_only: true, ..range(key, &[]) }).await?;

@@ -1,9 +1,10 @@
 //! The form that edits a value or creates a key.
 
-use maud::html;
+use maud::{Markup, html};
 use usage::Key;
 
 use super::{breadcrumbs, value};
+use crate::action::Write;
 use crate::app::Visit;
 use crate::error::Error;
 use crate::params::Link;
@@ -27,21 +28,28 @@ pub(crate) async fn page(visit: &Visit<'_>) -> Result<Page, Error> {
         let masked = value::masked(&visit.here().with("reveal", 1));
         return Ok(Page::fixed(title, html! { (breadcrumbs(app, &path)) section.card { (masked) } }));
     }
-    let is_escaped = !text::is_editable(&kv.value);
-    let shown = if is_escaped {
-        Key::from(&kv.value[..]).to_string()
-    } else {
-        String::from_utf8_lossy(&kv.value).into_owned()
-    };
-    let fields = Link::new("review", visit.params.clone())
-        .without("prefix")
+    let form = form(visit, &path, &kv.value, kv.mod_revision);
+    Ok(Page::fixed(title, html! { (breadcrumbs(app, &path)) (form) }))
+}
+
+/// The form with a value that was rejected, so that the user can correct it.
+pub(super) fn again(visit: &Visit<'_>, write: &Write) -> Markup {
+    form(visit, &write.key, write.value().unwrap_or_default(), write.guard())
+}
+
+fn form(visit: &Visit<'_>, path: &[u8], value: &[u8], guard: i64) -> Markup {
+    let (app, is_new, is_escaped) = (visit.app, guard == 0, !text::is_editable(value));
+    let shown =
+        if is_escaped { Key::from(value).to_string() } else { String::from_utf8_lossy(value).into_owned() };
+    let fields = Link::to("review")
+        .with("key", if is_new { "" } else { visit.params.text("key") })
+        .with("reveal", visit.params.text("reveal"))
         .with("action", "put")
-        .with("guard", kv.mod_revision);
-    let body = html! {
-        (breadcrumbs(app, &path))
+        .with("guard", guard);
+    html! {
         form.card.editor method="post" action="review" {
             (fields.hidden_fields())
-            @if is_new { label { "Key" input.name name="key" value=(Key(path.clone()).to_string()) required autofocus; } }
+            @if is_new { label { "Key" input.name name="key" value=(Key::from(path).to_string()) required autofocus; } }
             // HTML drops the first line break of a text area.
             label { "Value" textarea name="value" rows="20" spellcheck="false" autofocus[!is_new] { "\n" (shown) } }
             div.row {
@@ -49,10 +57,9 @@ pub(crate) async fn page(visit: &Visit<'_>) -> Result<Page, Error> {
                     input type="checkbox" name="escaped" value="1" checked[is_escaped];
                     "Interpret escape sequences, such as " code { "\\x00" } ", " code { "\\\"" } " and " code { "\\\\" }
                 }
-                a.button href=(if is_new { app.prefix_link(&path) } else { app.key_link(&path) }) { "Cancel" }
+                a.button href=(if is_new { app.prefix_link(path) } else { app.key_link(path) }) { "Cancel" }
                 button.primary { "Review…" }
             }
         }
-    };
-    Ok(Page::fixed(title, body))
+    }
 }

@@ -3,19 +3,33 @@
 use maud::{Markup, html};
 use usage::Key;
 
-use super::{breadcrumbs, value};
+use super::{breadcrumbs, edit, problem, value};
 use crate::action::command::equivalent;
+use crate::action::validate::validate;
 use crate::action::{Action, Change, Write};
 use crate::app::Visit;
 use crate::error::Error;
 use crate::params::Link;
 use crate::ui::layout::Page;
-use crate::ui::{card, command, diff, empty};
+use crate::ui::{Tone, card, command, diff, empty, notice, text};
 
 pub(crate) async fn page(visit: &Visit<'_>) -> Result<Page, Error> {
     let (app, action) = (visit.app, Action::read(visit).await?);
     let write = if let Action::Write(write) = &action { Some(write) } else { None };
     let is_masked = write.is_some_and(Write::has_secret) && !visit.reveals();
+    let warning = match write {
+        Some(write) => match validate(&app.store()?, write).await {
+            Err(error @ Error::Rejected(_)) if matches!(write.change, Change::Put(_)) && !is_masked => {
+                let editor = edit::again(visit, write);
+                return Ok(Page::fixed(
+                    "Edit",
+                    html! { (breadcrumbs(app, &write.key)) (problem(&error)) (editor) },
+                ));
+            }
+            verdict => verdict?,
+        },
+        None => None,
+    };
     let (equivalent, (title, effect)) = (equivalent(app, &action, is_masked), describe(visit, &action));
     let mut fields = visit.here();
     if let Some(Write { change: Change::Put(value), .. }) = write {
@@ -27,6 +41,9 @@ pub(crate) async fn page(visit: &Visit<'_>) -> Result<Page, Error> {
     let body = html! {
         @if let Some(write) = write { (breadcrumbs(app, &write.key)) }
         p.effect { (effect) }
+        @if let Some(warning) = warning {
+            (notice(Tone::Warning, html! { strong { "Warning: " } (text::inline(warning.to_string().as_bytes())) }))
+        }
         @if let Some(write) = write { (card("Changes", "", changes(visit, write, is_masked))) }
         (card("Equivalent command", html! {
             @if equivalent.has_placeholder { "KEY or VALUE stands for text that is masked or too long" }

@@ -151,3 +151,12 @@ fn the_overview_stops_being_healthy_near_the_quota() {
     e2e::secured::until("it warns", || shows("at the quota, all writes are rejected"));
     assert!(!shows("cluster is healthy"));
 }
+
+#[test]
+fn an_object_cannot_be_broken_by_skipping_the_review() {
+    let fixture = Fixture::start(&[&ours()]);
+    fixture.ctl(r#"put k {"apiVersion":"v1","kind":"Pod"}"#);
+    let console = fixture.console(&["--allow-writes"]);
+    assert_eq!(Session::open(&console).apply("action=put&key=k&value=v&guard=2").status, 422);
+    assert!(fixture.ctl("get k").contains("Pod"));
+}

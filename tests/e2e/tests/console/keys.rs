@@ -15,6 +15,7 @@ fn keys_are_browsed_and_changed() {
     read_a_deployment(&browser, &fixture, &client);
     restore_a_previous_value(&browser, &fixture);
     edit_and_delete(&browser, &fixture);
+    broken_values_are_noticed(&browser, &fixture);
     secrets_are_masked(&browser, &fixture, &client);
     unusual_bytes_are_shown_as_they_are(&browser, &fixture, &client);
     large_keys_and_values_are_shown_in_parts(&browser, &fixture, &client);
@@ -108,6 +109,27 @@ fn edit_and_delete(browser: &Browser, fixture: &Fixture) {
     browser.click("Delete key");
     browser.sees(".notice", "was deleted");
     assert_eq!(value(), "");
+}
+
+/// An edit made a pod undecodable without a warning, and `kubectl get pods` failed.
+fn broken_values_are_noticed(browser: &Browser, fixture: &Fixture) {
+    for view in
+        ["edit?key=/registry/deployments/default/web", "edit?prefix=/registry/deployments/default/new"]
+    {
+        browser.open(view);
+        browser.fill("value", "</textarea>typo");
+        browser.click("Review");
+        browser.sees(".notice.bad", "cannot be decoded as a Kubernetes object");
+        let page = browser.source();
+        assert!(page.contains("&lt;/textarea&gt;typo") && !page.contains("id=\"confirm\""), "{page}");
+    }
+    browser.open("edit?key=/app/config");
+    browser.fill("value", ",");
+    browser.click("Review");
+    browser.sees(".notice.warning", "valid JSON, but the new one is invalid");
+    browser.click("Save value");
+    browser.sees(".notice", "was saved");
+    assert!(fixture.ctl("get /app/config").contains(','));
 }
 
 fn secrets_are_masked(browser: &Browser, fixture: &Fixture, client: &Client) {
