@@ -1,37 +1,198 @@
 //! Recognizes values that are masked until the user reveals them.
 
 use api::mvccpb::KeyValue;
+use kubernetes::Encoding;
+use serde_json::Value;
 
-use super::contains;
-
-/// A part of a key that ends with one of these words, or with its plural, marks a secret.
-const WORDS: [&str; 5] = ["secret", "password", "passwd", "token", "credential"];
+/// A word that ends with one of these, or with its plural, marks a secret.
+const ENDINGS: [&str; 6] = ["secret", "password", "passwd", "passphrase", "token", "credential"];
+/// These do so only as whole words.
+const WORDS: [&str; 9] = ["pass", "pwd", "pw", "cred", "dsn", "psk", "jwt", "dockerconfigjson", "kubeconfig"];
+/// etcd is full of harmless "keys", so that word marks a secret only after one of these.
+const KEY_KINDS: [&str; 21] = [
+    "access",
+    "account",
+    "admin",
+    "aes",
+    "api",
+    "app",
+    "auth",
+    "ca",
+    "client",
+    "encryption",
+    "hmac",
+    "license",
+    "master",
+    "priv",
+    "private",
+    "secret",
+    "server",
+    "session",
+    "signing",
+    "ssh",
+    "tls",
+];
+/// A name that ends with one of these describes a secret without holding it, like `secretName`.
+const DESCRIPTIONS: [&str; 19] = [
+    "count",
+    "dir",
+    "enabled",
+    "endpoint",
+    "expiry",
+    "file",
+    "length",
+    "limit",
+    "name",
+    "namespace",
+    "path",
+    "policy",
+    "ref",
+    "second",
+    "size",
+    "spec",
+    "timeout",
+    "ttl",
+    "type",
+];
+/// The starts of credentials of AWS, GitHub, GitLab, Slack, Stripe, Google, Vault and age, and of JSON Web Tokens.
+const TOKEN_STARTS: [&str; 14] = [
+    "AKIA",
+    "ghp_",
+    "gho_",
+    "ghs_",
+    "github_pat_",
+    "glpat-",
+    "xoxb-",
+    "xoxp-",
+    "sk_live_",
+    "AIza",
+    "hvs.",
+    "AGE-SECRET-KEY-",
+    "eyJhbGci",
+    "eyJ0eXAi",
+];
+const TOKEN_LEN_MIN: usize = 20;
 
 pub(crate) fn is_secret(kv: &KeyValue) -> bool {
-    let parts = || kv.key.split(|byte| *byte == b'/');
+    let (key, text) = (String::from_utf8_lossy(&kv.key), String::from_utf8_lossy(&kv.value));
     // This covers every encoding of Kubernetes Secrets, under any `--etcd-prefix`.
-    if parts().any(|part| part == b"secrets") || contains(&kv.value, "PRIVATE KEY-----") {
+    if key.split('/').any(|part| part == "secrets") || has_private_key(&text) {
         return true;
     }
-    // The kind decides for other objects, because names like `external-secrets` are common.
-    match kind(&kv.value) {
-        Some(kind) => kind == "Secret",
-        None => parts().any(is_secret_name),
+    let json = serde_json::from_slice::<Value>(&kv.value);
+    // The key of an object is ignored, because names like `external-secrets` are common.
+    match Encoding::of(&kv.value) {
+        Some(Encoding::Json) => json.is_ok_and(|object| has_secret_field(&object)),
+        Some(Encoding::Protobuf) => match kubernetes::decode(&kv.value) {
+            Ok(object) => {
+                has_secret_field(&object.fields) || !object.unknown.is_empty() && has_secret_text(&text)
+            }
+            Err(_) => text.contains("\x12\x06Secret") || has_secret_text(&text),
+        },
+        _ => is_secret_key(&key) || has_secret_text(&text) || json.is_ok_and(|json| has_secret_field(&json)),
     }
 }
 
-fn kind(value: &[u8]) -> Option<String> {
-    if let Some(name) = kubernetes::name(value) {
-        return name.split(' ').nth(1).map(str::to_owned);
-    }
-    json_kind(value).or_else(|| has_yaml_secret(value).then(|| "Secret".to_owned()))
+/// A name can span two parts, as in `/app/tls/key`.
+fn is_secret_key(key: &str) -> bool {
+    key.split('/').any(is_secret_name)
+        || ["/api/key", "/tls/key", "/ssh/key"].iter().any(|end| key.ends_with(end))
 }
 
-fn json_kind(value: &[u8]) -> Option<String> {
-    if !contains(value, "\"apiVersion\"") {
-        return None;
+fn is_secret_name(name: &str) -> bool {
+    let words = words(name);
+    let is_secret_word = |(at, word): (usize, &String)| {
+        let singular = word.strip_suffix('s').unwrap_or(word);
+        let key_kind = match singular.strip_suffix("key") {
+            Some("") => words[..at].last().map(String::as_str),
+            kind => kind,
+        };
+        ENDINGS.iter().any(|ending| singular.ends_with(ending))
+            || WORDS.iter().any(|one| one == word || *one == singular)
+            || key_kind.is_some_and(|kind| KEY_KINDS.contains(&kind))
+    };
+    let is_description = words.last().is_some_and(|last| DESCRIPTIONS.contains(&last.trim_end_matches('s')));
+    // By convention, environment variables like `STRIPE_KEY` are credentials.
+    name.ends_with("_KEY") && !name.ends_with("PUBLIC_KEY")
+        || name.eq_ignore_ascii_case("authorization")
+        || !is_description && words.iter().enumerate().any(is_secret_word)
+}
+
+/// Splits `snake_case`, `kebab-case` and `camelCase` into words in lower case.
+fn words(name: &str) -> Vec<String> {
+    let is_same_word = |one: &u8, next: &u8| !(one.is_ascii_lowercase() && next.is_ascii_uppercase());
+    let runs = name.as_bytes().split(|byte| !byte.is_ascii_alphabetic());
+    runs.flat_map(|run| run.chunk_by(is_same_word))
+        .map(|word| String::from_utf8_lossy(word).to_ascii_lowercase())
+        .collect()
+}
+
+fn is_set(value: &str) -> bool {
+    !["", "true", "false", "null"].contains(&value)
+}
+
+/// The decoders limit the depth of `value`.
+fn has_secret_field(value: &Value) -> bool {
+    let is_secret_pair = |name: &str, value: &Value| {
+        // APISIX stores an API key as `"key-auth": {"key": ...}`.
+        value.as_str().is_some_and(is_set) && is_secret_name(name)
+            || name.ends_with("auth") && value["key"].is_string()
+    };
+    match value {
+        // Annotations hold copies of objects, in which a field like `secret` can be a mere reference.
+        Value::String(text) if Encoding::of(text.as_bytes()) == Some(Encoding::Json) => {
+            serde_json::from_str(text).is_ok_and(|copy| has_secret_field(&copy))
+        }
+        Value::String(text) => has_secret_text(text),
+        Value::Array(items) => items.iter().any(has_secret_field),
+        Value::Object(fields) => {
+            // Unlike a Secret, a reference to one has its name beside its kind.
+            value["kind"] == "Secret" && value["name"].is_null()
+                || value["name"].as_str().is_some_and(|name| is_secret_pair(name, &value["value"]))
+                || fields.iter().any(|(name, inner)| is_secret_pair(name, inner) || has_secret_field(inner))
+        }
+        _ => false,
     }
-    Some(serde_json::from_slice::<serde_json::Value>(value).ok()?.get("kind")?.as_str()?.to_owned())
+}
+
+fn has_private_key(text: &str) -> bool {
+    text.contains("PRIVATE KEY-----") || text.contains("PRIVATE KEY BLOCK-----")
+}
+
+fn has_secret_text(text: &str) -> bool {
+    let is_token =
+        |word: &str| word.len() >= TOKEN_LEN_MIN && TOKEN_STARTS.iter().any(|start| word.starts_with(start));
+    let has_password = |rest: &str| {
+        let authority = rest.split(['/', '"', ' ', '\n']).next().unwrap_or_default();
+        authority.rsplit_once('@').is_some_and(|(user, _)| user.contains(':'))
+    };
+    text.starts_with("Bearer ")
+        // The Go driver for MySQL takes `user:password@tcp(host)`.
+        || text.contains("@tcp(")
+        || text.split("://").skip(1).any(has_password)
+        || text.split(|c| !is_in_name(c)).any(is_token)
+        || has_secret_assignment(text)
+        || has_yaml_secret(text.as_bytes())
+}
+
+fn is_in_name(c: char) -> bool {
+    c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.')
+}
+
+/// Finds `name: value`, `name=value` and `<name>value`, which covers most formats of configuration files and URLs.
+fn has_secret_assignment(text: &str) -> bool {
+    const PADDING: [char; 5] = [' ', '\t', '"', '\'', '\\'];
+    let pieces = text.split([':', '=', '>']);
+    pieces.clone().zip(pieces.skip(1)).any(|(before, after)| {
+        let name = before.trim_end_matches(PADDING).rsplit(|c| !is_in_name(c)).next().unwrap_or_default();
+        let value =
+            after.trim_start().split([',', '}', '\r', '\n']).next().unwrap_or_default().trim_matches(PADDING);
+        // In a manifest, an environment variable has its name in one line and its value in the next.
+        let name = if name == "name" && after.ends_with(" value") { value } else { name };
+        // The name of an image, as in `example.com/external-secrets:v1`, is not that of a setting.
+        let is_path = before.strip_suffix(name).is_some_and(|start| start.ends_with('/'));
+        is_set(value) && !is_path && is_secret_name(name)
+    })
 }
 
 /// Any document of a manifest counts, and so does any item of a list.
@@ -42,11 +203,6 @@ fn has_yaml_secret(value: &[u8]) -> bool {
             == Some("Secret")
     };
     value.utf8_chunks().any(|chunk| chunk.valid().lines().any(is_secret_kind))
-}
-
-fn is_secret_name(part: &[u8]) -> bool {
-    let part = part.to_ascii_lowercase();
-    WORDS.iter().any(|word| part.strip_suffix(b"s").unwrap_or(&part).ends_with(word.as_bytes()))
 }
 
 #[cfg(test)]
@@ -71,6 +227,52 @@ mod tests {
         ] {
             let kv = KeyValue { key: key.into(), value: value.to_vec().into(), ..KeyValue::default() };
             assert_eq!(is_secret(&kv), expected, "{key}");
+        }
+    }
+
+    fn is_masked(key: &str, value: &str) -> bool {
+        is_secret(&KeyValue {
+            key: format!("/app/{key}").into(),
+            value: value.to_owned().into(),
+            ..KeyValue::default()
+        })
+    }
+
+    /// Only names that ended with a word like "secret" were masked.
+    #[test]
+    fn usual_names_of_credentials_are_masked() {
+        let secret = "SECRET_KEY AWS_SECRET_ACCESS_KEY api_key apiKey APIKEY api-keys/alice private_key tls.key tls/key \
+                      STRIPE_KEY secret_key_base db_pass password2 password.txt clientSecret passwords/name";
+        secret.split(' ').for_each(|name| assert!(is_masked(name, "x"), "{name}"));
+        let harmless = "monkey keys/1 sort_key PUBLIC_KEY token_ttl secretName bypass secretary config";
+        harmless.split(' ').for_each(|name| assert!(!is_masked(name, "x"), "{name}"));
+    }
+
+    #[test]
+    fn credentials_inside_a_value_are_masked() {
+        let pod = |spec: &str| format!(r#"{{"apiVersion":"v1","kind":"Pod","spec":{spec}}}"#);
+        for value in [
+            r#"{"db": {"password": 1234}}"#,
+            r#"{"plugins": {"key-auth": {"key": "x"}}}"#,
+            "HOST=a\nexport API_KEY='x'",
+            "db:\n  password: x",
+            "- name: DB_PASSWORD\n  value: x",
+            "<password>x</password>",
+            "postgres://app:x@db.test/app",
+            "https://a.test/?access_token=x",
+            "ghp_0000000000000000",
+            &pod(r#"{"env":[{"name":"DB_PASSWORD","value":"x"}]}"#),
+        ] {
+            assert!(is_masked("config", value), "{value}");
+        }
+        for value in [
+            r#"{"password": "", "use_token": true, "key": "color"}"#,
+            "https://a.test:8443/@alice",
+            "Reset your password here.",
+            &pod(r#"{"image":"a.test/external-secrets:v1","secret":{"secretName":"db"}}"#),
+            &pod(r#"{"env":[{"name":"DB_PASSWORD","valueFrom":{"kind":"Secret","name":"db"}}]}"#),
+        ] {
+            assert!(!is_masked("config", value), "{value}");
         }
     }
 }
