@@ -68,7 +68,7 @@ impl Error {
             Error::Conflict => "The key has changed",
             Error::NoSuchVersion => "No such version",
             Error::Masked => "The value is masked",
-            Error::MemberUnavailable => "The member is not available",
+            Error::MemberUnavailable => "The member cannot be reached",
             Error::TooManyStreams => "Too many live views",
             Error::TooLarge(_) => "The request is too large",
             Error::Login(_) => "Not logged in",
@@ -124,7 +124,9 @@ impl fmt::Display for Error {
             }
             Error::NoSuchVersion => f.write_str("The key does not exist at that revision."),
             Error::Masked => f.write_str("The value looks like a secret. Reveal it first."),
-            Error::MemberUnavailable => f.write_str("It is not in the cluster, or does not respond."),
+            Error::MemberUnavailable => {
+                f.write_str("It is not in the cluster, or the console cannot reach it.")
+            }
             Error::TooManyStreams => f.write_str("The limit of concurrent change streams has been reached."),
             Error::Login(error) => write!(f, "Logging in failed: {error}."),
             Error::TooLarge(error) | Error::Cluster(error) => write!(f, "{error}."),

@@ -61,10 +61,19 @@ pub enum Unavailable {
     AddressUnknown,
     /// Another member responds at its address.
     OtherMember,
+    /// It appears to run, but this machine cannot connect to it, for this reason.
+    OutOfReach(String),
     /// It does not serve clients, for this reason.
     Unreachable(String),
     /// It serves clients, but the request failed with this error.
     Failed(String),
+}
+
+impl Unavailable {
+    /// Whether this machine only lacks an address that leads to the member, which may be healthy.
+    pub fn is_unobserved(&self) -> bool {
+        matches!(self, Unavailable::AddressUnknown | Unavailable::OtherMember | Unavailable::OutOfReach(_))
+    }
 }
 
 impl fmt::Display for Unavailable {
@@ -80,6 +89,12 @@ impl fmt::Display for Unavailable {
             Unavailable::AddressUnknown => "its client URL is not known",
             Unavailable::OtherMember => {
                 "another member responds at its client URL; add its own address to --endpoints"
+            }
+            Unavailable::OutOfReach(reason) => {
+                return write!(
+                    f,
+                    "cannot be reached from here ({reason}); add an address for it to --endpoints"
+                );
             }
             Unavailable::Unreachable(reason) | Unavailable::Failed(reason) => reason,
         })

@@ -307,6 +307,17 @@ impl Cluster {
         reports.map(|responder| responder.seen.metrics().active_peers.contains(&id)).max()
     }
 
+    /// Whether the failure to connect to a member appears to lie with this machine, as it does behind a tunnel. Without
+    /// metrics, the only evidence is a quorum that the responding members could not form alone.
+    pub(crate) fn is_out_of_reach(&self, member: &Member) -> bool {
+        let Contact::Failed(Problem::Connection(failure)) = &member.contact else { return false };
+        let is_minority = self.responders().filter(|one| one.member.is_voter()).count() <= self.voters() / 2;
+        matches!(failure, Failure::Refused | Failure::Unreachable(_) | Failure::Address(_))
+            && self
+                .is_connected(member)
+                .unwrap_or_else(|| member.is_voter() && is_minority && self.has_quorum())
+    }
+
     /// `etcdctl` with these arguments, directed at working voters other than `except`. The given endpoints may
     /// include dead members, or even another cluster.
     pub(crate) fn etcdctl(&self, except: Option<&Member>, arguments: &str) -> String {

@@ -118,7 +118,7 @@ impl Overview {
     pub(crate) fn of(cluster: &Cluster, findings: Vec<Finding>) -> Overview {
         let available = available(cluster);
         let describe = |member: &facts::Member| {
-            let seen = cluster.responder(member).map(|one| one.seen).ok_or_else(|| reason(&member.contact));
+            let seen = cluster.responder(member).map(|one| one.seen).ok_or_else(|| reason(cluster, member));
             let usage = |Observation { activity, .. }: &Observation| {
                 activity.missing.clone().map_or_else(|| Ok(activity.reports.all().to_vec()), Err)
             };
@@ -146,7 +146,7 @@ impl Overview {
             findings,
             members,
             has_member_list: cluster.has_member_list,
-            strays: strays.map(|stray| (stray.endpoint.clone(), reason(&stray.contact))).collect(),
+            strays: strays.map(|stray| (stray.endpoint.clone(), reason(cluster, stray))).collect(),
             leader: cluster.leader(),
             alarms: cluster.alarms.iter().filter_map(alarm).collect(),
         }
@@ -217,8 +217,14 @@ impl Status {
 }
 
 /// Why a member or an endpoint has no status.
-fn reason(contact: &Contact) -> Unavailable {
-    match contact {
+fn reason(cluster: &Cluster, member: &facts::Member) -> Unavailable {
+    match &member.contact {
+        Contact::Failed(Problem::Connection(failure)) if cluster.is_out_of_reach(member) => {
+            Unavailable::OutOfReach(failure.to_string())
+        }
+        Contact::SharedUrl if cluster.is_connected(member) == Some(false) => {
+            Unavailable::Unreachable("no responding member is connected to it".to_owned())
+        }
         Contact::Responded(_) => Unavailable::Failed("it belongs to another cluster".to_owned()),
         Contact::NeverStarted => Unavailable::NotStarted,
         Contact::SharedUrl => Unavailable::OtherMember,

@@ -266,7 +266,9 @@ fn member_row(data: &MemberData<'_>) -> MemberRow {
         Err(_) => ("unreachable", status.map(|_| Coverage::Status)),
     };
     let describe = |reason: &Unavailable| match reason {
-        Unavailable::Unreachable(why) => format!("unreachable ({why}); run etcdctl doctor"),
+        Unavailable::Unreachable(why) | Unavailable::OutOfReach(why) => {
+            format!("unreachable ({why}); run etcdctl doctor")
+        }
         Unavailable::Failed(why) => format!("cannot read its usage ({why})"),
         other => other.to_string(),
     };

@@ -33,9 +33,13 @@ pub(crate) fn headline(cluster: &Cluster) -> Headline {
             ("Partly checked", format!("No problem was found and {leader}, but some checks did not run.")),
         ),
         State::Warning => (Tone::Warning, problems(cluster, health, &leader)),
-        State::Error => {
-            (Tone::Bad, outage(cluster, health).unwrap_or_else(|| problems(cluster, health, &leader)))
-        }
+        State::Error => match outage(cluster, health) {
+            Some(outage) => (Tone::Bad, outage),
+            None if health.errors == out_of_reach(cluster).len() => {
+                (Tone::Warning, problems(cluster, health, &leader))
+            }
+            None => (Tone::Bad, problems(cluster, health, &leader)),
+        },
     };
     Headline { tone, label, sentence }
 }
@@ -62,13 +66,26 @@ fn outage(cluster: &Cluster, health: &Health) -> Option<(&'static str, String)> 
     Some(("Alarm", format!("The cluster {effect}, because {member} has raised the {kind} alarm.")))
 }
 
+/// Each of these members has one finding that is an error.
+fn out_of_reach(cluster: &Cluster) -> Vec<&str> {
+    let members =
+        cluster.members.iter().filter(|member| matches!(member.status, Err(Unavailable::OutOfReach(_))));
+    members.map(|member| member.name.as_str()).collect()
+}
+
 fn problems(cluster: &Cluster, health: &Health, leader: &str) -> (&'static str, String) {
-    // Without an address of its own, nothing is known about a member.
     let is_down = |member: &&Member| {
-        !member.is_available
-            && !matches!(member.status, Err(Unavailable::AddressUnknown | Unavailable::OtherMember))
+        !member.is_available && !member.status.as_ref().is_err_and(Unavailable::is_unobserved)
     };
     let down: Vec<&str> = cluster.members.iter().filter(is_down).map(|member| member.name.as_str()).collect();
+    let distant = out_of_reach(cluster);
+    if down.is_empty() && health.errors + health.warnings == distant.len() {
+        let names = distant.join(", ");
+        return (
+            "Partly checked",
+            format!("The cluster has quorum and {leader}, but the console cannot reach {names}."),
+        );
+    }
     if down.is_empty() {
         let problems = plural((health.errors + health.warnings) as u64, "problem");
         return (

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use tokio::time::Instant;
 use usage::history::{Event, EventKind, Sample};
 
-use super::{Cluster, Member, MemberId};
+use super::{Cluster, Member, MemberId, Unavailable};
 
 /// An hour of polls per member. The oldest samples and events are dropped.
 const SAMPLES_MAX: usize = 1800;
@@ -32,6 +32,7 @@ impl Election {
     fn explanation(self, now: &Cluster) -> Option<String> {
         let previous = now.member(self.previous)?;
         let state = match &previous.status {
+            Err(reason) if reason.is_unobserved() => return None,
             Err(_) => "does not respond",
             Ok(status) if status.received > self.noticed => "still responds",
             Ok(status) if self.term.is_some() && status.term >= self.term => "still responds",
@@ -136,6 +137,12 @@ fn sample(before: &Member, now: &Member) -> Option<Sample> {
 
 fn member_changes(before: &Cluster, now: &Cluster) -> Vec<String> {
     let change = |member: &Member| match (before.member(member.id).map(|one| &one.status), &member.status) {
+        (Some(Ok(_)), Err(reason)) if reason.is_unobserved() => {
+            Some(format!("The console lost its connection to {}.", member.name))
+        }
+        (Some(Err(earlier)), Err(Unavailable::Unreachable(_))) if earlier.is_unobserved() => {
+            Some(format!("{} is unavailable.", member.name))
+        }
         (Some(Ok(_)), Err(reason)) => Some(format!("{} stopped responding: {reason}.", member.name)),
         (Some(Err(_)), Ok(_)) => Some(format!("{} responds again.", member.name)),
         (None, _) if before.has_member_list => Some(format!("{} was added to the cluster.", member.name)),
@@ -165,7 +172,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::cluster::{Status, Unavailable};
+    use crate::cluster::Status;
 
     const ELECTED: &str = "m1 is the leader in term 4.";
 

@@ -45,6 +45,10 @@ pub(super) fn render(cluster: &Cluster) -> Markup {
 pub(super) fn role(cluster: &Cluster, member: &Member) -> Markup {
     match &member.status {
         Err(Unavailable::AddressUnknown) => badge(Tone::Neutral, "Unknown"),
+        Err(reason) if reason.is_unobserved() && cluster.leader == Some(member.id) => {
+            badge(Tone::Accent, "Leader")
+        }
+        Err(reason) if reason.is_unobserved() => badge(Tone::Neutral, "Not checked"),
         Err(_) => badge(Tone::Bad, "Unreachable"),
         Ok(status) if status.leader.is_none() => badge(Tone::Warning, "No leader"),
         Ok(_) if !member.is_available => badge(Tone::Bad, "Unavailable"),

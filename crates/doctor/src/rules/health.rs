@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{divergence, membership, space};
-use crate::facts::{Cluster, Denial, MemberId, Responder};
+use crate::facts::{Cluster, Contact, Denial, Member, MemberId, Responder};
 use crate::finding::{Check, Finding, Severity};
 use crate::report::count;
 
@@ -33,13 +33,25 @@ pub struct Health {
     pub voters: Option<usize>,
     /// How many of them are known to store writes and to serve correct data.
     pub available_voters: usize,
+    /// How many others appear to run, but cannot be reached from this machine.
+    pub unobserved_voters: usize,
 }
 
 impl Health {
     pub(crate) fn of(cluster: &Cluster, findings: &[Finding]) -> Health {
         let of = |severity| findings.iter().filter(|finding| finding.severity == severity).count();
         let available = available(cluster).into_iter().filter_map(|id| cluster.member(id));
+        let is_unobserved = |member: &&Member| match member.contact {
+            Contact::SharedUrl => cluster.is_connected(member) == Some(true),
+            _ => cluster.is_out_of_reach(member),
+        };
         Health {
+            unobserved_voters: cluster
+                .members
+                .iter()
+                .filter(|one| one.is_voter())
+                .filter(is_unobserved)
+                .count(),
             errors: of(Severity::Error),
             warnings: of(Severity::Warning),
             unchecked: findings.iter().flat_map(|finding| finding.skipped.iter().copied()).collect(),
@@ -90,6 +102,9 @@ impl Health {
         let known = if self.unchecked.contains(&Check::Members) { " known to be" } else { "" };
         let counts = format!("{available} of {} {verb}{known} available", count(voters, "voting member"));
         match tolerance {
+            0 if self.unobserved_voters > 0 && available > 0 => {
+                format!("{counts}, and {} cannot be checked from here.", self.unobserved_voters)
+            }
             0 if available <= voters / 2 => format!("{counts}, and a quorum needs {}.", voters / 2 + 1),
             0 => format!("{counts}; the cluster can lose no more members."),
             more => format!("{counts}; the cluster can lose {}.", count(more, "more member")),

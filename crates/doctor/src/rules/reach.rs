@@ -49,10 +49,13 @@ fn connection(cluster: &Cluster, member: &Member, failure: &Failure) -> Finding 
     };
     let expired = || error(Kind::CertificateExpired, format!("TLS to {at} fails: {failure}"));
     match failure {
-        Failure::Refused | Failure::Unreachable(_) | Failure::Address(_)
-            if cluster.is_connected(member) == Some(true) =>
-        {
-            error(Kind::Unreachable, format!("it is running, but {at} cannot be reached from here: {failure}")).skipping(&[Check::Members]).advice(
+        _ if cluster.is_out_of_reach(member) => {
+            let state = if cluster.is_connected(member).is_some() {
+                "it is running"
+            } else {
+                "the cluster has quorum"
+            };
+            error(Kind::Unreachable, format!("{state}, but {at} cannot be reached from here: {failure}")).skipping(&[Check::Members]).advice(
                 "Add an address at which this machine reaches it to --endpoints. If clients need the address above, \
                  check the member's --listen-client-urls and --advertise-client-urls, and the firewall.",
             )
@@ -67,17 +70,21 @@ fn connection(cluster: &Cluster, member: &Member, failure: &Failure) -> Finding 
         Failure::NotGrpc => not_etcd(member, &failure.to_string()),
         Failure::ServerIsPlaintext | Failure::ServerRequiresTls => scheme(cluster, member, failure),
         Failure::ServerCertificateExpired(_) => expired().advice(RENEW_SERVER_CERTIFICATE),
-        Failure::ClientCertificateExpired => expired().advice("Pass a renewed client certificate with --cert and --key."),
-        Failure::Settings(_) => tls("Check that --cacert, --cert and --key name readable PEM files that belong together."),
-        Failure::ServerCertificateName(_) => {
-            tls("Use a host name or address that the server certificate lists, or reissue it to include this one.")
+        Failure::ClientCertificateExpired => {
+            expired().advice("Pass a renewed client certificate with --cert and --key.")
         }
+        Failure::Settings(_) => {
+            tls("Check that --cacert, --cert and --key name readable PEM files that belong together.")
+        }
+        Failure::ServerCertificateName(_) => tls(
+            "Use a host name or address that the server certificate lists, or reissue it to include this one.",
+        ),
         Failure::ServerCertificateUntrusted(_) => {
             tls("Pass the valid certificate of the CA that signed the server certificate with --cacert.")
         }
-        Failure::ClientCertificateMissing => {
-            tls("Pass a client certificate with --cert and --key, signed by a CA in the member's --trusted-ca-file.")
-        }
+        Failure::ClientCertificateMissing => tls(
+            "Pass a client certificate with --cert and --key, signed by a CA in the member's --trusted-ca-file.",
+        ),
         Failure::ClientCertificateRejected(_) => tls(
             "The member rejected the client certificate. Pass one with --cert and --key that is signed by a CA in the \
              member's --trusted-ca-file, allows client authentication and is not revoked.",

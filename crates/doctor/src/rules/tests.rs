@@ -195,6 +195,17 @@ fn members_that_cannot_be_reached_from_here_may_be_a_majority() {
     assert_eq!(kinds(&cluster), [Kind::Unreachable, Kind::Unreachable]);
 }
 
+/// With a separate HTTP port, a tunnel carries no metrics that would show the peer connections.
+#[test]
+fn a_quorum_shows_that_refused_members_are_not_all_down() {
+    let mut cluster = healthy(3);
+    (2..=3).for_each(|id| fail(&mut cluster, id, Failure::Refused));
+    let Contact::Responded(seen) = &mut cluster.members[0].contact else { panic!("m1 responds") };
+    seen.pages = Pages::default();
+    assert!(!kinds(&cluster).contains(&Kind::Down));
+    assert_eq!(health(&cluster).unobserved_voters, 2);
+}
+
 #[test]
 fn a_member_that_lost_its_last_write_differs_although_the_hashes_are_equal() {
     let mut cluster = healthy(3);

@@ -1,9 +1,9 @@
 //! The overview while members fail, and the actions on members.
 
-use harness::ours;
+use harness::{Cluster, free_port, ours};
 
 use super::browser::Browser;
-use super::fixture::{Fixture, ROOT};
+use super::fixture::{Console, Fixture, ROOT};
 
 #[test]
 fn an_election_and_lost_quorum_are_explained() {
@@ -50,4 +50,19 @@ fn an_election_and_lost_quorum_are_explained() {
     browser.click("Keys");
     browser.sees("h1", "Not logged in");
     browser.assert_no_errors();
+}
+
+/// Through a tunnel to one member, the others were called unavailable.
+#[test]
+fn members_that_only_the_console_cannot_reach_are_not_called_unavailable() {
+    let Some(browser) = Browser::start() else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let elsewhere = format!("--advertise-client-urls=http://127.0.0.1:{}", free_port());
+    let mut cluster = Cluster::start(&[&ours(); 3], dir.path(), &[&elsewhere]);
+    let console = Console::start(dir.path(), &["--endpoints", &cluster.member(0).endpoint()]);
+    browser.enter(&console.url);
+    assert!(!browser.sees("#state.warning", "2 cannot be checked from here").contains("unavailable"));
+    browser.sees("#members", "Not checked");
+    cluster.member_mut(2).kill();
+    browser.sees("#state.bad", "but m2 is unavailable");
 }
