@@ -94,6 +94,7 @@ async fn get(visit: &Visit<'_>) -> Result<Response, Error> {
         "slow" => view::activity::slow_requests(visit),
         "leases" => view::leases::list(visit).await?,
         "lease" => view::leases::one(visit).await?,
+        "users" => view::users::page(visit).await?,
         "maintenance" => view::maintenance::page(visit),
         "edit" => view::edit::page(visit).await?,
         "review" => view::review::page(visit).await?,

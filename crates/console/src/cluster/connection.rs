@@ -18,6 +18,7 @@ const REJECTED_LOGIN_RETRY: Duration = Duration::from_secs(60);
 
 pub(crate) struct Connection {
     config: Config,
+    common_name: Option<String>,
     any: RefCell<Client>,
     by_endpoint: RefCell<BTreeMap<String, Client>>,
     login_error: RefCell<Option<client::Error>>,
@@ -30,7 +31,13 @@ impl Connection {
             Config { log: None, max_answer_bytes: given.max_answer_bytes.min(RESPONSE_MAX), ..given.clone() };
         let token = config.credentials.clone().filter(|given| matches!(given, Credentials::Token(_)));
         let any = Client::connect(Config { credentials: token, ..config.clone() }).await?;
-        Ok(Connection { config, any: any.into(), by_endpoint: RefCell::default(), login_error: None.into() })
+        Ok(Connection {
+            common_name: common_name(&config)?,
+            config,
+            any: any.into(),
+            by_endpoint: RefCell::default(),
+            login_error: None.into(),
+        })
     }
 
     pub(crate) fn user(&self) -> Option<&str> {
@@ -38,6 +45,11 @@ impl Connection {
             Some(Credentials::Password { name, .. }) => Some(name),
             _ => None,
         }
+    }
+
+    /// The user as whom requests run. Without a password or a token, etcd takes the common name of the certificate.
+    pub(crate) fn identity(&self) -> Option<&str> {
+        self.user().or(self.common_name.as_deref())
     }
 
     /// Tries until it has logged in. From then on, the clients renew their tokens themselves.
@@ -93,4 +105,15 @@ impl Connection {
         clients.insert(endpoint.to_owned(), client.clone());
         Ok(client)
     }
+}
+
+fn common_name(config: &Config) -> Result<Option<String>, client::Error> {
+    let tls = config.tls.as_ref().filter(|_| config.credentials.is_none());
+    let Some((cert, key)) = tls.and_then(|tls| tls.cert.as_ref().zip(tls.key.as_ref())) else {
+        return Ok(None);
+    };
+    let pair =
+        pki::files::pair(&cert.to_string_lossy(), &key.to_string_lossy()).map_err(client::Error::Config)?;
+    let leaf = pair.cert.first().and_then(|der| pki::leaf::Leaf::parse(der));
+    Ok(leaf.map(|leaf| leaf.common_name).filter(|name| !name.is_empty()))
 }

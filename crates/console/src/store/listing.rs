@@ -39,7 +39,11 @@ async fn keys(store: &Store, from: &[u8], end: &[u8]) -> Result<api::etcdserverp
 
 pub(crate) async fn flat(store: &Store, prefix: &[u8], from: &[u8]) -> Result<Listing, Error> {
     let (start, end) = prefix_range(prefix);
-    let response = keys(store, from.max(&start), &end).await?;
+    between(store, from.max(&start), &end).await
+}
+
+pub(crate) async fn between(store: &Store, start: &[u8], end: &[u8]) -> Result<Listing, Error> {
+    let response = keys(store, start.max(&[0]), end).await?;
     Ok(Listing {
         remaining: response.count.unsigned_abs(),
         next: response.kvs.last().filter(|_| response.more).map(|last| successor(&last.key)),

@@ -1,32 +1,66 @@
-//! The ranges that a user may read. Every user may request their own roles.
+//! Users, roles and permissions. Every user may request their own roles; everything else needs the root role.
 
 use std::collections::BTreeSet;
 
+use api::ErrorCode;
+use api::authpb::Permission;
 use api::authpb::permission::Type;
 use api::etcdserverpb::{AuthRoleGetRequest, AuthUserGetRequest};
 
 use super::{PAGE, Store};
 use crate::error::Error;
 
+/// The role that permits everything. It need not exist to be granted.
+pub(crate) const ROOT: &str = "root";
+
+/// The keys that a permission covers.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Readable {
+pub(crate) enum Scope {
+    All,
     Prefix(Vec<u8>),
     Key(Vec<u8>),
-    Range { start: Vec<u8>, end: Vec<u8> },
+    /// An end of `\0` stands for no end.
+    Range {
+        start: Vec<u8>,
+        end: Vec<u8>,
+    },
 }
 
-pub(crate) async fn readable(store: &Store, user: &str) -> Result<BTreeSet<Readable>, Error> {
-    let mut ranges = BTreeSet::new();
-    for role in store.call(AuthUserGetRequest { name: user.to_owned() }).await?.roles.into_iter().take(PAGE) {
-        let granted = store.call(AuthRoleGetRequest { role }).await?.perm;
-        for permission in granted.iter().filter(|one| one.perm_type != Type::Write as i32).take(PAGE) {
-            let (start, end) = (permission.key.to_vec(), permission.range_end.to_vec());
-            ranges.insert(match end.as_slice() {
-                [] => Readable::Key(start),
-                _ if end == client::prefix_end(&start) => Readable::Prefix(start),
-                _ => Readable::Range { start, end },
-            });
+impl Scope {
+    pub(crate) fn of(permission: &Permission) -> Scope {
+        let (start, end) = (permission.key.to_vec(), permission.range_end.to_vec());
+        match (&start[..], &end[..]) {
+            (_, []) => Scope::Key(start),
+            ([] | [0], [0]) => Scope::All,
+            _ if end == client::prefix_end(&start) => Scope::Prefix(start),
+            _ => Scope::Range { start, end },
         }
     }
-    Ok(ranges)
+}
+
+/// Empty if the user does not exist.
+pub(crate) async fn roles_of(store: &Store, user: &str) -> Result<Vec<String>, Error> {
+    match store.call(AuthUserGetRequest { name: user.to_owned() }).await {
+        Err(error) if error.is(ErrorCode::UserNotFound) => Ok(Vec::new()),
+        response => Ok(response?.roles),
+    }
+}
+
+/// Empty if the role does not exist.
+pub(crate) async fn permissions_of(store: &Store, role: &str) -> Result<Vec<Permission>, Error> {
+    match store.call(AuthRoleGetRequest { role: role.to_owned() }).await {
+        Err(error) if error.is(ErrorCode::RoleNotFound) => Ok(Vec::new()),
+        response => Ok(response?.perm),
+    }
+}
+
+pub(crate) async fn readable(store: &Store, user: &str) -> Result<BTreeSet<Scope>, Error> {
+    let mut scopes = BTreeSet::new();
+    for role in roles_of(store, user).await?.iter().take(PAGE) {
+        let granted = permissions_of(store, role).await?;
+        scopes.extend(
+            granted.iter().filter(|one| one.perm_type != Type::Write as i32).take(PAGE).map(Scope::of),
+        );
+    }
+    Ok(scopes)
 }

@@ -2,7 +2,7 @@
 
 use maud::{DOCTYPE, Markup, html};
 
-use super::{Tone, badge, empty, notice};
+use super::{Tone, badge, empty, notice, text};
 use crate::app::Visit;
 use crate::cluster::health;
 
@@ -40,7 +40,7 @@ struct Section {
 }
 
 #[rustfmt::skip]
-const SECTIONS: [Section; 9] = [
+const SECTIONS: [Section; 10] = [
     Section { routes: &["overview"], title: "Overview", shortcut: 'o', icon: "M1 8h3l2.5-5.5 3 11L12 8h3" },
     Section { routes: &["keys", "key", "edit"], title: "Keys", shortcut: 'k', icon: "M3 2v10h4M3 6h4M9 4h5v4H9zM9 10h5v4H9z" },
     Section { routes: &["changes"], title: "Changes", shortcut: 'h', icon: "M2 5h11l-3-3M14 11H3l3 3" },
@@ -49,6 +49,7 @@ const SECTIONS: [Section; 9] = [
     Section { routes: &["watchers"], title: "Watchers", shortcut: 'w', icon: "M1 8q7-9 14 0-7 9-14 0M6.5 8a1.5 1.5 0 1 0 0-.1" },
     Section { routes: &["leases", "lease"], title: "Leases", shortcut: 'l', icon: "M3 2h10M3 14h10M4 2q0 4 4 6t4 6M12 2q0 4-4 6t-4 6" },
     Section { routes: &["slow"], title: "Slow requests", shortcut: 's', icon: "M2 8a6 6 0 1 0 0-.1M8 4.5V8l2.5 1.5" },
+    Section { routes: &["users"], title: "Users and roles", shortcut: 'r', icon: "M5 5a3 3 0 1 0 0-.1M2 14q1-4 6-4t6 4" },
     Section { routes: &["maintenance"], title: "Maintenance", shortcut: 'm', icon: "M2 4h12M2 8h12M2 12h12M5 2.5v3M11 6.5v3M7 10.5v3" },
 ];
 
@@ -135,7 +136,7 @@ fn sidebar(visit: &Visit<'_>) -> Markup {
             }
             footer {
                 p title=(endpoints) { (endpoints) }
-                @if let Some(user) = app.connection.user() { p { "User " (user) } }
+                @if let Some(user) = app.connection.identity() { p { "User " (text::inline(user.as_bytes())) } }
                 p { @if app.options.allow_writes { (badge(Tone::Warning, "Writes allowed")) } @else { "Read-only" } }
                 div.row {
                     button #theme .small type="button" { "Theme" }

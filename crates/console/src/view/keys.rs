@@ -3,12 +3,13 @@
 use api::ErrorCode;
 use maud::{Markup, html};
 
+use super::users::scope_link;
 use super::{breadcrumbs, problem, staleness};
 use crate::app::{App, Visit};
 use crate::error::Error;
 use crate::params::Link;
 use crate::store::listing::{self, Entry, Listing};
-use crate::store::permissions::{Readable, readable};
+use crate::store::permissions::{Scope, readable};
 use crate::store::search::{Query, search};
 use crate::store::{PAGE, Store};
 use crate::ui::layout::Page;
@@ -25,7 +26,11 @@ pub(crate) async fn page(visit: &Visit<'_>) -> Result<Page, Error> {
     let (app, params, store) = (visit.app, &visit.params, visit.app.store()?);
     let (prefix, from) = (visit.bytes("prefix")?, visit.bytes("from")?);
     let query = Query { text: params.text("q"), in_values: params.is_set("values") };
+    let (start, end) = (visit.bytes("start")?, visit.bytes("end")?);
     let (mode, listing) = match (query.text, params.text("view")) {
+        _ if !end.is_empty() => {
+            (Mode::List, listing::between(&store, from.as_slice().max(&start), &end).await)
+        }
         ("", "list") => (Mode::List, listing::flat(&store, &prefix, &from).await),
         ("", _) => (Mode::Tree, listing::level(&store, &prefix, &from).await),
         _ => (Mode::Search, search(&store, &prefix, &from, query).await),
@@ -35,7 +40,12 @@ pub(crate) async fn page(visit: &Visit<'_>) -> Result<Page, Error> {
             html! { (problem(&error)) (permitted(app, &store).await) }
         }
         listing => {
-            html! { section.card { (toolbar(visit, &prefix, mode)) (table(visit, &prefix, mode, &listing?)) } }
+            let head = if end.is_empty() {
+                toolbar(visit, &prefix, mode)
+            } else {
+                html! { header { (scope_link(app, &Scope::Range { start, end })) } }
+            };
+            html! { section.card { (head) (table(visit, &prefix, mode, &listing?)) } }
         }
     };
     let encoded = app.aliases.encode(&prefix);
@@ -120,15 +130,25 @@ fn row(app: &App, shared: usize, entry: &Entry) -> Markup {
 
 /// etcd denies a range unless all of it is permitted, so a restricted user needs links to their own ranges.
 async fn permitted(app: &App, store: &Store) -> Markup {
-    let Some(user) = app.connection.user() else { return html! {} };
+    let open = html! {
+        form role="search" action="keys" {
+            input type="search" name="prefix" required placeholder="Prefix" aria-label="Prefix";
+            button { "Open" }
+        }
+    };
+    let Some(user) = app.connection.identity() else {
+        return card(
+            "Open a prefix",
+            open,
+            html! { p.line { "The user's name is not known. Enter a prefix that the user may read." } },
+        );
+    };
     let body = match readable(store, user).await {
         Err(error) => empty("The user's roles cannot be read", error.to_string()),
         Ok(ranges) if ranges.is_empty() => empty("Nothing", "No role of this user has a read permission."),
-        Ok(ranges) => html! { table { tbody { @for range in &ranges { tr { td { @match range {
-            Readable::Prefix(prefix) => a.entry.directory href=(app.prefix_link(prefix)) { (text::name(prefix)) },
-            Readable::Key(key) => a.entry href=(app.key_link(key)) { (text::name(key)) },
-            Readable::Range { start, end } => { "From " (text::name(start)) " to " (text::name(end)) },
-        } } } } } } },
+        Ok(ranges) => {
+            html! { table { tbody { @for range in &ranges { tr { td { (scope_link(app, range)) } } } } } }
+        }
     };
-    card(&format!("What {user} may read"), "", body)
+    card(&format!("What {} may read", usage::Key::from(user.as_bytes())), open, body)
 }

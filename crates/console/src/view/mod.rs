@@ -12,6 +12,7 @@ mod members;
 pub(crate) mod overview;
 pub(crate) mod review;
 pub(crate) mod usage;
+pub(crate) mod users;
 mod value;
 
 use maud::{Markup, html};

@@ -38,6 +38,8 @@ fn an_upstream_cluster_is_browsed() {
     browser.sees("main", "2 keys");
     browser.click("Clients");
     browser.sees("main", "Not available on this cluster");
+    browser.click("Users and roles");
+    browser.sees("main", "Authentication is disabled");
     let lease = fixture.ctl("lease grant 600");
     browser.click("Leases");
     browser.click(lease.split(' ').nth(1).unwrap());
@@ -135,7 +137,11 @@ fn broken_values_are_noticed(browser: &Browser, fixture: &Fixture) {
 fn secrets_are_masked(browser: &Browser, fixture: &Fixture, client: &Client) {
     const KEY: &str = "/registry/secrets/default/db";
     let secret = kubernetes_object("core.v1.Secret");
-    fixture.put(client, KEY, "first stringDataValue");
+    fixture.put(
+        client,
+        KEY,
+        r#"{"apiVersion":"v1","kind":"Secret","stringData":{"first":"stringDataValue"}}"#,
+    );
     fixture.put(client, KEY, &secret);
     let fields = fixture.ctl(&format!("get {KEY} -w fields"));
     let revision: i64 =

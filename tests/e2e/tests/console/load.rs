@@ -51,6 +51,10 @@ fn root_finds_the_source_of_load_and_other_users_are_denied() {
     browser.click("Watch lag");
     browser.sees("tbody tr:first-child", "stuck@127.0.0.1");
 
+    browser.click("Users and roles");
+    browser.sees("main", "4 users");
+    assert!(browser.sees("#roles tr", "scanner").contains("/registry/reports/"));
+
     let restricted = fixture.console(&["--user=app:pw"]);
     browser.enter(&restricted.url);
     browser.click("Usage");

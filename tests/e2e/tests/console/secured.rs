@@ -53,5 +53,29 @@ fn the_console_uses_a_client_certificate_and_shows_limits() {
     browser.sees("main", "keeps its previous limits");
     browser.click("Overview");
     browser.sees("#findings", "--limits-file cannot be used");
+    a_certificate_user_finds_their_keys(&browser, &connection);
     browser.assert_no_errors();
+}
+
+/// Keys offered nothing to a user who was identified by a certificate.
+fn a_certificate_user_finds_their_keys(browser: &Browser, connection: &[&str]) {
+    for line in [
+        "put m/1 v",
+        "user add node --no-password",
+        "user add root --no-password",
+        "role add <b>team",
+        "role grant-permission <b>team read /reports/ --prefix",
+        "role grant-permission <b>team readwrite m p",
+        "user grant-role node <b>team",
+        "auth enable",
+    ] {
+        run(&ours().etcdctl, &[connection, &line.split(' ').collect::<Vec<_>>()].concat()).ok();
+    }
+    browser.click("Keys");
+    assert!(browser.sees("main", "What node may read").contains("/reports/"));
+    browser.click("From m to p");
+    browser.sees("#keys", "m/1");
+    browser.click("Users and roles");
+    assert!(!browser.sees("#users", "<b>team").contains("root"));
+    browser.sees("#roles tr", "Read and write");
 }

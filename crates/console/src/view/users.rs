@@ -1,0 +1,144 @@
+//! Users, their roles, and what each role permits. These requests go through the raft log, so the page is not live.
+
+use api::ErrorCode;
+use api::authpb::Permission;
+use api::authpb::permission::Type;
+use api::error::Code;
+use api::etcdserverpb::{AuthRoleListRequest, AuthStatusRequest, AuthUserListRequest};
+use futures_util::future::try_join_all;
+use maud::{Markup, html};
+
+use crate::app::{App, Visit};
+use crate::error::Error;
+use crate::params::Link;
+use crate::store::permissions::{ROOT, Scope, permissions_of, roles_of};
+use crate::store::{PAGE, Store};
+use crate::ui::layout::Page;
+use crate::ui::{Tone, badge, card, empty, notice, table, text, units};
+
+pub(crate) async fn page(visit: &Visit<'_>) -> Result<Page, Error> {
+    let store = visit.app.store()?;
+    let (users, roles, state) =
+        match (store.call(AuthUserListRequest {}).await, visit.app.connection.identity()) {
+            (Err(error), Some(user)) if error.is(ErrorCode::PermissionDenied) => {
+                let state = notice(
+                    Tone::Neutral,
+                    "Only your own roles are shown. Listing all users needs the root role.",
+                );
+                (vec![user.to_owned()], roles_of(&store, user).await?, state)
+            }
+            (listed, _) => {
+                (listed?.users, store.call(AuthRoleListRequest {}).await?.roles, state(&store).await?)
+            }
+        };
+    let (users, roles) = (Names::select(visit, users, "user"), Names::select(visit, roles, "role"));
+    let granted = try_join_all(users.shown().map(|user| roles_of(&store, user))).await?;
+    let permitted = try_join_all(roles.shown().map(|role| permissions_of(&store, role))).await?;
+    let user_table = html! { table #users {
+        thead { tr { th.wide { "User" } th { "Roles" } } }
+        tbody { @for (user, roles) in users.shown().zip(&granted) { tr {
+            td { (text::name(user.as_bytes())) }
+            td.wrap {
+                @if roles.is_empty() { span.muted { "No roles" } }
+                @for role in roles { a href=(Link::to("users").with("q", role)) { (badge(Tone::Accent, text::name(role.as_bytes()))) } " " }
+            }
+        } } }
+    } };
+    let role_table = html! { table #roles {
+        thead { tr { th.wide { "Role" } th.word { "Permission" } th { "Keys" } } }
+        tbody { @for (role, permissions) in roles.shown().zip(&permitted) { (role_rows(visit.app, role, permissions)) } }
+    } };
+    let body = html! { (state) (users.card(visit, &user_table)) (roles.card(visit, &role_table)) };
+    Ok(Page::fixed("Users and roles", body).with_tools(table::filter(visit)))
+}
+
+async fn state(store: &Store) -> Result<Markup, Error> {
+    match store.call(AuthStatusRequest {}).await {
+        Ok(status) if status.enabled => Ok(notice(Tone::Good, "Authentication is enabled.")),
+        Ok(_) => Ok(notice(
+            Tone::Warning,
+            "Authentication is disabled, so every client may read and write all keys.",
+        )),
+        Err(Error::Cluster(error)) if error.code() == Code::Unimplemented => Ok(notice(
+            Tone::Neutral,
+            "This version of etcd does not report whether authentication is enabled.",
+        )),
+        Err(error) => Err(error),
+    }
+}
+
+/// Users or roles. Each needs a request of its own, so only one page of them is read.
+struct Names {
+    /// Also the parameter that has the first name of the page.
+    noun: &'static str,
+    total: usize,
+    /// Those that match the filter, from the start of the page on.
+    selected: Vec<String>,
+}
+
+impl Names {
+    fn select(visit: &Visit<'_>, mut names: Vec<String>, noun: &'static str) -> Names {
+        let total = names.len();
+        names
+            .retain(|name| name.contains(visit.params.text("q")) && name.as_str() >= visit.params.text(noun));
+        names.sort();
+        Names { noun, total, selected: names }
+    }
+
+    fn shown(&self) -> impl Iterator<Item = &String> {
+        self.selected.iter().take(PAGE)
+    }
+
+    fn card(&self, visit: &Visit<'_>, table: &Markup) -> Markup {
+        let noun = self.noun;
+        let pages = html! {
+            @if visit.params.is_set(noun) { a.button.small href=(visit.here().without(noun)) { "First page" } }
+            @if let Some(next) = self.selected.get(PAGE) { a.button.small href=(visit.here().with(noun, next)) { "Next page" } }
+        };
+        let body = match (self.total, self.selected.len()) {
+            (0, _) => empty(
+                &format!("No {noun}s"),
+                html! { "Create one with " code { "etcdctl " (noun) " add" } "." },
+            ),
+            (_, 0) => html! { p.line.muted { "No " (noun) " matches the filter." } },
+            _ => html! { div.scroll { (table) } },
+        };
+        card(&units::plural(self.total as u64, noun), pages, body)
+    }
+}
+
+fn role_rows(app: &App, role: &str, permissions: &[Permission]) -> Markup {
+    let name = text::name(role.as_bytes());
+    if role == ROOT {
+        return html! { tr { td { (name) } td { (badge(Tone::Warning, "Everything")) } td { "All keys, and administration" } } };
+    }
+    html! {
+        @if permissions.is_empty() { tr { td { (name) } td.muted colspan="2" { "No permissions" } } }
+        @for (at, permission) in permissions.iter().enumerate().take(PAGE) { tr {
+            td { @if at == 0 { (name) } }
+            td { @match permission.perm_type() {
+                Type::Read => (badge(Tone::Neutral, "Read")),
+                Type::Write => (badge(Tone::Accent, "Write")),
+                Type::Readwrite => (badge(Tone::Accent, "Read and write")),
+            } }
+            td { (scope_link(app, &Scope::of(permission))) }
+        } }
+        @if permissions.len() > PAGE {
+            tr { td {} td.muted colspan="2" { (permissions.len() - PAGE) " more. " code { "etcdctl role get" } " lists all." } }
+        }
+    }
+}
+
+pub(super) fn scope_link(app: &App, scope: &Scope) -> Markup {
+    html! { @match scope {
+        Scope::All => a.entry.directory href="keys" { "All keys" },
+        Scope::Prefix(prefix) => a.entry.directory href=(app.prefix_link(prefix)) { (text::name(prefix)) span.muted { " prefix" } },
+        Scope::Key(key) => a.entry href=(app.key_link(key)) { (text::name(key)) },
+        Scope::Range { start, end } => {
+            @let link = Link::to("keys").with("start", app.aliases.encode(start)).with("end", app.aliases.encode(end));
+            a.entry.directory href=(link) {
+                "From " (text::name(start)) @if end[..] != [0] { " to " (text::name(end)) span.muted { " (exclusive)" } }
+            }
+        },
+    } }
+}
