@@ -5,11 +5,31 @@ import { fetchPage, isPaused, setOffline } from "./live.js";
 // Older changes are dropped.
 const CHANGES_MAX = 500;
 
+// A size can require reading values, so only those of visible rows are requested, one at a time.
+let measured = Promise.resolve();
+const sizes = new IntersectionObserver((entries) => {
+  for (const { target } of entries.filter((entry) => entry.isIntersecting)) {
+    sizes.unobserve(target);
+    measured = measured
+      .then(() => fetchPage(target.dataset.size))
+      .then((page) => target.replaceWith(page.querySelector(".size") ?? "Unknown"))
+      .catch(() => setOffline(true));
+  }
+});
+
+function loadSizes() {
+  for (const size of document.querySelectorAll("[data-size]:not([aria-busy])")) {
+    size.setAttribute("aria-busy", "true");
+    sizes.observe(size);
+  }
+}
+
 // The server limits the time of each request, so a full page of keys can take several.
 export async function continueListing() {
   const rows = document.querySelector("tbody[data-rows]");
   const more = document.getElementById("more");
   let next;
+  loadSizes();
   while (rows && rows.children.length < rows.dataset.rows && (next = more.querySelector("[rel=next]"))) {
     more.firstElementChild.classList.add("loading");
     let page;
@@ -23,6 +43,7 @@ export async function continueListing() {
     // The link to the next page remains, and leads to the error.
     if (!footer) return;
     rows.append(...page.querySelector("tbody[data-rows]").children);
+    loadSizes();
     if (!footer.querySelector("[data-total-differs]")) more.firstElementChild.replaceWith(footer.firstElementChild);
     next.replaceWith(...footer.querySelectorAll("[rel=next]"));
   }

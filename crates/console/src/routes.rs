@@ -83,6 +83,7 @@ async fn get(visit: &Visit<'_>) -> Result<Response, Error> {
     let page = match visit.route {
         "" => return Ok(Redirect::to("overview").into_response()),
         "download" => return view::key::download(visit).await,
+        "size" => return Ok(html(StatusCode::OK, view::keys::size(visit).await?)),
         "stream" => return view::changes::stream(visit),
         "overview" => view::overview::page(visit).await?,
         "keys" => view::keys::page(visit).await?,

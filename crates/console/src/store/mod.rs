@@ -8,6 +8,7 @@ pub(crate) mod listing;
 pub(crate) mod permissions;
 pub(crate) mod search;
 pub(crate) mod secret;
+pub(crate) mod size;
 pub(crate) mod versions;
 
 use std::time::Duration;

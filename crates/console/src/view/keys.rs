@@ -11,6 +11,7 @@ use crate::params::Link;
 use crate::store::listing::{self, Entry, Listing};
 use crate::store::permissions::{Scope, readable};
 use crate::store::search::{Query, search};
+use crate::store::size::{self, Size};
 use crate::store::{PAGE, Store};
 use crate::ui::layout::Page;
 use crate::ui::{Choice, card, choices, empty, text, units};
@@ -40,12 +41,14 @@ pub(crate) async fn page(visit: &Visit<'_>) -> Result<Page, Error> {
             html! { (problem(&error)) (permitted(app, &store).await) }
         }
         listing => {
+            let listing = listing?;
+            let rows = rows(app, &store, prefix.len(), &listing.entries).await;
             let head = if end.is_empty() {
                 toolbar(visit, &prefix, mode)
             } else {
                 html! { header { (scope_link(app, &Scope::Range { start, end })) } }
             };
-            html! { section.card { (head) (table(visit, &prefix, mode, &listing?)) } }
+            html! { section.card { (head) (table(visit, mode, &listing, &rows)) } }
         }
     };
     let encoded = app.aliases.encode(&prefix);
@@ -78,7 +81,7 @@ fn toolbar(visit: &Visit<'_>, prefix: &[u8], mode: Mode) -> Markup {
     }
 }
 
-fn table(visit: &Visit<'_>, prefix: &[u8], mode: Mode, listing: &Listing) -> Markup {
+fn table(visit: &Visit<'_>, mode: Mode, listing: &Listing, rows: &Markup) -> Markup {
     let is_first = !visit.params.is_set("from");
     if listing.entries.is_empty() && listing.next.is_none() && is_first {
         return match mode {
@@ -92,8 +95,9 @@ fn table(visit: &Visit<'_>, prefix: &[u8], mode: Mode, listing: &Listing) -> Mar
     let remaining = units::plural(listing.remaining, "key");
     html! {
         div.scroll { table #keys {
-            thead { tr { th { "Name" } th.number { "Keys" } th.number { "Version" } th.number.medium { "Created" } th.number.medium { "Modified" } } }
-            tbody data-rows=(PAGE) { @for entry in &listing.entries { (row(visit.app, prefix.len(), entry)) } }
+            thead { tr { th { "Name" } th.number { "Keys" } th.number title="Keys and current values, without history" { "Size" }
+                th.number { "Version" } th.number.medium { "Created" } th.number.medium { "Modified" } } }
+            tbody data-rows=(PAGE) { (rows) }
         } }
         footer #more {
             @match mode {
@@ -111,18 +115,46 @@ fn table(visit: &Visit<'_>, prefix: &[u8], mode: Mode, listing: &Listing) -> Mar
     }
 }
 
+async fn rows(app: &App, store: &Store, shared: usize, entries: &[Entry]) -> Markup {
+    let cluster = app.feed.cluster();
+    let report = cluster.most_current().and_then(|(member, _)| member.usage.as_ref().ok()?.last());
+    let sizes = size::of_page(store, entries, report.map_or(&[], |report| &report.value.prefixes)).await;
+    html! { @for (entry, size) in entries.iter().zip(sizes) {
+        @let parameter = if matches!(entry, Entry::Key(_)) { "key" } else { "prefix" };
+        @let later = || html! { span.muted data-size=(Link::to("size").with(parameter, app.aliases.encode(entry.name()))) { "…" } };
+        (row(app, shared, entry, &size.map_or_else(later, size_text)))
+    } }
+}
+
+/// The size of one row, which the browser requests when the row becomes visible.
+pub(crate) async fn size(visit: &Visit<'_>) -> Result<Markup, Error> {
+    let store = visit.app.store()?;
+    Ok(size_text(match visit.params.is_set("key") {
+        true => size::of_key(&store, &visit.key()?).await,
+        false => size::of_prefix(&store, &visit.bytes("prefix")?).await,
+    }))
+}
+
+fn size_text(size: Result<Size, Error>) -> Markup {
+    html! { @match size {
+        Ok(Size::Exact(bytes)) => span.size title=(units::plural(bytes, "byte")) { (units::bytes(bytes)) },
+        Ok(Size::Estimate(bytes)) => span.size title="Estimated from a part of the keys" { "≈ " (units::bytes(bytes)) },
+        Err(error) => span.size.muted title=(error.to_string()) { "Unknown" },
+    } }
+}
+
 /// `shared` bytes at the start of the name are those of the page's prefix.
-fn row(app: &App, shared: usize, entry: &Entry) -> Markup {
+fn row(app: &App, shared: usize, entry: &Entry, size: &Markup) -> Markup {
     let name = entry.name().get(shared..).filter(|rest| !rest.is_empty()).unwrap_or(entry.name());
     html! {
         @match entry {
             Entry::Directory { prefix, keys } => tr {
                 td { a.entry.directory href=(app.prefix_link(prefix)) { (text::name(name)) } }
-                td.number { (units::count(*keys)) } td colspan="3" {}
+                td.number { (units::count(*keys)) } td.number { (size) } td colspan="3" {}
             },
             Entry::Key(kv) => tr {
                 td { a.entry href=(app.key_link(&kv.key)) { (text::name(name)) } }
-                td {} td.number { (kv.version) } td.number.muted { (kv.create_revision) } td.number { (kv.mod_revision) }
+                td {} td.number { (size) } td.number { (kv.version) } td.number.muted { (kv.create_revision) } td.number { (kv.mod_revision) }
             },
         }
     }

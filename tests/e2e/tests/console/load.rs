@@ -51,6 +51,17 @@ fn root_finds_the_source_of_load_and_other_users_are_denied() {
     browser.click("Watch lag");
     browser.sees("tbody tr:first-child", "stuck@127.0.0.1");
 
+    browser.click("Keys");
+    browser.sees("#keys tr:has(a[href$='/registry/'])", "21 MB");
+    for at in 0..12 {
+        fixture.put(&app, format!("/app/deep/er/{at}"), vec![0; 1_000_000]);
+    }
+    fixture.put(&app, "/app/deep/last", [0; 100]);
+    // The directory is too large to read, so the browser requests the size of the next row.
+    browser.open("keys?prefix=/app/deep/");
+    browser.sees("#keys tr:first-child", "≈ 12 MB");
+    browser.sees("#keys tr:last-child", "114 B");
+
     browser.click("Users and roles");
     browser.sees("main", "4 users");
     assert!(browser.sees("#roles tr", "scanner").contains("/registry/reports/"));
