@@ -3,8 +3,8 @@
 //!
 //! Must not know: argument parsing, exit codes, the terminal, the files of a member.
 //!
-//! Reading order: `facts.rs` and `finding.rs` (input and output of the rules), `pages.rs` and `metrics.rs` (what a member
-//! reports without a login), `activity.rs` (what it reports to root), `samples.rs`, `monitor/` (all requests),
+//! Reading order: `facts.rs` and `finding.rs` (input and output of the rules), `pages.rs`, `metrics.rs` and `latency.rs`
+//! (what a member reports without a login), `activity.rs` (what it reports to root), `samples.rs`, `monitor/` (all requests),
 //! `settings.rs`, `command_line.rs` (the commands in remedies), `rules/` (no clock, no sockets), `report.rs` (the output
 //! of `doctor`), `overview.rs` (the facts that live views show).
 
@@ -14,6 +14,7 @@ mod activity;
 mod command_line;
 mod facts;
 mod finding;
+mod latency;
 mod metrics;
 mod monitor;
 pub mod overview;
@@ -30,6 +31,7 @@ pub use activity::Unavailable;
 pub use command_line::GlobalFlags;
 pub use facts::MemberId;
 pub use finding::{Action, Check, Finding, Kind, Remedy, Severity, Step};
+pub use latency::Latency;
 pub use monitor::Monitor;
 pub use rules::health::{Health, State};
 pub use samples::Sample;

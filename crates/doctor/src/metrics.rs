@@ -3,6 +3,7 @@
 use client::page;
 
 use super::facts::MemberId;
+use super::latency::{self, Latency};
 use super::overview::Figures;
 
 /// Values from `/metrics`. Counters start at zero when the process starts.
@@ -45,6 +46,7 @@ pub(crate) struct Metrics {
 impl Metrics {
     /// Reads the text format. `now` is the Unix time in seconds.
     pub(crate) fn read(text: &str, now: f64) -> Metrics {
+        let (read_latency, write_latency) = (Latency::of_reads(text), Latency::of_writes(text));
         // Most of the page is comments, histogram buckets and gRPC counters, and each lookup scans all of it.
         let is_needed = |line: &&str| {
             line.starts_with("etcd_disk_") || !line.starts_with(['#', 'g']) && !line.contains("_bucket{")
@@ -60,6 +62,10 @@ impl Metrics {
             is_mainstay: text.contains("\nmainstay_"),
             process_start: integer("process_start_time_seconds"),
             figures: Figures {
+                read_latency,
+                write_latency,
+                cpu_seconds: value("process_cpu_seconds_total"),
+                process_start: integer("process_start_time_seconds"),
                 reads: count("etcd_mvcc_range_total"),
                 writes: count("etcd_mvcc_put_total").saturating_add(count("etcd_mvcc_delete_total")),
                 wal_syncs: count("etcd_disk_wal_fsync_duration_seconds_count"),
@@ -104,7 +110,7 @@ fn active_labels<'a>(text: &'a str, name: &str, label: &str) -> Vec<&'a str> {
     let of_line = |line: &'a str| {
         let (labels, value) = line.strip_prefix(name)?.strip_prefix('{')?.rsplit_once("} ")?;
         value.parse::<f64>().ok().filter(|value| *value > 0.0)?;
-        labels.split(',').find_map(|pair| pair.strip_prefix(label)?.strip_prefix("=\"")?.strip_suffix('"'))
+        latency::label(labels, label)
     };
     text.lines().filter_map(of_line).collect()
 }

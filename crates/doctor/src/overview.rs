@@ -9,7 +9,7 @@ use usage::report::Report;
 
 use crate::facts::{self, Cluster, Contact, Denial, HashError, Observation, Problem};
 use crate::rules::health::available;
-use crate::{Finding, Health, MemberId, Sample, Unavailable};
+use crate::{Finding, Health, Latency, MemberId, Sample, Unavailable};
 
 /// The result of one round of polling. The default stands for a cluster that has not been polled yet.
 #[derive(Debug, Default)]
@@ -96,6 +96,14 @@ pub struct Figures {
     pub reads: u64,
     /// Puts and deletes.
     pub writes: u64,
+    /// Of the reads that clients sent to this member.
+    pub read_latency: Latency,
+    /// Of the writes that clients sent to this member.
+    pub write_latency: Latency,
+    /// User and system CPU time.
+    pub cpu_seconds: Option<f64>,
+    /// When the counters began, in Unix seconds.
+    pub process_start: Option<i64>,
     /// Syncs of the WAL.
     pub wal_syncs: u64,
     /// Their total duration.

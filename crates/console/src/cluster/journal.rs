@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use tokio::time::Instant;
 use usage::history::{Event, EventKind, Sample};
 
+use super::load::LoadHistory;
 use super::{Cluster, Member, MemberId, Unavailable};
 
 /// An hour of polls per member. The oldest samples and events are dropped.
@@ -45,6 +46,7 @@ impl Election {
 #[derive(Default)]
 pub(super) struct Journal {
     pub(super) samples: BTreeMap<MemberId, VecDeque<Sample>>,
+    pub(super) loads: BTreeMap<MemberId, LoadHistory>,
     entries: VecDeque<Entry>,
     last_leader: Option<MemberId>,
     last_unix_seconds: u64,
@@ -61,7 +63,13 @@ impl Journal {
         let seconds = unix_seconds.saturating_sub(self.last_unix_seconds);
         self.last_unix_seconds = unix_seconds;
         self.samples.retain(|id, _| now.member(*id).is_some());
+        self.loads.retain(|id, _| now.member(*id).is_some());
         for member in &now.members {
+            if let (Some(Ok(earlier)), Ok(status)) =
+                (before.member(member.id).map(|one| &one.status), &member.status)
+            {
+                self.loads.entry(member.id).or_default().record(earlier, status, unix_seconds);
+            }
             let samples = self.samples.entry(member.id).or_default();
             let counts = before.member(member.id).and_then(|earlier| sample(earlier, member));
             samples.extend(counts.map(|counts| Sample { unix_seconds, seconds, ..counts }));

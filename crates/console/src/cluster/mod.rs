@@ -1,7 +1,7 @@
 //! What the console knows about the cluster.
 //!
 //! `feed.rs` publishes each poll of [`doctor::Monitor`] as a [`Cluster`], and `checkup.rs` schedules the expensive checks.
-//! `health.rs` and `accounting.rs` summarize it, `journal.rs` records how it changes, and `past.rs` adds the members'
+//! `health.rs` and `accounting.rs` summarize it, `journal.rs` and `load.rs` record how it changes, and `past.rs` adds the members'
 //! flight recorders. `connection.rs` has the clients for keys and actions.
 
 pub(crate) mod accounting;
@@ -10,6 +10,7 @@ pub(crate) mod connection;
 pub(crate) mod feed;
 pub(crate) mod health;
 mod journal;
+pub(crate) mod load;
 pub(crate) mod past;
 
 use std::time::{SystemTime, UNIX_EPOCH};

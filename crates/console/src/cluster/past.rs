@@ -10,6 +10,7 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, timeout};
 use usage::history::{Event, History, Sample};
 
+use super::load::Loads;
 use super::{MemberId, Unavailable, unix_ms};
 use crate::app::App;
 
@@ -54,6 +55,7 @@ pub(crate) struct Recordings(RefCell<BTreeMap<Period, Recording>>);
 pub(crate) struct Track {
     pub(crate) member: String,
     pub(crate) history: Rc<History>,
+    pub(crate) loads: Loads,
     /// Why the samples come from the journal, if they do.
     pub(crate) missing: Option<Unavailable>,
 }
@@ -87,7 +89,8 @@ pub(crate) async fn load(app: &Rc<App>, period: Period) -> Past {
             }
         };
         events.extend(history.events.iter().map(|event| (member.name.clone(), event.clone())));
-        tracks.push(Track { member: member.name.clone(), history, missing });
+        let loads = journal.loads.get(&member.id).map(|all| all.of(period)).unwrap_or_default();
+        tracks.push(Track { member: member.name.clone(), history, loads, missing });
     }
     events.retain(|(_, event)| event.unix_ms >= now.saturating_sub(period.seconds * 1000));
     events.sort_by_key(|(_, event)| event.unix_ms);

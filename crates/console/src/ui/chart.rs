@@ -27,6 +27,11 @@ impl Axis {
         Some((unix_seconds.checked_sub(self.start + 1)? / self.step) as usize).filter(|at| *at < BUCKETS)
     }
 
+    /// The end of each interval, in Unix seconds.
+    pub(crate) fn ends(self) -> impl Iterator<Item = u64> {
+        (1..=BUCKETS as u64).map(move |nth| self.start + nth * self.step)
+    }
+
     pub(crate) fn time(self, bucket: usize) -> String {
         units::time(self.start + bucket as u64 * self.step)
     }

@@ -5,6 +5,7 @@ use usage::history::{EventKind, Sample};
 
 use super::{findings, members, periods};
 use crate::app::{App, Visit};
+use crate::cluster::load::Load;
 use crate::cluster::past::{self, Past, Period};
 use crate::cluster::{Cluster, Unavailable, health};
 use crate::error::Error;
@@ -95,20 +96,20 @@ fn missing(app: &App, cluster: &Cluster) -> Markup {
     html! { @if !lines.is_empty() { (notice(Tone::Neutral, html! { @for line in &lines { p { (line) } } })) } }
 }
 
-struct Measure {
+struct Measure<T> {
     title: &'static str,
-    value: fn(&Sample) -> Option<f64>,
+    value: fn(&T) -> Option<f64>,
     /// Combines the current values of the members.
     combine: fn(f64, f64) -> f64,
     format: fn(f64) -> String,
 }
 
-fn measures() -> [Measure; 6] {
+fn measures() -> [Measure<Sample>; 6] {
     fn ratio(count: u64, per: u64) -> Option<f64> {
         (per > 0).then(|| share(count, per))
     }
     let (sum, bytes) = (|one, other| one + other, |value| units::bytes(value as u64));
-    let measure = |title, value, combine, format| Measure { title, value, combine, format };
+    let measure = |title, value, combine, format| Measure::<Sample> { title, value, combine, format };
     [
         measure("Writes per second", |one| ratio(one.writes, one.seconds), f64::max, units::rate),
         measure("Reads per second, all members", |one| ratio(one.reads, one.seconds), sum, units::rate),
@@ -124,28 +125,63 @@ fn measures() -> [Measure; 6] {
     ]
 }
 
-fn charts(past: &Past) -> Markup {
-    let axis = Axis::of(past);
-    let merged: Vec<_> = past.tracks.iter().map(|track| axis.merge(&track.history.samples)).collect();
-    let elections = past.events.iter().filter(|(_, event)| event.kind == EventKind::Election);
-    let mut marks: Vec<usize> =
-        elections.filter_map(|(_, event)| axis.bucket(event.unix_ms.div_ceil(1000))).collect();
-    marks.dedup();
-    let chart = |Measure { title, value, combine, format }| {
-        let series = past.tracks.iter().zip(&merged).map(|(track, samples)| Series {
+fn load_measures() -> [Measure<Load>; 5] {
+    let latency =
+        |title, value| Measure::<Load> { title, value, combine: f64::max, format: units::microseconds };
+    [
+        latency("Write latency, mean", |one| Some(one.writes.mean_seconds()? * 1e6)),
+        latency("Read latency, mean", |one| Some(one.reads.mean_seconds()? * 1e6)),
+        Measure {
+            title: "CPU, share of one core",
+            value: |one| Some(one.cores()? * 100.0),
+            combine: f64::max,
+            format: |percent| format!("{}%", units::rate(percent)),
+        },
+        latency("Write latency, p99", |one| Some(one.writes.p99_seconds()? * 1e6)),
+        latency("Read latency, p99", |one| Some(one.reads.p99_seconds()? * 1e6)),
+    ]
+}
+
+impl<T> Measure<T> {
+    /// `intervals` has those of each track.
+    fn chart(&self, past: &Past, intervals: &[Vec<Option<T>>], marks: &[usize]) -> Markup {
+        let Measure { title, value, combine, format } = *self;
+        let series = past.tracks.iter().zip(intervals).map(|(track, intervals)| Series {
             name: &track.member,
-            values: samples.iter().map(|sample| value(sample.as_ref()?)).collect(),
+            values: intervals.iter().map(|interval| value(interval.as_ref()?)).collect(),
         });
         let series: Vec<Series<'_>> = series.collect();
         // The last interval may have only just begun.
         let current =
             series.iter().filter_map(|one| one.values.iter().rev().take(2).find_map(|value| *value));
-        Chart { title, headline: current.reduce(combine), format, series, axis, marks: &marks }.render()
-    };
+        Chart { title, headline: current.reduce(combine), format, series, axis: Axis::of(past), marks }
+            .render()
+    }
+}
+
+fn charts(past: &Past) -> Markup {
+    let (axis, tracks) = (Axis::of(past), past.tracks.iter());
+    let samples: Vec<_> = tracks.clone().map(|track| axis.merge(&track.history.samples)).collect();
+    let loads: Vec<Vec<_>> =
+        tracks.map(|track| axis.ends().map(|end| track.loads.get(&end).copied()).collect()).collect();
+    let elections = past.events.iter().filter(|(_, event)| event.kind == EventKind::Election);
+    let mut marks: Vec<usize> =
+        elections.filter_map(|(_, event)| axis.bucket(event.unix_ms.div_ceil(1000))).collect();
+    marks.dedup();
     let legend = html! {
         @for (at, track) in past.tracks.iter().enumerate() { span class={ "legend c" (at % crate::ui::COLORS) } { (track.member) } }
     };
-    card("Activity", legend, html! { div.charts { @for measure in measures() { (chart(measure)) } } })
+    let load = html! { div #load .charts {
+        @for measure in load_measures() { (measure.chart(past, &loads, &marks)) }
+        div.chart.note {
+            p { "These charts begin when the console started. Each figure is the highest of any member." }
+            p { "Latency has gaps where a member served no request. Older releases of upstream etcd report it only with " code { "--metrics=extensive" } "." }
+        }
+    } };
+    html! {
+        (card("Activity", &legend, html! { div.charts { @for measure in measures() { (measure.chart(past, &samples, &marks)) } } }))
+        (card("Latency and CPU", &legend, load))
+    }
 }
 
 fn timeline(past: &Past) -> Markup {

@@ -1,7 +1,7 @@
 //! Finding out who loads the cluster, and being denied that.
 
 use api::etcdserverpb::watch_request::RequestUnion;
-use api::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use api::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest};
 use client::{Client, Context, Outgoing};
 use harness::{PATIENCE, ours};
 
@@ -39,6 +39,11 @@ fn root_finds_the_source_of_load_and_other_users_are_denied() {
 
     let console = fixture.console(&[ROOT]);
     browser.enter(&console.url);
+    e2e::secured::until("every chart of latency and CPU has a figure", || {
+        fixture.put(&app, "/app/config", "visible");
+        fixture.call(RangeRequest { key: "/app/config".into(), ..RangeRequest::default() });
+        !browser.sees("#load", "Write latency, p99").contains('–')
+    });
     browser.click("Usage");
     assert!(browser.sees("#largest", "/registry/reports/ takes").contains("top writer is scanner@127.0.0.1"));
     browser.sees(".heatmap", "/registry/reports/");
