@@ -3,6 +3,7 @@
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use url::Url;
 
+use super::amazon::{Api, Variant};
 use super::environment::Environment;
 use super::error::{ConfigError, Rejection};
 use super::profile::Profiles;
@@ -55,9 +56,23 @@ impl Address {
         }
         let endpoint = match settings.endpoint.clone().or_else(|| profiles.endpoint("s3", environment)) {
             Some(endpoint) => parse_endpoint(&endpoint)?,
-            None => amazon_endpoint("s3", &region.value).ok_or_else(bad_region)?,
+            None => {
+                let variant = Variant::configured(Api::S3, environment, profiles)?;
+                if variant.is_fips && region.value.starts_with("cn-") {
+                    return Err(ConfigError::of(
+                        &region,
+                        "it has no FIPS endpoint; set AWS_USE_FIPS_ENDPOINT=false",
+                    ));
+                }
+                variant.endpoint(Api::S3, &region.value).ok_or_else(bad_region)?
+            }
         };
-        let style = style(settings, environment, profiles)?;
+        let is_fips = Variant::of_s3_endpoint(&endpoint).is_some_and(|variant| variant.is_fips);
+        let style = match style(settings, environment, profiles)? {
+            // FIPS endpoints require it. As in the AWS SDKs, a name with dots is exempt, because no certificate covers it.
+            Style::Auto if is_fips && !bucket.contains('.') => Style::VirtualHost,
+            style => style,
+        };
         let base = bucket_url(&endpoint, bucket, style).ok_or_else(|| ConfigError::NoVirtualHost {
             bucket: bucket.to_owned(),
             endpoint: endpoint.to_string(),
@@ -81,8 +96,8 @@ impl Address {
         let mut next = self.clone();
         if let Some(region) = rejection.expected_region().filter(|region| is_region(region)) {
             // Any other endpoint was chosen on purpose, such as that of a VPC, and only the signature changes.
-            if self.is_at_amazon() {
-                next.endpoint = amazon_endpoint("s3", region)?;
+            if let Some(variant) = Variant::of_s3_endpoint(&self.endpoint) {
+                next.endpoint = variant.endpoint(Api::S3, region)?;
             }
             next.region = region.to_owned();
         }
@@ -94,13 +109,6 @@ impl Address {
         }
         next.base = bucket_url(&next.endpoint, &next.bucket, next.style)?;
         (next != *self).then_some(next)
-    }
-
-    /// Whether the endpoint is Amazon's global one, or the public one of a region.
-    fn is_at_amazon(&self) -> bool {
-        let region = self.endpoint.host_str().and_then(|host| host.split('.').nth(1));
-        self.endpoint.as_str() == "https://s3.amazonaws.com/"
-            || region.and_then(|region| amazon_endpoint("s3", region)).as_ref() == Some(&self.endpoint)
     }
 }
 
@@ -139,13 +147,6 @@ fn bucket_url(endpoint: &Url, bucket: &str, style: Style) -> Option<Url> {
         url.set_host(Some(&format!("{bucket}.{domain}"))).ok()?;
     }
     Some(url)
-}
-
-/// The public endpoint of an AWS service. `None` if the region cannot be part of a host name.
-pub(super) fn amazon_endpoint(service: &str, region: &str) -> Option<Url> {
-    let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
-    let is_label = region.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
-    Url::parse(&format!("https://{service}.{region}.{domain}")).ok().filter(|_| is_label)
 }
 
 /// Parses a URL into its normal form, with the host in lower case and no default port. Signatures cover that form.
@@ -220,6 +221,10 @@ mod tests {
             ("", "s3.eu-west-1.amazonaws.com"),
             ("https://s3.amazonaws.com", "s3.eu-west-1.amazonaws.com"),
             ("https://s3.us-west-2.amazonaws.com", "s3.eu-west-1.amazonaws.com"),
+            (
+                "https://s3-fips.dualstack.us-west-2.amazonaws.com",
+                "b.s3-fips.dualstack.eu-west-1.amazonaws.com",
+            ),
             ("https://s3.us-west-2.example.com", "s3.us-west-2.example.com"),
         ] {
             let next = address("b", endpoint, "", "").unwrap().corrected(&moved).unwrap();
@@ -235,5 +240,17 @@ mod tests {
         let corrected = |style| address("b", "https://example.com", "", style).unwrap().corrected(&rejection);
         assert_eq!(corrected("").unwrap().url("k", None).as_str(), "https://b.example.com/k");
         assert_eq!(corrected("path"), None);
+    }
+
+    #[test]
+    fn fips_applies_unless_an_endpoint_is_configured() {
+        let url = |name, value| {
+            let environment = Environment::of(&[("AWS_USE_FIPS_ENDPOINT", "true"), (name, value)]);
+            let address = Address::new("b", &Settings::default(), &environment, &Profiles::default());
+            address.map(|address| address.url("k", None).to_string())
+        };
+        assert_eq!(url("AWS_REGION", "us-east-2").unwrap(), "https://b.s3-fips.us-east-2.amazonaws.com/k");
+        assert_eq!(url("AWS_ENDPOINT_URL", "https://a.test").unwrap(), "https://a.test/b/k");
+        assert!(url("AWS_REGION", "cn-north-1").is_err() && url("AWS_USE_FIPS_ENDPOINT", "ture").is_err());
     }
 }

@@ -4,10 +4,11 @@
 //! does that, so every attempt is signed with current credentials, for the host and region that it is sent to.
 //!
 //! Reading order: `settings.rs`, `environment.rs` and `profile.rs` (AWS variables and files), `address.rs`
-//! (URLs), `credentials/`, `service.rs` (signing and redirects), `retry.rs`, `transport.rs` (connections),
+//! and `amazon.rs` (URLs), `credentials/`, `service.rs` (signing and redirects), `retry.rs`, `transport.rs` (connections),
 //! `listing.rs`, `prefix.rs` (where the files are), `upload.rs` (large files), `error.rs`.
 
 mod address;
+mod amazon;
 mod credentials;
 mod environment;
 mod error;

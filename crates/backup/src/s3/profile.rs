@@ -102,11 +102,27 @@ impl Profiles {
         self.named(self.selected.as_ref().map_or("default", |selected| &selected.value))
     }
 
+    /// The variable `AWS_NAME`, or else the setting `name` of the active profile.
+    pub(super) fn setting(&self, name: &str, environment: &Environment) -> Option<Setting> {
+        environment.get(&format!("AWS_{}", name.to_ascii_uppercase())).or_else(|| self.active()?.get(name))
+    }
+
+    /// The CA certificates that AWS tools trust for all services, instead of the system's.
+    pub(super) fn ca_bundle(&self, environment: &Environment) -> Result<Option<PathBuf>, ConfigError> {
+        let Some(Setting { origin, value }) = self.setting("ca_bundle", environment) else { return Ok(None) };
+        let path = match (value.strip_prefix("~/"), environment.get("HOME")) {
+            (Some(rest), Some(home)) => Path::new(&home.value).join(rest),
+            _ => PathBuf::from(value),
+        };
+        match read_text(&path) {
+            Ok(_) => Ok(Some(path)),
+            Err(error) => Err(ConfigError::Unreadable { origin, path, error }),
+        }
+    }
+
     /// The endpoint configured for `s3` or `sts`, in the order of the Reference Guide's "Service-specific endpoints".
     pub(super) fn endpoint(&self, service: &str, environment: &Environment) -> Option<Setting> {
-        let ignored = environment
-            .get("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS")
-            .or_else(|| self.active()?.get("ignore_configured_endpoint_urls"));
+        let ignored = self.setting("ignore_configured_endpoint_urls", environment);
         if ignored.is_some_and(|ignored| ignored.value.eq_ignore_ascii_case("true")) {
             return None;
         }

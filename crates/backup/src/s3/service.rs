@@ -59,16 +59,25 @@ impl Service {
         settings: &Settings,
         environment: &Environment,
     ) -> Result<Service, ConfigError> {
-        let address = Address::new(bucket, settings, environment, &Profiles::load(environment)?)?;
-        if let Some(path) = &settings.ca {
-            let origin = "--s3-cacert".to_owned();
-            read_text(path).map_err(|error| ConfigError::Unreadable { origin, path: path.clone(), error })?;
-        }
+        let profiles = Profiles::load(environment)?;
+        let address = Address::new(bucket, settings, environment, &profiles)?;
+        let ca = match &settings.ca {
+            Some(path) => {
+                let origin = "--s3-cacert".to_owned();
+                read_text(path).map_err(|error| ConfigError::Unreadable {
+                    origin,
+                    path: path.clone(),
+                    error,
+                })?;
+                Some(path.clone())
+            }
+            None => profiles.ca_bundle(environment)?,
+        };
         Ok(Service {
             encryption: encryption_headers(settings, environment)?,
             credentials: Credentials::new(settings, environment, &address.region)?,
             address: Mutex::new(address),
-            transport: Transport::new(TlsSettings { ca: settings.ca.clone(), ..TlsSettings::default() }),
+            transport: Transport::new(TlsSettings { ca, ..TlsSettings::default() }),
         })
     }
 

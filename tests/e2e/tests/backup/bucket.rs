@@ -6,6 +6,7 @@ mod operator;
 mod real_server;
 mod requests;
 mod seaweed;
+mod tls;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -1,6 +1,6 @@
 //! Requests temporary credentials from STS, a container agent, the instance metadata service or a process.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::{Duration, SystemTime};
 
@@ -59,7 +59,6 @@ enum Proof<'a> {
 
 pub(super) struct Fetcher<'a> {
     pub(super) region: &'a str,
-    pub(super) ca: Option<&'a Path>,
 }
 
 impl Fetcher<'_> {
@@ -110,8 +109,7 @@ impl Fetcher<'_> {
         if let Proof::Signature(credential) = proof {
             sign(&mut request, credential, "sts", self.region)?;
         }
-        // The CA of a private S3 service has not signed the certificate of Amazon's STS.
-        let ca = self.ca.filter(|_| role.has_custom_sts).map(PathBuf::from);
+        let ca = role.ca.clone();
         let text = exchange(&Transport::new(TlsSettings { ca, ..TlsSettings::default() }), request).await?;
         let response: StsResponse =
             quick_xml::de::from_str(&text).map_err(|error| RequestError::malformed(EXPECTED, &error))?;

@@ -122,7 +122,7 @@ impl Credentials {
 
     async fn refresh(&self, cached: &mut Option<Cached>) -> Result<Arc<AwsCredential>, RequestError> {
         let source = self.source()?;
-        let fetcher = Fetcher { region: &self.region, ca: self.settings.ca.as_deref() };
+        let fetcher = Fetcher { region: &self.region };
         let issued = fetcher.fetch(&source).await?;
         let credential = Arc::clone(&issued.credential);
         *cached = Some(Cached { refresh_at: issued.refresh_time(SystemTime::now()), issued });
@@ -135,6 +135,7 @@ impl Credentials {
             environment: &self.environment,
             profiles: &Profiles::load(&self.environment)?,
             region: &self.region,
+            s3_ca: self.settings.ca.as_deref(),
             allows_instance_metadata: self.settings.allows_instance_metadata,
         };
         chain.resolve()

@@ -8,10 +8,12 @@
 //! override it.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
+use std::path::{Path, PathBuf};
 
 use url::{Host, Url};
 
-use super::super::address::{amazon_endpoint, parse_endpoint, parse_url};
+use super::super::address::{parse_endpoint, parse_url};
+use super::super::amazon::{Api, Variant};
 use super::super::environment::Environment;
 use super::super::error::ConfigError;
 use super::super::profile::{Profile, Profiles};
@@ -43,8 +45,8 @@ pub(super) struct Role {
     pub(super) external_id: Option<String>,
     pub(super) duration_seconds: Option<String>,
     pub(super) sts: Url,
-    /// Whether `sts` was configured, as opposed to being Amazon's.
-    pub(super) has_custom_sts: bool,
+    /// The CA certificates for `sts`; `None` for those of the system.
+    pub(super) ca: Option<PathBuf>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -57,6 +59,8 @@ pub(super) struct Chain<'a> {
     pub(super) environment: &'a Environment,
     pub(super) profiles: &'a Profiles,
     pub(super) region: &'a str,
+    /// `--s3-cacert`.
+    pub(super) s3_ca: Option<&'a Path>,
     pub(super) allows_instance_metadata: bool,
 }
 
@@ -170,13 +174,20 @@ impl Chain<'_> {
         let custom = self.profiles.endpoint("sts", self.environment);
         let sts = match &custom {
             Some(endpoint) => parse_endpoint(endpoint)?,
-            None => amazon_endpoint("sts", self.region).ok_or_else(|| {
-                ConfigError::invalid(
-                    "the region",
-                    self.region,
-                    "use an AWS region, or set AWS_ENDPOINT_URL_STS",
-                )
-            })?,
+            None => Variant::configured(Api::Sts, self.environment, self.profiles)?
+                .endpoint(Api::Sts, self.region)
+                .ok_or_else(|| {
+                    ConfigError::invalid(
+                        "the region",
+                        self.region,
+                        "use an AWS region, or set AWS_ENDPOINT_URL_STS",
+                    )
+                })?,
+        };
+        // The CA of a private S3 service has not signed the certificate of Amazon's STS.
+        let ca = match self.s3_ca.filter(|_| custom.is_some()) {
+            Some(path) => Some(path.to_owned()),
+            None => self.profiles.ca_bundle(self.environment)?,
         };
         Ok(Role {
             arn: arn.value,
@@ -184,7 +195,7 @@ impl Chain<'_> {
             external_id: None,
             duration_seconds: None,
             sts,
-            has_custom_sts: custom.is_some(),
+            ca,
         })
     }
 
@@ -223,10 +234,7 @@ impl Chain<'_> {
             let advice = "unset it to use --instance-credentials";
             return Err(ConfigError::invalid("AWS_EC2_METADATA_DISABLED", "true", advice));
         }
-        let setting = |name: &str| {
-            let variable = self.environment.get(&format!("AWS_{}", name.to_ascii_uppercase()));
-            variable.or_else(|| self.profiles.active()?.get(name))
-        };
+        let setting = |name| self.profiles.setting(name, self.environment);
         let default = match setting("ec2_metadata_service_endpoint_mode") {
             Some(mode) if mode.value.eq_ignore_ascii_case("IPv6") => INSTANCE_METADATA_V6,
             Some(mode) if !mode.value.eq_ignore_ascii_case("IPv4") => {
@@ -277,7 +285,14 @@ mod tests {
         let environment = Environment::of(variables);
         let profiles = &Profiles::of(config, &environment);
         let allows_instance_metadata = !variables.contains(&("flag", "off"));
-        Chain { environment: &environment, profiles, region: "eu-west-1", allows_instance_metadata }.resolve()
+        Chain {
+            environment: &environment,
+            profiles,
+            region: "eu-west-1",
+            s3_ca: None,
+            allows_instance_metadata,
+        }
+        .resolve()
     }
 
     fn describe(source: &Source) -> String {
