@@ -56,6 +56,8 @@ pub enum Error {
         /// What failed.
         cause: String,
     },
+    /// This user may not read or write this path of a repository in a directory.
+    Denied(String),
     /// The directory of a timeline has vanished, as it does when its volume is unmounted.
     TimelineMissing {
         /// The directory that should contain it.
@@ -109,6 +111,13 @@ pub enum Disruption {
 }
 
 impl Error {
+    pub(crate) fn of_file(path: impl fmt::Display, error: &std::io::Error) -> Error {
+        match error.kind() {
+            std::io::ErrorKind::PermissionDenied => Error::Denied(path.to_string()),
+            _ => Error::storage(path, error),
+        }
+    }
+
     pub(crate) fn storage(path: impl fmt::Display, cause: impl fmt::Display) -> Error {
         Error::Storage { path: path.to_string(), cause: cause.to_string() }
     }
@@ -148,6 +157,11 @@ impl fmt::Display for Error {
             Error::Interrupted => f.write_str("interrupted before the backup was complete"),
             Error::NoBackup => f.write_str("there is no backup here; check the path"),
             Error::Storage { path, cause } => write!(f, "{path}: {cause}"),
+            Error::Denied(path) => write!(
+                f,
+                "{path}: permission denied; run the command as the owner of the repository, or give this user all of \
+                 its files with chown -R"
+            ),
             Error::TimelineMissing { repository, timeline } => write!(
                 f,
                 "{repository}: the timeline {timeline} is missing: mount its volume again, or restart the backup to \

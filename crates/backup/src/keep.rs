@@ -201,6 +201,10 @@ impl<'a> Backup<'a> {
             let failure = match self.round().await {
                 Ok(End::Disconnected) => None,
                 Ok(end) => return Ok(end),
+                // A service that only retried would look active. The mount point of a missing volume may deny access too.
+                Err(Failure::Transient(error @ Error::Denied(_))) if self.must_have_files().is_ok() => {
+                    return Err(error);
+                }
                 Err(Failure::Transient(error)) if !job.wanted.once && !*job.stop.borrow() => Some(error),
                 Err(Failure::Transient(error) | Failure::Fatal(error)) => return Err(error),
             };

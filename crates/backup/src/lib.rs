@@ -16,8 +16,8 @@
 //! A restored cluster continues from an older revision and so has a different history: it gets a new
 //! directory.
 //!
-//! Reading order: this file (names), `changes.rs` (content), `store.rs` (where they are), `feed.rs` (how changes
-//! arrive), `keep.rs` (the writer's loop, with `resume.rs`, `snapshot.rs` and `retention.rs`), `past.rs` (how a
+//! Reading order: this file (names), `changes.rs` (content), `store.rs` and `directory.rs` (where they are), `feed.rs`
+//! (how changes arrive), `keep.rs` (the writer's loop, with `resume.rs`, `snapshot.rs` and `retention.rs`), `past.rs` (how a
 //! revision is found in the files), `restore/` (restoring and verifying).
 
 #![allow(clippy::disallowed_methods, reason = "deadlines, and the times in file names")]
@@ -26,6 +26,7 @@ mod auth;
 mod changes;
 mod checkpoint;
 pub mod checksum;
+mod directory;
 pub mod duration;
 pub mod encryption;
 mod error;

@@ -14,6 +14,7 @@ use object_store::path::Path as Name;
 use object_store::{ObjectStore, ObjectStoreExt, WriteMultipart};
 
 use super::checkpoint::Checkpoint;
+use super::directory::{NewFile, create_parents};
 use super::encryption::{self, Decryption, DecryptionError, Identities};
 use super::log::log;
 use super::s3::{Bucket, Settings, part_size};
@@ -22,6 +23,8 @@ use crate::Error;
 
 /// Parts that are uploaded at the same time.
 const PARTS: usize = 4;
+/// A large file in a directory is written in pieces of this size.
+const WRITE_BYTES: usize = 1 << 20;
 /// Whoever has not written to an unfinished file for this long has ended.
 const UNFINISHED_WAIT: Duration = Duration::from_secs(600);
 
@@ -69,8 +72,28 @@ impl Store {
     }
 
     fn refused(&self, file: &str) -> impl Fn(object_store::Error) -> Error {
-        let at = format!("{}/{file}", self.shown.trim_end_matches('/'));
-        move |error| Error::storage(&at, root_of(&error))
+        let (at, is_directory) = (self.path_of(file), self.folder.is_some());
+        move |error| {
+            let mut causes = std::iter::successors(std::error::Error::source(&error), |cause| cause.source());
+            match causes.find_map(|cause| cause.downcast_ref()).filter(|_| is_directory) {
+                Some(cause) => Error::of_file(&at, cause),
+                None => Error::storage(&at, root_of(&error)),
+            }
+        }
+    }
+
+    fn path_of(&self, file: &str) -> String {
+        format!("{}/{file}", self.shown.trim_end_matches('/'))
+    }
+
+    /// Runs work on a file of the directory in another thread.
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        file: &str,
+        work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+    ) -> Result<T, Error> {
+        let result = tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(error.into()));
+        result.map_err(|error| Error::of_file(self.path_of(file), &error))
     }
 
     /// The directory or URL, as it was given.
@@ -117,7 +140,7 @@ impl Store {
         let failed = |error: &dyn std::fmt::Display| Error::storage(&self.shown, error);
         match (&self.bucket, &self.folder) {
             (Some(bucket), _) => bucket.list().await.map_err(|error| failed(&error)),
-            (None, Some(folder)) => files_in(folder).map_err(|error| failed(&error)),
+            (None, Some(folder)) => files_in(folder).map_err(|error| Error::of_file(&self.shown, &error)),
             (None, None) => unreachable!("a store is a bucket or a directory"),
         }
     }
@@ -169,25 +192,23 @@ impl Store {
     }
 
     pub(crate) async fn write(&self, file: &str, bytes: Vec<u8>) -> Result<(), Error> {
-        self.inner.put(&Name::from(file), bytes.into()).await.map(drop).map_err(self.refused(file))
+        if let Some(target) = self.folder.as_ref().map(|folder| folder.join(file)) {
+            self.on_disk(file, move || create_parents(&target)).await?;
+        }
+        self.replace(file, bytes).await
     }
 
     /// Like `write`, but never creates a directory: on the mount point of an unmounted volume, that would make the
     /// timeline seem present.
     pub(super) async fn replace(&self, file: &str, bytes: Vec<u8>) -> Result<(), Error> {
-        let Some(folder) = &self.folder else { return self.write(file, bytes).await };
-        let unfinished = folder.join(format!("{file}#{}", std::process::id()));
-        let target = folder.join(file);
-        let written = tokio::task::spawn_blocking(move || {
-            let mut output = std::fs::File::create(&unfinished)?;
-            output.write_all(&bytes)?;
-            output.sync_data()?;
-            std::fs::rename(unfinished, target)
-        });
-        written
-            .await
-            .unwrap_or_else(|error| Err(error.into()))
-            .map_err(|error| Error::storage(format!("{}/{file}", self.shown), error))
+        match self.folder.as_ref().map(|folder| folder.join(file)) {
+            Some(target) => {
+                self.on_disk(file, move || NewFile::create(target)?.append(&bytes)?.finish()).await
+            }
+            None => {
+                self.inner.put(&Name::from(file), bytes.into()).await.map(drop).map_err(self.refused(file))
+            }
+        }
     }
 
     pub(crate) async fn remove(&self, file: &str) -> Result<(), Error> {
@@ -229,15 +250,18 @@ impl Store {
 
     /// Begins a file of about `size` bytes that is too large for memory.
     pub(crate) async fn begin(&self, file: &str, expected_size: u64) -> Result<Upload, Error> {
-        let upload = match &self.bucket {
-            Some(bucket) => bucket.begin(Name::from(file)).await,
-            None => self.inner.put_multipart(&Name::from(file)).await,
+        let sink = match (&self.bucket, self.folder.as_ref().map(|folder| folder.join(file))) {
+            (Some(bucket), _) => {
+                let upload = bucket.begin(Name::from(file)).await.map_err(self.refused(file))?;
+                Sink::Bucket(WriteMultipart::new_with_chunk_size(upload, part_size(expected_size)))
+            }
+            (None, Some(target)) => {
+                let create = move || create_parents(&target).and_then(|()| NewFile::create(target));
+                Sink::Directory { new: Some(self.on_disk(file, create).await?), pending: Vec::new() }
+            }
+            (None, None) => unreachable!("a store is a bucket or a directory"),
         };
-        let writer = WriteMultipart::new_with_chunk_size(
-            upload.map_err(self.refused(file))?,
-            part_size(expected_size),
-        );
-        Ok(Upload { writer, store: self.clone(), file: file.into() })
+        Ok(Upload { sink, store: self.clone(), file: file.into() })
     }
 
     /// Aborts the uploads to a bucket that were interrupted. Call it before the process exits.
@@ -299,32 +323,59 @@ impl Drop for Local {
 
 /// A file that is being uploaded. If it is dropped before `finish`, it never appears.
 pub(crate) struct Upload {
-    writer: WriteMultipart,
+    sink: Sink,
     store: Store,
     file: String,
 }
 
+enum Sink {
+    Bucket(WriteMultipart),
+    /// `new` is `None` after a write has failed or was cancelled.
+    Directory {
+        new: Option<NewFile>,
+        pending: Vec<u8>,
+    },
+}
+
 impl Upload {
     pub(crate) async fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        self.writer.wait_for_capacity(PARTS).await.map_err(self.store.refused(&self.file))?;
-        self.writer.write(bytes);
+        match &mut self.sink {
+            Sink::Bucket(writer) => {
+                writer.wait_for_capacity(PARTS).await.map_err(self.store.refused(&self.file))?;
+                writer.write(bytes);
+            }
+            Sink::Directory { new, pending } => {
+                pending.extend_from_slice(bytes);
+                if pending.len() >= WRITE_BYTES {
+                    let (file, piece) = (new.take().ok_or(Error::Interrupted)?, std::mem::take(pending));
+                    *new = Some(self.store.on_disk(&self.file, move || file.append(&piece)).await?);
+                }
+            }
+        }
         Ok(())
     }
 
     pub(crate) async fn finish(self) -> Result<(), Error> {
-        let refused = self.store.refused(&self.file);
-        self.writer.finish().await.map(drop).map_err(refused)
+        match self.sink {
+            Sink::Bucket(writer) => writer.finish().await.map(drop).map_err(self.store.refused(&self.file)),
+            Sink::Directory { new, pending } => {
+                let file = new.ok_or(Error::Interrupted)?;
+                self.store.on_disk(&self.file, move || file.append(&pending)?.finish()).await
+            }
+        }
     }
 
     pub(crate) async fn abort(self) {
-        // If the abort fails, the uploaded parts stay until the bucket's own lifecycle rules remove them.
-        drop(self.writer.abort().await);
+        if let Sink::Bucket(writer) = self.sink {
+            // If the abort fails, the uploaded parts stay until the bucket's own lifecycle rules remove them.
+            drop(writer.abort().await);
+        }
     }
 }
 
 /// The directories of lives in a folder, and their names. Others are none of the backup's: a volume may have a
 /// `lost+found`, which only its owner can read. A folder that was removed is made again with the next file.
-fn lives_in(folder: &Path) -> std::io::Result<Vec<(String, PathBuf)>> {
+pub(crate) fn lives_in(folder: &Path) -> std::io::Result<Vec<(String, PathBuf)>> {
     let mut found = Vec::new();
     if !folder.exists() {
         return Ok(found);
@@ -349,8 +400,7 @@ fn files_in(folder: &Path) -> std::io::Result<Vec<String>> {
     Ok(files)
 }
 
-/// Whether a file of a backup is still being written: until it is whole, the library calls it `FILE#1` (or 2,
-/// and so on) and does not list it.
+/// Whether a file of a backup is still being written: until it is whole, it is called `FILE#1` (or 2, and so on).
 fn is_unfinished(name: &str) -> bool {
     name.rsplit_once('#').is_some_and(|(file, nth)| {
         let file = file.strip_suffix(encryption::SUFFIX).unwrap_or(file);

@@ -3,6 +3,7 @@
 mod encryption;
 mod lifecycle;
 mod mistakes;
+mod owner;
 mod retention;
 mod status;
 
