@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use api::ErrorCode;
 use api::etcdserverpb::{RangeRequest, ResponseHeader};
-use client::{Client, Context};
+use client::{Client, Config, Context};
 use prost::Message;
 use sha2::{Digest, Sha256};
 
@@ -19,11 +19,15 @@ use super::changes::{self, Change, Fingerprint};
 use super::checkpoint::{Checkpoint, Origin};
 use super::feed::{ANSWER_WAIT, Begun, Feed, now};
 use super::log::log;
+use super::restore::diff::is_too_large;
 use super::{Life, Store, encryption, record};
 use crate::{Disruption, Error};
 
-/// Keys per range request. Even with the largest values a response stays below the client's limit of 2 GiB.
-const PAGE_KEYS: i64 = 500;
+/// Range requests grow towards this size, and to at most this many keys.
+const PAGE_BYTES: usize = 4 << 20;
+const PAGE_KEYS: usize = 500;
+/// A response of several keys that exceeds this is not received, and fewer are requested.
+const PAGE_BYTES_MAX: usize = 16 << 20;
 const PAGE_WAIT: Duration = Duration::from_secs(120);
 
 /// A timeline, and a watch that continues it.
@@ -192,15 +196,28 @@ impl Resume<'_> {
     /// Hashes the keyspace at a revision; `None` if that is compacted. `HashKV` does not serve here, because its
     /// result changes with compaction.
     async fn origin(&self, revision: i64) -> Result<Option<Origin>, Error> {
-        let (mut hash, mut key) = (Sha256::new(), vec![0]);
+        let config = Config { max_answer_bytes: PAGE_BYTES_MAX, log: None, ..self.client.config().clone() };
+        let bounded = Client::connect(config).await.map_err(Error::Request)?;
+        let (mut hash, mut key, mut limit) = (Sha256::new(), vec![0], 1_usize);
         loop {
             let range_end = "\0".into();
-            let request =
-                RangeRequest { key: key.into(), range_end, revision, limit: PAGE_KEYS, ..Default::default() };
-            let page = match self.client.call(request, Context::timeout(PAGE_WAIT)).await {
+            let request = RangeRequest {
+                key: key.clone().into(),
+                range_end,
+                revision,
+                limit: limit as i64,
+                ..Default::default()
+            };
+            let client = if limit > 1 { &bounded } else { self.client };
+            let page = match client.call(request, Context::timeout(PAGE_WAIT)).await {
+                Err(error) if limit > 1 && is_too_large(&error) => {
+                    limit = limit.div_ceil(8);
+                    continue;
+                }
                 Err(error) if error.is(ErrorCode::Compacted) => return Ok(None),
                 page => page.map_err(Error::Request)?,
             };
+            limit = (limit * PAGE_BYTES / page.encoded_len().max(1)).clamp(1, PAGE_KEYS.min(limit * 2));
             page.kvs.iter().for_each(|kv| hash.update(kv.encode_length_delimited_to_vec()));
             match page.kvs.last().filter(|_| page.more) {
                 Some(last) => key = [&last.key[..], &[0]].concat(),

@@ -1,17 +1,17 @@
 //! Where backups are stored: in a folder, or in a bucket that speaks S3. In both, a file appears complete or
 //! not at all.
 
-use std::io::Write;
+use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cli::err;
-use futures_util::TryStreamExt;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as Name;
-use object_store::{ObjectStore, ObjectStoreExt, WriteMultipart};
+use object_store::{GetResult, GetResultPayload, ObjectStore, ObjectStoreExt, WriteMultipart};
 
 use super::checkpoint::Checkpoint;
 use super::directory::{NewFile, create_parents};
@@ -25,6 +25,8 @@ use crate::Error;
 const PARTS: usize = 4;
 /// A large file in a directory is written in pieces of this size.
 const WRITE_BYTES: usize = 1 << 20;
+/// It is read in pieces of this size.
+const READ_BYTES: u64 = 128 << 10;
 /// Whoever has not written to an unfinished file for this long has ended.
 const UNFINISHED_WAIT: Duration = Duration::from_secs(600);
 
@@ -158,17 +160,32 @@ impl Store {
 
     /// The content of a file, decrypted if necessary.
     pub(crate) async fn read(&self, file: &str) -> Result<Bytes, Error> {
-        if file.ends_with(encryption::SUFFIX) {
-            let mut content = Vec::new();
-            let append = |piece: Bytes| {
-                content.extend_from_slice(&piece);
-                Ok(())
-            };
-            self.pieces(file, append).await?;
-            return Ok(content.into());
+        self.collect(file, self.get(file).await?).await
+    }
+
+    /// Like `read`, but abandons a file of more than `limit` bytes.
+    pub(crate) async fn read_up_to(&self, file: &str, limit: u64) -> Result<Fetched, Error> {
+        let response = self.get(file).await?;
+        match response.meta.size {
+            size if size > limit => Ok(Fetched::TooLarge { size }),
+            _ => self.collect(file, response).await.map(Fetched::Content),
         }
-        let answer = self.inner.get(&Name::from(file)).await.map_err(self.refused(file))?;
-        answer.bytes().await.map_err(self.refused(file))
+    }
+
+    async fn get(&self, file: &str) -> Result<GetResult, Error> {
+        self.inner.get(&Name::from(file)).await.map_err(self.refused(file))
+    }
+
+    async fn collect(&self, file: &str, response: GetResult) -> Result<Bytes, Error> {
+        // A buffer that grew by doubling could take twice the memory.
+        let (mut content, size) = (Vec::new(), usize::try_from(response.meta.size).unwrap_or(usize::MAX));
+        content.try_reserve_exact(size).map_err(|error| Error::storage(self.path_of(file), error))?;
+        let append = |piece: Bytes| {
+            content.extend_from_slice(&piece);
+            Ok(())
+        };
+        self.decrypt(file, response, append).await?;
+        Ok(content.into())
     }
 
     /// The content of a small, unencrypted file that need not exist.
@@ -287,15 +304,37 @@ impl Store {
     pub(crate) async fn pieces(
         &self,
         file: &str,
+        take: impl FnMut(Bytes) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        self.decrypt(file, self.get(file).await?, take).await
+    }
+
+    async fn decrypt(
+        &self,
+        file: &str,
+        response: GetResult,
         mut take: impl FnMut(Bytes) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let answer = self.inner.get(&Name::from(file)).await.map_err(self.refused(file))?;
-        let mut pieces = answer.into_stream();
+        let mut pieces = match response.payload {
+            GetResultPayload::Stream(pieces) => pieces.map_err(self.refused(file)).left_stream(),
+            // The library would switch threads for every 8 KiB.
+            GetResultPayload::File(opened, _) => {
+                let capacity = response.meta.size.min(READ_BYTES) as usize;
+                let next = move |opened: std::fs::File| {
+                    let mut piece = Vec::with_capacity(capacity);
+                    self.on_disk(file, move || {
+                        let count = (&opened).take(READ_BYTES).read_to_end(&mut piece)?;
+                        Ok((count > 0).then(|| (Bytes::from(piece), opened)))
+                    })
+                };
+                Box::pin(stream::try_unfold(opened, next)).right_stream()
+            }
+        };
         let no_identities = Identities::default();
         let identities = self.identities.as_deref().unwrap_or(&no_identities);
         let mut decryption = file.ends_with(encryption::SUFFIX).then(|| Decryption::new(identities));
         let undecryptable = |error: DecryptionError| Error::storage(file, error);
-        while let Some(piece) = pieces.try_next().await.map_err(self.refused(file))? {
+        while let Some(piece) = pieces.try_next().await? {
             match &mut decryption {
                 Some(decryption) => take(decryption.push(&piece).map_err(undecryptable)?)?,
                 None => take(piece)?,
@@ -303,6 +342,12 @@ impl Store {
         }
         decryption.map_or(Ok(()), |decryption| take(decryption.finish().map_err(undecryptable)?))
     }
+}
+
+/// The result of a read with a limit.
+pub(crate) enum Fetched {
+    Content(Bytes),
+    TooLarge { size: u64 },
 }
 
 /// A file of a backup on this machine. A copy is removed when it is dropped, however that comes about.

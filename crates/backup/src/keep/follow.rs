@@ -15,7 +15,7 @@ use crate::probe::{Observation, Pace, observe};
 use crate::status::RecoveryPoint;
 
 /// Buffered changes are written as soon as they exceed this size.
-const BYTES_MAX: usize = 16 << 20;
+const BYTES_MAX: usize = 8 << 20;
 /// The cluster is polled at the flush interval, within these bounds.
 const POLL_MIN: Duration = Duration::from_secs(1);
 const POLL_MAX: Duration = Duration::from_secs(30);

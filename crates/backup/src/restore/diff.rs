@@ -20,6 +20,8 @@ use crate::{Disruption, Error};
 const KEYS_PER_READ: usize = 64;
 /// Total length of the keys in one request, well below the default `--max-request-bytes`.
 const KEY_BYTES_PER_READ: usize = 64 << 10;
+/// Total size of their values in the backup, which those in the cluster usually resemble.
+const VALUE_BYTES_PER_READ: usize = 4 << 20;
 const LEASE_REQUESTS_IN_FLIGHT: usize = 16;
 /// How much of a value is kept for display.
 pub const PREVIEW_BYTES: usize = 200;
@@ -129,7 +131,9 @@ impl Diff {
         };
         let (mut rest, mut keys_per_read) = (&selection.keys[..], KEYS_PER_READ);
         while !rest.is_empty() {
-            let sizes = rest.iter().take(keys_per_read).map(|stored| stored.key.len());
+            let values = rest.iter().take(keys_per_read).map(|stored| stored.value_size);
+            let sizes =
+                rest.iter().take(batch_len(values, VALUE_BYTES_PER_READ)).map(|stored| stored.key.len());
             let (batch, after) = rest.split_at(batch_len(sizes, KEY_BYTES_PER_READ));
             match read(cluster, batch).await {
                 Ok(live) if live.len() == batch.len() => {
@@ -221,7 +225,7 @@ pub(super) fn batch_len(sizes: impl Iterator<Item = usize>, limit: usize) -> usi
 }
 
 /// Whether a message exceeded a size limit of the server, of gRPC or of this client.
-pub(super) fn is_too_large(error: &client::Error) -> bool {
+pub(crate) fn is_too_large(error: &client::Error) -> bool {
     // etcd uses gRPC's code for message sizes for two conditions of its own as well.
     let is_other = error.is(ErrorCode::NoSpace) || error.is(ErrorCode::TooManyRequests);
     error.is(ErrorCode::RequestTooLarge) || (error.code() == api::error::Code::ResourceExhausted && !is_other)

@@ -18,16 +18,20 @@ use crate::changes::{self, Change};
 use crate::checkpoint::{Checkpoint, Loaded};
 use crate::checksum::Check;
 use crate::policy::{self, Recorded};
-use crate::store::Local;
+use crate::store::{Fetched, Local};
 use crate::{Changes, Full, Life, Store, lives};
 
 /// Small change files that are fetched at the same time. Their cost is the latency of the bucket.
 const SMALL_FILES_IN_FLIGHT: usize = 64;
 /// Listings do not include sizes, so a file that turns out to be larger than this is abandoned and fetched again
-/// with the lower concurrency below. Together the three constants bound the memory for prefetching.
-const SMALL_FILE_BYTES: usize = 1 << 20;
-/// Large change files that are fetched at the same time. The writer ends a file at about 16 MiB.
-const LARGE_FILES_IN_FLIGHT: usize = 4;
+/// with a lower concurrency. Together these constants limit the memory for prefetching to about 60 MiB.
+const SMALL_FILE_BYTES: u64 = 128 << 10;
+const MEDIUM_FILES_IN_FLIGHT: usize = 16;
+const MEDIUM_FILE_BYTES: u64 = 1 << 20;
+/// The writer ends a file at about 8 MiB, and earlier releases did at 16 MiB.
+const LARGE_FILES_IN_FLIGHT: usize = 2;
+/// Threads that read a directory. Each has a stack and, with glibc, a heap of its own.
+const DISK_THREADS: usize = 4;
 
 const CHECKSUM_MISMATCH: &str = "its checksum does not match";
 
@@ -120,7 +124,11 @@ impl Reader {
     /// Temporary files go into a private directory below `scratch_parent`, or below `$TMPDIR` if that fails.
     pub fn new(store: Store, scratch_parent: &Path) -> Result<Reader, Error> {
         let failed = |error: std::io::Error| Error::Runtime(error.to_string());
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .max_blocking_threads(DISK_THREADS)
+            .enable_all()
+            .build()
+            .map_err(failed)?;
         let handle = runtime.handle().clone();
         let (stop, stopped) = oneshot::channel();
         // A thread of its own keeps connections alive while the caller writes to the database.
@@ -239,14 +247,24 @@ impl Reader {
         files: &'a [Changes],
         activity: &'static str,
     ) -> impl Iterator<Item = (&'a Changes, Result<Vec<Change>, BadFile>)> {
-        let store = &self.store;
+        let (store, path) = (&self.store, move |file: &Changes| life.path(&file.name()));
         let fetched = stream::iter(files)
-            .map(move |file| async move { (file, read_if_small(store, &life.path(&file.name())).await) })
+            .map(move |file| async move { (file, store.read_up_to(&path(file), SMALL_FILE_BYTES).await) })
             .buffered(SMALL_FILES_IN_FLIGHT)
-            .map(move |(file, small)| async move {
-                match small.transpose() {
-                    Some(result) => (file, result),
-                    None => (file, store.read(&life.path(&file.name())).await),
+            .map(move |(file, fetched)| async move {
+                match fetched {
+                    Ok(Fetched::TooLarge { size: ..=MEDIUM_FILE_BYTES }) => {
+                        (file, store.read_up_to(&path(file), MEDIUM_FILE_BYTES).await)
+                    }
+                    fetched => (file, fetched),
+                }
+            })
+            .buffered(MEDIUM_FILES_IN_FLIGHT)
+            .map(move |(file, fetched)| async move {
+                match fetched {
+                    Ok(Fetched::TooLarge { .. }) => (file, store.read(&path(file)).await),
+                    Ok(Fetched::Content(content)) => (file, Ok(content)),
+                    Err(error) => (file, Err(error)),
                 }
             })
             .buffered(LARGE_FILES_IN_FLIGHT);
@@ -258,22 +276,6 @@ impl Reader {
             Some((file, bytes.map_err(BadFile::from).and_then(|bytes| decode(life, file, &bytes))))
         })
     }
-}
-
-/// Returns `None` for a file above [`SMALL_FILE_BYTES`].
-async fn read_if_small(store: &Store, path: &str) -> Result<Option<Bytes>, Error> {
-    let (mut content, mut is_large) = (Vec::new(), false);
-    let read = store.pieces(path, |piece| {
-        is_large = content.len() + piece.len() > SMALL_FILE_BYTES;
-        if is_large {
-            // Only stops the transfer. The caller never sees it.
-            return Err(Error::Interrupted);
-        }
-        content.extend_from_slice(&piece);
-        Ok(())
-    });
-    let read = read.await;
-    if is_large { Ok(None) } else { read.map(|()| Some(content.into())) }
 }
 
 /// Plans are made from file names, so a file must hold exactly the revisions that its name promises.
@@ -346,10 +348,12 @@ pub(super) mod tests {
     fn small_large_and_missing_files_arrive_in_order() {
         let mut backup = Fixture::new();
         for revision in 1..=80 {
-            backup.write(
-                revision,
-                [change(revision, 0, if revision % 30 == 2 { SMALL_FILE_BYTES } else { 1 })],
-            );
+            let size = match revision % 30 {
+                2 => SMALL_FILE_BYTES,
+                3 => MEDIUM_FILE_BYTES,
+                _ => 1,
+            };
+            backup.write(revision, [change(revision, 0, size as usize)]);
         }
         backup.life.changes[40].at = 0;
         let files = backup.reader.change_files(&backup.life, &backup.life.changes, "test");

@@ -2,6 +2,7 @@
 
 mod encryption;
 mod lifecycle;
+mod memory;
 mod mistakes;
 mod owner;
 mod retention;
