@@ -171,6 +171,11 @@ impl Browser {
     }
 
     pub(super) fn press(&self, keys: &str) {
+        // A page is visible before its scripts listen for keys.
+        self.retry(|| {
+            let state = self.script("return document.readyState", "")?;
+            if state == "complete" { Ok(()) } else { Err(format!("the page is {state}")) }
+        });
         let strokes = keys
             .chars()
             .flat_map(|key| ["keyDown", "keyUp"].map(|kind| json!({ "type": kind, "value": key })));
