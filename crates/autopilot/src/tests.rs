@@ -352,3 +352,16 @@ fn small() -> StorageOptions {
     options.wal.segment_bytes = 16 << 10;
     options
 }
+
+#[test]
+fn only_a_single_initial_member_creates_the_root_user() {
+    let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
+    let mut config = config("a");
+    assert!(matches!(bootstrap_with_root(&disk, &config, String::new()), Err(bootstrap::Error::Founding(_))));
+    assert_eq!(Directory::inspect(&*disk, &config).unwrap(), Some(Directory::Empty));
+
+    config.initial_cluster.truncate(1);
+    bootstrap_with_root(&disk, &config, String::new()).unwrap();
+    let report = bootstrap::bootstrap(&disk, &config, &StorageOptions::default()).unwrap().report;
+    assert_eq!((report.commit_index, report.is_rebuilt), (5, false));
+}

@@ -34,6 +34,7 @@ mod full_disk_cluster;
 mod h2spec;
 mod helm;
 mod hostile;
+mod initial_auth;
 mod kill_loop;
 mod leader_ends;
 mod limits;

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use autopilot::{self, Accepted, Admission, Directory, Policy, Record, Refusal, Stage, Status, Step, Wait};
 use axum::extract::Request;
 use axum::http::Method;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use config::Config;
 use disk::Disk;
 use etcdserver::bootstrap::Founding;
@@ -37,6 +38,9 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Time after which an unchanged reason to wait is logged again.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The environment variable with the root password of a new cluster. A flag would show it in the process list.
+const ROOT_PASSWORD: &str = "MAINSTAY_INITIAL_ROOT_PASSWORD";
 
 const INCOMPATIBLE: &str = "incompatible with current running cluster";
 const LOST: &str = "this member has lost entries of its WAL, so it cannot start under its old ID";
@@ -116,6 +120,9 @@ impl Applicant<'_> {
             // The member would start an empty cluster beside the one that it is meant to be part of.
             if self.config.autopilot.manages_membership() {
                 return Err(NOTHING_TO_FORCE.to_owned().into());
+            }
+            if std::env::var_os(ROOT_PASSWORD).is_some() {
+                return Err(format!("{ROOT_PASSWORD} requires --autopilot").into());
             }
             return join::before_first_start(self.config, &self.listeners.dialer, self.logger, core);
         }
@@ -208,6 +215,9 @@ impl Applicant<'_> {
                     self.survey(progress).await
                 }
                 Step::Bootstrap => {
+                    let enabled = enable_authentication(core).await;
+                    enabled
+                        .map_err(|error| format!("cannot create a cluster with {ROOT_PASSWORD}: {error}"))?;
                     self.autopilot.record(Logged::Bootstrapped, &[]);
                     return Ok(None);
                 }
@@ -343,6 +353,19 @@ impl Applicant<'_> {
             peer: Box::new(peer),
         }
     }
+}
+
+/// Gives a new cluster the root user from the environment, if there is one.
+async fn enable_authentication(core: &etcdserver::Config) -> Result<(), String> {
+    let Some(password) = std::env::var_os(ROOT_PASSWORD) else { return Ok(()) };
+    // A line break is left over from `echo` or an editor, and nobody would type it when logging in.
+    let is_valid = |text: &String| !text.is_empty() && !text.contains(['\r', '\n']);
+    let password = password.into_string().ok().filter(is_valid);
+    let password = password.ok_or("the password must be non-empty UTF-8 text without a line break")?;
+    let hash = authn::Passwords::default().hash(password, core.bcrypt_cost).await;
+    let hash = BASE64_STANDARD.encode(hash.map_err(|status| status.message.to_string())?);
+    let disk: Arc<dyn Disk> = Arc::new(disk::os::OsDisk::new());
+    autopilot::bootstrap_with_root(&disk, core, hash).map_err(|error| error.to_string())
 }
 
 /// Otherwise an operator would notice these mistakes only when a member has lost its data.
