@@ -3,6 +3,10 @@
 spec:
   containers:
     - name: etcd
+      # A member is not ready while it repairs its database. kubeadm's probe would restart it after four minutes, and the
+      # repair would begin again. This allows a day.
+      startupProbe:
+        failureThreshold: 8640
       volumeMounts:
         - name: mainstay
           mountPath: /usr/local/bin/etcd

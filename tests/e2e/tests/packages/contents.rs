@@ -169,6 +169,7 @@ fn kubeadm_applies_the_patches() {
     for expected in [
         "- mountPath: /usr/local/bin/etcd\n      name: mainstay\n",
         "path: /opt/mainstay/etcd\n      type: File\n    name: mainstay\n",
+        "startupProbe:\n      failureThreshold: 8640\n      httpGet:\n",
         "- name: ETCD_EMULATED_VERSION\n",
         "- mountPath: /var/lib/etcd\n",
         "- --data-dir=/var/lib/etcd\n",
