@@ -1,7 +1,13 @@
 # docs/helm.md explains how to install and operate the chart.
 # "Fixed" marks a value that cannot change after the installation.
 
+# Defaults that a parent chart shares with its dependencies: imageRegistry, imagePullSecrets, and storageClass or
+# defaultStorageClass.
+global: {}
+
 image:
+  # Prepended to a repository that names no registry. global.imageRegistry takes precedence.
+  registry: ""
   # Required: the repository to which you pushed Mainstay's image.
   repository: ""
   # The default is "v" and the chart's appVersion. A digest (sha256:...) takes precedence.
@@ -11,11 +17,28 @@ image:
   # Names of Secrets.
   pullSecrets: []
 
-# The number of members, from 3 to 9. Before you lower it, remove the members: see "Scale down" in docs/helm.md.
+# The number of members: 1, or 3 to 9. Before you lower it, remove the members: see "Scale down" in docs/helm.md.
 replicas: 3
+# Pods that a lower `replicas` may delete although the chart cannot see that their members were removed.
+removedMembers: []
+
+# Never start a new cluster: a member with an empty volume joins the others, or waits. `helm install` and `helm upgrade`
+# arrange this themselves. With `helm template` or Argo CD, set it once the cluster has started.
+existingCluster: false
+# Start a new cluster although this release has etcd volumes under another name.
+ignoreOtherClaims: false
+# Stops all members, and mounts each volume in a pod for etcdutl. See "Recover from quorum loss" in docs/helm.md.
+maintenance: false
+
+auth:
+  # A Secret with the password of the user root. A new cluster then requires authentication from its first request.
+  existingSecret: ""
+  existingSecretPasswordKey: etcd-root-password
 
 # More flags for etcd, such as --quota-backend-bytes=8589934592 or --auto-compaction-retention=1h.
 extraArgs: []
+# More environment variables for etcd, such as {name: ETCD_ELECTION_TIMEOUT, value: "2500"}. valueFrom works too.
+extraEnvVars: []
 # A Secret whose files the flags can name, such as a key for --auth-token. It is mounted at /etc/etcd/files.
 filesSecret: ""
 
@@ -24,13 +47,30 @@ fullnameOverride: ""
 # Fixed.
 clusterDomain: cluster.local
 
+# The client Service.
+service:
+  # ClusterIP, NodePort or LoadBalancer.
+  type: ClusterIP
+  annotations: {}
+  # 0 lets Kubernetes choose.
+  nodePort: 0
+  loadBalancerSourceRanges: []
+
+# Restricts incoming connections to the members. Only members can reach the peer port.
+networkPolicy:
+  enabled: false
+  # Who can reach the client port and the metrics port, as in a NetworkPolicy's `from`. By default, the client port is
+  # open to the pods of this namespace, and the metrics port to those of all namespaces.
+  clientsFrom: []
+  metricsFrom: []
+
 tls:
   # cert-manager: cert-manager issues and renews the certificates.
   # secret:       you provide memberSecret, and clientSecret for backups.
   # none:         plaintext. Anyone who can reach the pods can read all data and change the membership.
   # A change to or from "none" is not possible after the installation.
   source: cert-manager
-  # Whether clients need a certificate. If you turn this off, enable etcd's authentication.
+  # Whether clients need a certificate. If you turn this off, set auth.existingSecret.
   clientCertAuth: true
   # For cert-manager. By default the release gets its own CA. Another issuer must provide ca.crt, and every
   # certificate from it is accepted as a client. Example: {kind: ClusterIssuer, name: internal}
@@ -44,7 +84,7 @@ tls:
 # Fixed. Each member's volume. Allow four times the quota, which is 2 GiB by default, plus 2 GiB.
 persistence:
   size: 10Gi
-  # Empty selects the default class.
+  # Empty selects global.storageClass, or else the default class.
   storageClass: ""
 
 resources:
@@ -57,7 +97,7 @@ requireSeparateNodes: false
 podLabels: {}
 podAnnotations: {}
 
-# These apply to all pods: members, backup and restore.
+# These apply to all pods of the release.
 nodeAffinity: {}
 nodeSelector: {}
 tolerations: []
@@ -106,11 +146,13 @@ backup:
 # Fills the volumes of a new release from a backup, instead of starting the members. See "Restore" in docs/helm.md.
 restore:
   enabled: false
-  # Required, so that all members restore the same state. `etcdctl backup status` shows the newest revision.
+  # Required for a backup, so that all members restore the same state. `etcdctl backup status` shows the newest one.
   revision: 0
   # One of these two is required.
   s3: ""
   existingClaim: ""
+  # Restores this file from `etcdctl snapshot save` instead of a backup. It is a path within existingClaim.
+  snapshot: ""
   # Without the first two flags, revision numbers are reused, so clients miss changes and keep stale caches.
   # For an encrypted backup, add --identity=/etc/etcd/files/FILE.
   extraArgs:

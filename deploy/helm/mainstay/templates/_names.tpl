@@ -48,12 +48,25 @@ labels:
 {{- end }}
 
 {{/*
-The first three pods, whatever `replicas` is. Together with the token they determine the cluster id, which a member with
-an empty volume checks before it joins. It also means that scaling changes no pod.
+The pods that create the cluster; the others join. Together with the token they determine the cluster id, so they stay
+the same from 3 to 9 replicas. Only a single member can create the root user. A snapshot is restored only once, because
+its volume may not be available on other nodes.
 */}}
 {{- define "mainstay.initialMembers" -}}
 {{- $name := include "mainstay.name" . -}}
+{{- if or (eq (int .Values.replicas) 1) (.Values.auth).existingSecret .Values.restore.snapshot -}}
+{{ $name }}-0
+{{- else -}}
 {{ $name }}-0 {{ $name }}-1 {{ $name }}-2
+{{- end -}}
+{{- end }}
+
+{{/* Takes (list $ COUNT). The peer URLs of the first pods. */}}
+{{- define "mainstay.peerUrls" -}}
+{{- $ := first . -}}
+{{- range $ordinal := until (int (last .)) -}}
+{{ if $ordinal }},{{ end }}{{ include "mainstay.peerUrl" (list $ (print (include "mainstay.name" $) "-" $ordinal)) }}
+{{- end -}}
 {{- end }}
 
 {{/* Takes (list $ POD_NAME). The flags that etcd and a restore must agree on. */}}

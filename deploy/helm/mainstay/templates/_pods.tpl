@@ -1,14 +1,14 @@
-{{/* The parts that the pods of members, backup and restore share. */}}
+{{/* The parts that the pods of a release share. */}}
 
 {{- define "mainstay.pod" -}}
 automountServiceAccountToken: false
 {{- /* For a Service named etcd, the links would be ETCD_* variables, which etcd reads as flags. */}}
 enableServiceLinks: false
 securityContext: {{ toJson .Values.podSecurityContext }}
-{{- with .Values.image.pullSecrets }}
+{{- with concat (.Values.image.pullSecrets | default list) ((.Values.global).imagePullSecrets | default list) | uniq }}
 imagePullSecrets:
   {{- range . }}
-  - name: {{ quote . }}
+  - {{ kindIs "map" . | ternary . (dict "name" .) | toJson }}
   {{- end }}
 {{- end }}
 {{- with .Values.nodeSelector }}
@@ -47,10 +47,15 @@ affinity:
 
 {{- define "mainstay.container" -}}
 {{- $image := .Values.image -}}
+{{- $repository := $image.repository -}}
+{{- $registry := (.Values.global).imageRegistry | default $image.registry -}}
+{{- if and $registry (not (regexMatch "^(localhost|[^/]*[.:][^/]*)/" $repository)) -}}
+{{- $repository = print (trimSuffix "/" $registry) "/" $repository -}}
+{{- end -}}
 {{- if $image.digest -}}
-image: {{ print $image.repository "@" $image.digest | quote }}
+image: {{ print $repository "@" $image.digest | quote }}
 {{- else -}}
-image: {{ print $image.repository ":" ($image.tag | default (print "v" .Chart.AppVersion)) | quote }}
+image: {{ print $repository ":" ($image.tag | default (print "v" .Chart.AppVersion)) | quote }}
 {{- end }}
 imagePullPolicy: {{ $image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
@@ -74,6 +79,17 @@ securityContext:
 - {name: ETCDCTL_KEY, value: /etc/etcd/tls/tls.key}
 {{- end }}
 
+{{/* The `valueFrom` of a variable with the root password. */}}
+{{- define "mainstay.rootPassword" -}}
+{{- $key := .Values.auth.existingSecretPasswordKey | default "etcd-root-password" -}}
+{{ dict "secretKeyRef" (dict "name" .Values.auth.existingSecret "key" $key) | toJson }}
+{{- end }}
+
+{{- define "mainstay.etcdctlRoot" -}}
+- {name: ETCDCTL_USER, value: root}
+- {name: ETCDCTL_PASSWORD, valueFrom: {{ include "mainstay.rootPassword" . }}}
+{{- end }}
+
 {{/*
 These two take a dict from a directory below /etc/etcd to the name of a Secret, which may be empty. Whole Secrets are
 mounted, because the kubelet does not update a subPath when a certificate is renewed.
@@ -95,13 +111,21 @@ mounted, because the kubelet does not update a subPath when a certificate is ren
 {{- end }}
 {{- end }}
 
-{{/* Takes a `persistence` value. */}}
+{{/*
+Takes (list $ PERSISTENCE EXISTING_CLAIM). A class cannot be changed, so the global one applies only to a new claim.
+*/}}
 {{- define "mainstay.claimSpec" -}}
+{{- $global := (first .).Values.global | default dict -}}
+{{- $persistence := index . 1 -}}
+{{- $class := $global.storageClass | default $global.defaultStorageClass -}}
+{{- if and $class (last .) -}}
+{{- $class = (last .).spec.storageClassName -}}
+{{- end -}}
 accessModes: [ReadWriteOnce]
-{{- with .storageClass }}
-storageClassName: {{ quote . }}
+{{- with $persistence.storageClass | default $class }}
+storageClassName: {{ eq . "-" | ternary "" . | quote }}
 {{- end }}
 resources:
   requests:
-    storage: {{ quote .size }}
+    storage: {{ quote $persistence.size }}
 {{- end }}

@@ -39,6 +39,9 @@ spec:
             {{- if $hasTls }}
             {{- include "mainstay.etcdctlTls" . | nindent 12 }}
             {{- end }}
+            {{- if (.Values.auth).existingSecret }}
+            {{- include "mainstay.etcdctlRoot" . | nindent 12 }}
+            {{- end }}
           {{- with $backup.envSecret }}
           envFrom:
             - secretRef: {name: {{ quote . }}}
@@ -70,6 +73,7 @@ metadata:
   annotations:
     helm.sh/resource-policy: keep
 spec:
-  {{- include "mainstay.claimSpec" $backup.persistence | nindent 2 }}
+  {{- $claim := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (print (include "mainstay.name" .) "-backup") }}
+  {{- include "mainstay.claimSpec" (list . $backup.persistence $claim) | nindent 2 }}
 {{- end }}
 {{- end }}

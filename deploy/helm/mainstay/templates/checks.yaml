@@ -15,6 +15,18 @@
 {{- fail (printf "%q cannot name a Service and a StatefulSet: set fullnameOverride to at most 52 lowercase letters, digits and hyphens, starting with a letter" (include "mainstay.name" .)) }}
 {{- end }}
 
+{{- if eq (int .Values.replicas) 2 }}
+{{- fail "replicas must be 1, or 3 to 9: a cluster of two members stops when either of them does" }}
+{{- end }}
+
+{{- $service := .Values.service | default dict }}
+{{- if and $service.nodePort (not (has $service.type (list "NodePort" "LoadBalancer"))) }}
+{{- fail "service.nodePort requires service.type=NodePort or LoadBalancer" }}
+{{- end }}
+{{- if and $service.loadBalancerSourceRanges (ne (toString $service.type) "LoadBalancer") }}
+{{- fail "service.loadBalancerSourceRanges requires service.type=LoadBalancer" }}
+{{- end }}
+
 {{- range $key, $_ := .Values.podLabels }}
 {{- if hasKey (include "mainstay.selector" (list $ "member") | fromYaml) $key }}
 {{- fail (printf "podLabels must not contain %s, because the chart selects its pods by that label" $key) }}
@@ -44,12 +56,26 @@
 {{- end }}
 {{- end }}
 {{- $own := "name|data-dir|wal-dir|config-file|join|autopilot|initial-cluster.*|discovery.*|listen-.*-urls|.*advertise-.*-urls" }}
-{{- range .Values.extraArgs }}
+{{- range without (.Values.extraArgs | default list) "--initial-cluster-state=existing" }}
 {{- if regexMatch (printf "^--(%s)(=|$)" $own) . }}
 {{- fail (printf "remove %q from extraArgs: the chart manages the members' names, URLs and directories" .) }}
 {{- end }}
 {{- if hasPrefix "--force-new-cluster" . }}
 {{- fail "remove --force-new-cluster from extraArgs: every member would form a cluster of its own" }}
+{{- end }}
+{{- end }}
+{{- range $variable := .Values.extraEnvVars }}
+{{- $flag := trimPrefix "ETCD_" .name | lower | replace "_" "-" }}
+{{- if or (eq .name "POD_NAME") (and (hasPrefix "ETCD_" .name) (regexMatch (printf "^(%s|force-new-cluster)$" $own) $flag)) }}
+{{- fail (printf "remove %s from extraEnvVars: the chart manages the members' names, URLs and directories" .name) }}
+{{- end }}
+{{- if hasSuffix "_ROOT_PASSWORD" .name }}
+{{- fail (printf "remove %s from extraEnvVars: to enable authentication, set auth.existingSecret" .name) }}
+{{- end }}
+{{- range $.Values.extraArgs }}
+{{- if and (hasPrefix "ETCD_" $variable.name) (eq (splitList "=" . | first) (print "--" $flag)) }}
+{{- fail (printf "set only one of %s in extraEnvVars and --%s in extraArgs" $variable.name $flag) }}
+{{- end }}
 {{- end }}
 {{- end }}
 
@@ -67,7 +93,13 @@
 {{- if eq (empty $restore.s3) (empty $restore.existingClaim) }}
 {{- fail "set exactly one of restore.s3 and restore.existingClaim" }}
 {{- end }}
-{{- if not $restore.revision }}
-{{- fail "restore.revision is required: `etcdctl backup status` shows the newest revision" }}
+{{- if .Values.maintenance }}
+{{- fail "set only one of restore.enabled and maintenance" }}
+{{- end }}
+{{- if and $restore.snapshot (or $restore.s3 $restore.revision) }}
+{{- fail "restore.snapshot names a file in restore.existingClaim: remove restore.s3 and restore.revision" }}
+{{- end }}
+{{- if not (or $restore.revision $restore.snapshot) }}
+{{- fail "restore.revision is required: `etcdctl backup status` shows the newest revision. For a snapshot file, set restore.snapshot instead" }}
 {{- end }}
 {{- end }}

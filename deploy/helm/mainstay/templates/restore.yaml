@@ -15,7 +15,7 @@ metadata:
   annotations:
     helm.sh/resource-policy: keep
 spec:
-  {{- include "mainstay.claimSpec" $.Values.persistence | nindent 2 }}
+  {{- include "mainstay.claimSpec" (list $ $.Values.persistence dict) | nindent 2 }}
 ---
 apiVersion: batch/v1
 kind: Job
@@ -38,10 +38,16 @@ spec:
       containers:
         - name: restore
           {{- include "mainstay.container" $ | nindent 10 }}
+          {{- if $restore.snapshot }}
+          command: [/usr/local/bin/etcdutl, snapshot, restore]
+          args:
+            {{- include "mainstay.literalArgs" (list (print "/backup/" $restore.snapshot)) | trim | nindent 12 }}
+          {{- else }}
           command: [/usr/local/bin/etcdctl, backup, restore]
           args:
             {{- include "mainstay.literalArgs" (list ($restore.s3 | default "/backup")) | trim | nindent 12 }}
             - --revision={{ int64 $restore.revision }}
+          {{- end }}
             {{- include "mainstay.identityArgs" (list $ $pod) | nindent 12 }}
             {{- include "mainstay.literalArgs" $restore.extraArgs | trim | nindent 12 }}
           {{- with $restore.envSecret }}

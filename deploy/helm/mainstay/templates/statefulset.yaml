@@ -4,16 +4,15 @@
 {{- $domain := include "mainstay.domain" . }}
 {{- $hasTls := ne .Values.tls.source "none" }}
 {{- $secrets := dict "tls" (ternary (include "mainstay.memberSecret" .) "" $hasTls) "files" .Values.filesSecret }}
-{{- $join := list }}
-{{- range include "mainstay.initialMembers" . | splitList " " }}
-{{- $join = append $join (include "mainstay.peerUrl" (list $ .)) }}
-{{- end }}
+{{- $isExisting := include "mainstay.isDeclaredExisting" . }}
+{{- $isConnected := include "mainstay.isConnected" . }}
+{{- $current := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   {{- include "mainstay.metadata" (list . "" "member") | nindent 2 }}
 spec:
-  replicas: {{ .Values.replicas }}
+  replicas: {{ if .Values.maintenance }}0{{ else }}{{ .Values.replicas }}{{ end }}
   serviceName: {{ $name }}-headless
   # No member is ready without a quorum, so the pods must not wait for each other. Updates still go one pod at a time.
   podManagementPolicy: Parallel
@@ -40,9 +39,16 @@ spec:
           command: [/usr/local/bin/etcd]
           args:
             {{- include "mainstay.identityArgs" (list . "$(POD_NAME)") | nindent 12 }}
-            - --initial-cluster-state=new
+            {{- if or $isExisting (not $isConnected) }}
+            - --initial-cluster-state={{ if $isExisting }}existing{{ else }}new{{ end }}
+            {{- end }}
             - --autopilot
-            - --join={{ join "," $join }}
+            {{- if $isExisting }}
+            {{- /* Any one member is enough to join. With every possible pod in the list, scaling changes no pod. */}}
+            - --join={{ include "mainstay.peerUrls" (list . 9) }}
+            {{- else if not $isConnected }}
+            - --join={{ include "mainstay.peerUrls" (list . .Values.replicas) }}
+            {{- end }}
             - --advertise-client-urls={{ $scheme }}://$(POD_NAME).{{ $domain }}:2379
             - --listen-client-urls={{ $scheme }}://0.0.0.0:2379
             - --listen-peer-urls={{ $scheme }}://0.0.0.0:2380
@@ -73,6 +79,18 @@ spec:
             {{- if $hasTls }}
             {{- include "mainstay.etcdctlTls" . | nindent 12 }}
             {{- end }}
+            {{- if (.Values.auth).existingSecret }}
+            - {name: MAINSTAY_INITIAL_ROOT_PASSWORD, valueFrom: {{ include "mainstay.rootPassword" . }}}
+            {{- end }}
+            {{- range .Values.extraEnvVars }}
+            - {{ toJson . }}
+            {{- end }}
+          {{- if and $isConnected (not $isExisting) }}
+          # --join and --initial-cluster-state. They matter only at a start, so a change need not restart the pod.
+          envFrom:
+            - configMapRef: {name: {{ $name }}-peers}
+            - configMapRef: {name: {{ $name }}-state, optional: true}
+          {{- end }}
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
@@ -105,7 +123,7 @@ spec:
     - metadata:
         name: data
       spec:
-        {{- include "mainstay.claimSpec" .Values.persistence | nindent 8 }}
+        {{- include "mainstay.claimSpec" (list . .Values.persistence (dig "spec" "volumeClaimTemplates" (list dict) $current | first)) | nindent 8 }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -108,6 +108,13 @@ fn a_release_survives_scaling_an_upgrade_and_a_lost_volume() {
         let addresses = |namespace: &Namespace| {
             ["etcd-0", "etcd-1", "etcd-2", BACKUP].map(|name| namespace.pod(name).room.address().to_owned())
         };
+        let (before, members) = (addresses(namespace), voters(namespace));
+        values["existingCluster"] = json!(true);
+        namespace.apply(helm.render("etcd", &values));
+        namespace.reconcile();
+        assert_ne!(addresses(namespace)[0], before[0]);
+        assert_eq!(voters(namespace), members);
+
         let before = addresses(namespace);
         values["replicas"] = json!(5);
         namespace.apply(helm.render("etcd", &values));
@@ -115,12 +122,6 @@ fn a_release_survives_scaling_an_upgrade_and_a_lost_volume() {
         assert_eq!(addresses(namespace), before, "scaling replaces no pod");
         let members = voters(namespace);
         assert_eq!(members.len(), 5);
-
-        values["podAnnotations"] = json!({"upgraded": "true"});
-        namespace.apply(helm.render("etcd", &values));
-        namespace.reconcile();
-        assert_ne!(addresses(namespace)[0], before[0]);
-        assert_eq!(voters(namespace), members);
 
         namespace.delete_pod("etcd-0");
         namespace.delete_claim("data-etcd-0");

@@ -27,6 +27,9 @@ fn helm_lints_the_chart() {
         json!({}),
         with_all_features(),
         restoring(),
+        json!({"maintenance": true, "networkPolicy": {"enabled": true}}),
+        json!({"replicas": 1, "auth": {"existingSecret": "root"}}),
+        json!({"restore": {"enabled": true, "existingClaim": "old", "snapshot": "snapshot.db"}}),
         json!({"tls": {"source": "none"}, "backup": {"enabled": true, "keep": "forever", "s3": "s3://b/p"}}),
         json!({"tls": {"source": "secret", "memberSecret": "tls"}, "requireSeparateNodes": true}),
         json!({"tls": {"issuerRef": {"kind": "ClusterIssuer", "name": "ca"}, "clientCertAuth": false}}),
@@ -49,7 +52,13 @@ fn mistakes_are_rejected_with_the_name_of_the_value() {
         (json!({"tls": {"source": "secret"}}), "requires tls.memberSecret"),
         (json!({"tls": {"memberSecret": "tls"}}), "require tls.source=secret"),
         (json!({"extraArgs": ["--log-level debug"]}), "--NAME=VALUE"),
-        (json!({"extraArgs": ["--initial-cluster-state=existing"]}), "the chart manages"),
+        (json!({"extraArgs": ["--initial-cluster-state=new"]}), "the chart manages"),
+        (json!({"extraEnvVars": [{"name": "ETCD_DATA_DIR", "value": "/tmp"}]}), "the chart manages"),
+        (json!({"extraEnvVars": [{"name": "ETCD_FORCE_NEW_CLUSTER", "value": "1"}]}), "the chart manages"),
+        (json!({"extraEnvVars": [{"name": "ETCD_ROOT_PASSWORD", "value": "a"}]}), "auth.existingSecret"),
+        (json!({"extraEnvVars": [{"name": "ETCD_METRICS"}], "extraArgs": ["--metrics=basic"]}), "only one"),
+        (json!({"service": {"nodePort": 30000}}), "requires service.type"),
+        (json!({"restore": {"enabled": true, "s3": "s3://b/p", "snapshot": "a"}}), "remove restore.s3"),
         (json!({"extraArgs": ["--force-new-cluster"]}), "a cluster of its own"),
         (json!({"backup": {"enabled": true}}), "backup.keep is required"),
         (json!({"restore": {"enabled": true, "s3": "s3://b/p"}}), "restore.revision is required"),
@@ -78,6 +87,74 @@ fn values_reach_the_pod_unchanged() {
     let objects = helm.render("etcd", &restoring());
     let container = &of_kind(&objects, "Job")[0]["spec"]["template"]["spec"]["containers"][0];
     assert!(items(&container["args"]).contains(&json!("--revision=12345678901")), "{container}");
+}
+
+/// The value of a flag of the members.
+fn member_flag(objects: &[Value], name: &str) -> String {
+    let arguments = items(&member_template(objects)["spec"]["containers"][0]["args"]);
+    let value = arguments.iter().find_map(|argument| text(argument).strip_prefix(&format!("--{name}=")));
+    value.expect("the flag is set").to_owned()
+}
+
+/// An empty cluster started after a failed restore, and when the first three of five pods had lost their volumes.
+#[test]
+fn a_new_cluster_needs_every_pod_and_no_sign_of_earlier_data() {
+    let Some(helm) = Helm::find() else { return };
+    for replicas in [1, 3, 5, 9] {
+        let objects = helm.render("etcd", &json!({"replicas": replicas}));
+        assert_eq!(member_flag(&objects, "initial-cluster-state"), "new");
+        assert_eq!(member_flag(&objects, "join").split(',').count(), replicas);
+        assert!(of_kind(&objects, "ConfigMap").is_empty(), "`kubectl apply` would not wait for the start");
+    }
+    for values in [
+        json!({"existingCluster": true}),
+        json!({"extraArgs": ["--initial-cluster-state=existing"]}),
+        json!({"restore": {"existingClaim": "old", "revision": 7}}),
+        json!({"restore": {"existingClaim": "old", "snapshot": "snapshot.db"}, "replicas": 1}),
+    ] {
+        assert_eq!(member_flag(&helm.render("etcd", &values), "initial-cluster-state"), "existing");
+    }
+}
+
+#[test]
+fn global_values_apply_where_the_release_has_no_choice_of_its_own() {
+    let Some(helm) = Helm::find() else { return };
+    let global = json!({"imageRegistry": "mirror.test", "storageClass": "shared", "imagePullSecrets": ["a", {"name": "b"}]});
+    for (repository, class, expected) in [
+        ("team/etcd", "", ["mirror.test/team/etcd:1", "shared"]),
+        ("own.test/etcd", "fast", ["own.test/etcd:1", "fast"]),
+    ] {
+        let image = json!({"repository": repository, "tag": "1"});
+        let values = json!({"global": global, "image": image, "persistence": {"storageClass": class}});
+        let objects = helm.render("etcd", &values);
+        let pod = &member_template(&objects)["spec"];
+        let claim = &of_kind(&objects, "StatefulSet")[0]["spec"]["volumeClaimTemplates"][0]["spec"];
+        assert_eq!([text(&pod["containers"][0]["image"]), text(&claim["storageClassName"])], expected);
+        assert_eq!(pod["imagePullSecrets"], json!([{"name": "a"}, {"name": "b"}]));
+    }
+}
+
+#[test]
+fn the_network_policy_admits_the_release_and_keeps_the_peer_port_for_members() {
+    let Some(helm) = Helm::find() else { return };
+    let mut values = with_all_features();
+    let application = json!({"app": "gateway"});
+    values["auth"] = json!({"existingSecret": "root"});
+    values["networkPolicy"] =
+        json!({"enabled": true, "clientsFrom": [{"podSelector": {"matchLabels": application}}]});
+    let objects = helm.render("etcd", &values);
+    let own = ["StatefulSet", "Deployment", "Job"]
+        .map(|kind| of_kind(&objects, kind)[0]["spec"]["template"].clone());
+    let others = [application, json!({})].map(|labels| json!({"metadata": {"labels": labels}}));
+    let rules = items(&of_kind(&objects, "NetworkPolicy")[0]["spec"]["ingress"]);
+    let admitted = |port: u16| -> Vec<bool> {
+        let rule = rules.iter().find(|rule| rule["ports"][0]["port"] == port).expect("the port has a rule");
+        let admits =
+            |pod| items(&rule["from"]).iter().any(|peer| selects(&peer["podSelector"]["matchLabels"], pod));
+        own.iter().chain(&others).map(admits).collect()
+    };
+    assert_eq!(admitted(2379), [true, true, true, true, false]);
+    assert_eq!(admitted(2380), [true, false, false, false, false]);
 }
 
 #[test]

@@ -1,0 +1,36 @@
+{{- /*
+Records that the cluster has started; see _state.tpl. `helm template | kubectl apply` would create the record at once, and
+the cluster could never start, so none of this is rendered there.
+*/}}
+{{- if include "mainstay.isConnected" . }}
+{{- $name := include "mainstay.name" . }}
+{{- $namespace := .Release.Namespace }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "mainstay.metadata" (list . "-peers" "member") | nindent 2 }}
+data:
+  ETCD_JOIN: {{ include "mainstay.peerUrls" (list . .Values.replicas) | quote }}
+
+{{- $state := lookup "v1" "ConfigMap" $namespace (print $name "-state") | dig "data" "ETCD_INITIAL_CLUSTER_STATE" "new" }}
+{{- $isReady := lookup "apps/v1" "StatefulSet" $namespace $name | dig "status" "readyReplicas" 0 }}
+{{- $isRestored := or .Values.restore.enabled (lookup "batch/v1" "Job" $namespace (print $name "-restore-0")) }}
+{{- /* Uninstalling the release and deleting all of its claims is the one way to start over. */}}
+{{- $isFresh := and .Release.IsInstall (not (include "mainstay.podsWithClaims" . | fromJsonArray)) }}
+{{- if or $isReady $isRestored .Values.maintenance (include "mainstay.isDeclaredExisting" .) }}
+{{- if ne $state "existing" }}
+---
+{{ include "mainstay.stateHook" (list . "pre-install,pre-upgrade" "existing") }}
+{{- end }}
+{{- else if or $isFresh (ne $state "existing") }}
+{{- if eq $state "existing" }}
+---
+{{ include "mainstay.stateHook" (list . "pre-install" "new") }}
+{{- end }}
+---
+{{- /* This request needs a quorum, but no login. */}}
+{{ include "mainstay.etcdctlHook" (dict "root" . "name" "started" "weight" 0 "args" (list "auth" "status")) }}
+---
+{{ include "mainstay.stateHook" (list . "post-install,post-upgrade" "existing") }}
+{{- end }}
+{{- end }}
