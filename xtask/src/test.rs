@@ -32,7 +32,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
     unreached::check(&catalog)?;
     let selection = Selection::parse(arguments, &catalog)?;
     let built = build::build(&catalog, &selection)?;
-    if matches!(selection, Selection::All | Selection::Rest) {
+    if matches!(selection, Selection::All | Selection::Rest | Selection::Nightly) {
         peers::for_tests()?;
     }
     let environment = Environment::new(&selection, built.server_dir.as_deref());

@@ -36,6 +36,7 @@ mod helm;
 mod hostile;
 mod initial_auth;
 mod kill_loop;
+mod kubelet;
 mod leader_ends;
 mod limits;
 mod locks;

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 
 use super::cargo_json::Executable;
 use super::catalog::Suite;
-use super::select::Selection;
+use super::select::{Selection, covers};
+use super::sets::NIGHTLY;
 use crate::shell::{Cmd, Failure, Result, in_ci, target_dir};
 
-/// In CI nobody is there to stop a suite that hangs, and to see which one it is.
+/// In CI nobody is there to stop a suite that hangs, and to see which one it is. Nightly tests have their own limits.
 const SECONDS_IN_CI: u32 = 900;
 /// Tells `harness::ours` where the binaries are.
 const BIN_DIR: &str = "MAINSTAY_BIN_DIR";
@@ -79,6 +80,6 @@ impl Job {
         for (name, value) in &environment.0 {
             command = command.env(name, value);
         }
-        if in_ci() { command.within(SECONDS_IN_CI) } else { command }
+        if in_ci() && !covers(NIGHTLY, &self.suite) { command.within(SECONDS_IN_CI) } else { command }
     }
 }

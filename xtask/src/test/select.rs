@@ -1,7 +1,7 @@
 //! Decides which tests a command line selects.
 
 use super::catalog::{Catalog, Suite};
-use super::sets::{NOT_QUICK, QUICK};
+use super::sets::{NIGHTLY, NOT_QUICK, QUICK};
 use crate::shell::{Failure, Result};
 
 /// `CRATE`, `SUITE` or `CRATE/SUITE`, optionally followed by `::TEXT` for the tests whose names contain the text.
@@ -34,9 +34,11 @@ pub(super) fn covers(patterns: &[&str], suite: &Suite) -> bool {
 
 pub(super) enum Selection {
     Quick,
-    /// Everything that is not in the quick set.
+    /// Everything that is in neither the quick nor the nightly set.
     Rest,
+    /// The quick set and the rest.
     All,
+    Nightly,
     Named(Vec<String>),
 }
 
@@ -46,10 +48,11 @@ impl Selection {
             [] => return Ok(Selection::Quick),
             [flag] if flag == "--all" => return Ok(Selection::All),
             [flag] if flag == "--rest" => return Ok(Selection::Rest),
+            [flag] if flag == "--nightly" => return Ok(Selection::Nightly),
             _ => {}
         }
         if arguments.iter().any(|argument| argument.starts_with('-')) {
-            return Err(Failure::new("expected either names or one of --all, --rest and --list"));
+            return Err(Failure::new("expected either names or one of --all, --rest, --nightly and --list"));
         }
         match arguments.iter().find(|name| !catalog.suites().any(|suite| Pattern(name).names(suite))) {
             None => Ok(Selection::Named(arguments.to_vec())),
@@ -65,6 +68,8 @@ impl Selection {
         let names = |pattern: &str| Pattern(pattern).names(suite);
         match self {
             Selection::Quick => QUICK.iter().copied().any(names) && !covers(NOT_QUICK, suite),
+            Selection::Nightly => covers(NIGHTLY, suite),
+            Selection::Rest | Selection::All if covers(NIGHTLY, suite) => false,
             Selection::Rest => !covers(QUICK, suite) || NOT_QUICK.iter().copied().any(names),
             Selection::All => true,
             Selection::Named(patterns) => patterns.iter().map(String::as_str).any(names),
@@ -75,8 +80,8 @@ impl Selection {
         let matches = |pattern: &str| Pattern(pattern).matches(suite, test);
         match self {
             Selection::Quick => QUICK.iter().copied().any(matches) && !NOT_QUICK.iter().copied().any(matches),
-            Selection::Rest => !Selection::Quick.includes(suite, test),
-            Selection::All => true,
+            Selection::Rest => self.needs(suite) && !Selection::Quick.includes(suite, test),
+            Selection::All | Selection::Nightly => self.needs(suite),
             Selection::Named(patterns) => patterns.iter().map(String::as_str).any(matches),
         }
     }
@@ -85,6 +90,7 @@ impl Selection {
     pub(super) fn required_patterns(&self) -> Vec<Pattern<'_>> {
         match self {
             Selection::Quick => QUICK.iter().copied().map(Pattern).collect(),
+            Selection::Nightly => NIGHTLY.iter().copied().map(Pattern).collect(),
             Selection::Rest | Selection::All => NOT_QUICK.iter().copied().map(Pattern).collect(),
             Selection::Named(patterns) => patterns.iter().map(|pattern| Pattern(pattern)).collect(),
         }
@@ -111,14 +117,14 @@ mod tests {
     }
 
     #[test]
-    fn every_test_is_built_and_run_by_either_the_quick_set_or_the_rest() {
+    fn every_test_is_built_and_run_by_exactly_one_set() {
         let listed = QUICK.iter().chain(NOT_QUICK).map(|pattern| Pattern(pattern).parts().1);
         let tests: Vec<&str> = listed.chain(["a_new_test"]).collect();
         for suite in Catalog::load().unwrap().suites().chain([&suite("e2e", "new"), &suite("new", "unit")]) {
             for test in &tests {
                 let runs = |set: &&Selection| set.needs(suite) && set.includes(suite, test);
                 assert_eq!(
-                    [Selection::Quick, Selection::Rest].iter().filter(runs).count(),
+                    [Selection::Quick, Selection::Rest, Selection::Nightly].iter().filter(runs).count(),
                     1,
                     "{suite} {test}"
                 );

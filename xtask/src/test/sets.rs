@@ -35,6 +35,9 @@ pub(super) const NOT_QUICK: &[&str] = &[
     "e2e/start_stop::a_file_system_of_its_own",
 ];
 
+/// Whole suites that take too long for `--all` and `--rest`. They run with `--nightly`, or by name.
+pub(super) const NIGHTLY: &[&str] = &["e2e/kubelet"];
+
 /// The suites that start `etcd`, `etcdctl` or `etcdutl` through `harness::ours`, except for [`IN_PROCESS`].
 pub(super) const NEEDS_BINARIES: &[&str] = &["drill", "e2e", "parity"];
 pub(super) const IN_PROCESS: &[&str] = &["unit", "e2e/faults"];
@@ -107,8 +110,17 @@ mod tests {
     #[test]
     fn every_entry_names_an_existing_suite() {
         let catalog = Catalog::load().unwrap();
-        let lists =
-            [QUICK, NOT_QUICK, NEEDS_BINARIES, IN_PROCESS, NEEDS_RELEASE, EXCLUSIVE, CLOCKLESS, MOSTLY_IDLE];
+        let lists = [
+            QUICK,
+            NOT_QUICK,
+            NIGHTLY,
+            NEEDS_BINARIES,
+            IN_PROCESS,
+            NEEDS_RELEASE,
+            EXCLUSIVE,
+            CLOCKLESS,
+            MOSTLY_IDLE,
+        ];
         for entry in lists.into_iter().flatten().chain(SECONDS.iter().map(|(entry, _)| entry)) {
             assert!(catalog.suites().any(|suite| Pattern(entry).names(suite)), "{entry}");
         }

@@ -1,0 +1,244 @@
+#!/bin/bash
+# chart.sh SCENARIO BINARIES: follows docs/helm.md, mistakes included. mod.rs describes the environment variables.
+# shellcheck source-path=SCRIPTDIR
+source "$(dirname "$0")/lib.sh"
+
+readonly CHART=deploy/helm/mainstay
+# The credentials that `ctl` uses.
+login=()
+
+documented() {
+    block helm.md "$@" >block.sh
+    bash -ex block.sh
+}
+
+upgrade() {
+    helm upgrade mainstay $CHART --reuse-values "$@"
+}
+
+# ctl POD ARGUMENT...
+ctl() {
+    kubectl exec "$1" -- etcdctl "${login[@]}" "${@:2}"
+}
+
+# Only a voting member of a cluster with quorum serves this read.
+await_data() {
+    local pod
+    for pod; do eventually prints precious ctl "$pod" get key; done
+}
+
+# A member logs this once it has decided not to start a new cluster.
+await_refusal() {
+    eventually prints "$2" kubectl logs "$1"
+    rejects Error ctl "$1" --dial-timeout=2s --command-timeout=2s put key empty
+}
+
+lose_volumes() {
+    kubectl delete pvc --wait=false "${@/#/data-}"
+    kubectl delete pod "$@"
+}
+
+# write_values TLS: writes the values file of the manual.
+write_values() {
+    cat >my-values.yaml <<END
+image: {repository: "${MAINSTAY_IMAGE%:*}", tag: "${MAINSTAY_IMAGE##*:}"}
+tls: $1
+resources: {requests: {cpu: 10m, memory: 32Mi}}
+extraArgs: [--autopilot-promote-after=1s]
+END
+}
+
+use_tls() {
+    local names=IP:127.0.0.1 name
+    local request=(openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -days 365)
+    for name in mainstay{,2} '*.mainstay'{,2}-headless; do names+=,DNS:$name.$NAMESPACE.svc.cluster.local; done
+    "${request[@]}" -subj /CN=ca -keyout ca.key -out ca.crt
+    for name in member root; do
+        "${request[@]}" -subj /CN=$name -keyout tls.key -out tls.crt -CA ca.crt -CAkey ca.key \
+            -addext basicConstraints=CA:FALSE -addext "subjectAltName=$names"
+        kubectl create secret generic $name-tls --from-file=tls.key,tls.crt,ca.crt
+        names=DNS:client
+    done
+    write_values '{source: secret, memberSecret: member-tls, clientSecret: root-tls}'
+}
+
+# recover_from ORDINAL
+recover_from() {
+    documented 'Recover from quorum loss' 1 "-N=-$1"
+    # Repairing an empty volume by mistake must not make a cluster of it.
+    rejects Error kubectl exec mainstay-maintenance-0 -- etcdutl repair /var/lib/etcd/data --new-cluster --in-place --yes
+    documented 'Recover from quorum loss' 2 "-N=-$1"
+}
+
+scenario_quorum_loss() {
+    use_tls
+    documented Install 1
+    ctl mainstay-0 put key precious
+    await_data mainstay-2
+    lose_volumes mainstay-{0,1}
+    await_refusal mainstay-0 quorum
+    recover_from 2
+    await_data mainstay-{0,1,2}
+}
+
+# The first three pods formed an empty cluster while the other two still had the data.
+scenario_five_members() {
+    # Without the hooks' record, only the survivors can prevent that.
+    helm install mainstay $CHART --values my-values.yaml --set replicas=5 --no-hooks
+    eventually ctl mainstay-0 put key precious
+    await_data mainstay-{3,4}
+    helm uninstall mainstay --wait --cascade foreground
+    kubectl delete pvc data-mainstay-{0,1,2}
+    rejects 'data of another cluster' helm install mainstay $CHART --values my-values.yaml \
+        --set replicas=5,restore.enabled=true,restore.existingClaim=any,restore.snapshot=snapshot.db
+    rejects 'leaves out mainstay-3' helm install mainstay $CHART --values my-values.yaml
+    helm install mainstay $CHART --values my-values.yaml --set replicas=5 --no-hooks
+    await_refusal mainstay-0 quorum
+    recover_from 4
+    await_data mainstay-4
+    documented 'Recover from quorum loss' 3 -M=-3
+    await_data mainstay-{0,1,2,3,4}
+}
+
+scenario_scaling() {
+    local previous pods id
+    previous=$(sed -n 's/.*const PREVIOUS: &str = "\(.*\)";/\1/p' "$PROJECT/xtask/src/drill.rs")
+    git -C "$PROJECT" archive --prefix=previous/ "$previous" deploy | tar -x
+    helm install mainstay previous/$CHART --values my-values.yaml
+    kubectl rollout status statefulset/mainstay
+    ctl mainstay-0 put key precious
+    upgrade --set global.storageClass=only-for-new-releases
+    kubectl rollout status statefulset/mainstay
+    prints existing kubectl get configmap mainstay-state -o yaml
+
+    pods=$(kubectl get pod mainstay-{0,1,2} -o 'jsonpath={..uid}')
+    upgrade --set replicas=4
+    await_data mainstay-3
+    kubectl rollout status statefulset/mainstay
+    rejects 'still a member' upgrade --set replicas=3
+    helm rollback mainstay
+    kubectl wait --for=delete --timeout=2m pod/mainstay-3
+    rejects 'may still be a member' upgrade --set podLabels.restart=now
+    upgrade --set replicas=4
+    kubectl rollout status statefulset/mainstay
+    id=$(ctl mainstay-0 member list | grep mainstay-3 | cut -d, -f1)
+    documented 'Scale down' 1 "ID_OF_MAINSTAY_3=$id"
+    prints "$pods" kubectl get pod mainstay-{0,1,2} -o 'jsonpath={..uid}'
+
+    lose_volumes mainstay-0
+    await_data mainstay-0
+}
+
+# Logs in to the JSON API with nothing but a password and the CA, and reads the key.
+read_over_json() {
+    local url token
+    kubectl port-forward service/mainstay :2379 >forward.log &
+    eventually grep 'from 127' forward.log
+    url=https://$(grep -om1 '127.0.0.1:[0-9]*' forward.log)/v3
+    token=$(curl -fsS --cacert ca.crt "$url/auth/authenticate" -d '{"name": "root", "password": "secret"}' |
+        sed 's/.*"token": *"\([^"]*\)".*/\1/')
+    prints "$(printf precious | base64)" curl -fsS --cacert ca.crt "$url/kv/range" -H "Authorization: $token" -d '{"key": "a2V5"}'
+    kill $!
+}
+
+# After a failed restore, the release started as an empty cluster without authentication.
+scenario_restore() {
+    use_tls
+    documented Authentication 1 PASSWORD=secret
+    rejects 'user name is empty' ctl mainstay-2 get key
+    login=(--user root:secret)
+    ctl mainstay-0 put key precious
+    read_over_json
+    upgrade --set backup.enabled=true,backup.keep=7d
+    eventually prints 'revision 2' documented 'Back up' 1
+
+    helm install mainstay2 $CHART --values my-values.yaml \
+        --set restore.enabled=true,restore.revision=99,restore.existingClaim=mainstay-backup
+    kubectl wait --for=condition=failed --timeout=5m job/mainstay2-restore-0
+    rejects 'not complete' helm upgrade mainstay2 $CHART --reuse-values --set restore.enabled=false
+    rejects 'not complete' helm upgrade mainstay2 $CHART --values my-values.yaml
+    documented 'If a restore fails' 1
+    helm install mainstay2 $CHART --values my-values.yaml
+    await_refusal mainstay2-0 'no running member responds'
+    helm uninstall mainstay2 --wait --cascade foreground
+
+    documented Restore 1 REVISION=2
+    await_data mainstay2-{0,1,2}
+    login=()
+    rejects 'permission denied' ctl mainstay2-0 get key
+}
+
+scenario_single_member() {
+    if ! kubectl get crd certificates.cert-manager.io; then
+        rejects tls.source=none helm install mainstay $CHART --set image.repository=any
+    fi
+    cat >>my-values.yaml <<END
+replicas: 1
+service: {type: NodePort, annotations: {team: storage}}
+networkPolicy: {enabled: true}
+extraEnvVars: [{name: ETCD_QUOTA_BACKEND_BYTES, value: "4294967296"}]
+END
+    # Claims that a failed installation leaves behind do not block the next one.
+    rejects mainstay-started helm install mainstay $CHART --values my-values.yaml --timeout 10s \
+        --set image.tag=missing,image.pullPolicy=Never
+    helm uninstall mainstay --wait --cascade foreground
+    documented Install 1
+    prints 4294967296 ctl mainstay-0 endpoint status -w json
+    prints 'NodePort storage' kubectl get service mainstay -o 'jsonpath={.spec.type} {.metadata.annotations.team}'
+    rejects 'would start as an empty cluster' upgrade --set fullnameOverride=other
+    rejects 'peer URLs' upgrade --set clusterDomain=other.test
+    ctl mainstay-0 put key precious
+    ctl mainstay-0 snapshot save /var/lib/etcd/snapshot.db
+    documented 'From a snapshot file' 1 CLAIM=data-mainstay-0
+    await_data mainstay2-0
+    # The snapshot has no root user, so the release must not appear to be protected.
+    kubectl create secret generic unknown --from-literal=etcd-root-password=secret
+    rejects mainstay2-auth helm upgrade mainstay2 $CHART --reuse-values --set auth.existingSecret=unknown
+    prints 'root user does not exist' kubectl logs -l job-name=mainstay2-auth
+    helm uninstall mainstay2
+
+    lose_volumes mainstay-0
+    await_refusal mainstay-0 'no running member responds'
+    helm uninstall mainstay --wait --cascade foreground
+    kubectl delete pvc data-mainstay-0
+    documented Install 1
+    ctl mainstay-0 put key precious
+    documented Authentication 2 PASSWORD=secret
+    eventually rejects 'user name is empty' ctl mainstay-0 get key
+    login=(--user root:secret)
+    upgrade --set replicas=3
+    await_data mainstay-{0,1,2}
+}
+
+leave_namespace() {
+    local status=$? pod
+    set +e
+    jobs -pr | xargs -r kill
+    if ((status)); then
+        kubectl get pods,pvc,jobs
+        for pod in $(kubectl get pods -o name); do kubectl logs --prefix --tail 10 "$pod"; done
+    fi
+    kubectl delete namespace "$NAMESPACE" --wait=false
+    clean_up
+}
+
+if [[ ! ${MAINSTAY_KUBECONFIG:-} ]]; then
+    node setup
+    node up "$2"
+    node image localhost/mainstay:test "$2"/etcd{,ctl,utl}
+    node exec env MAINSTAY_KUBECONFIG=/etc/kubernetes/admin.conf MAINSTAY_IMAGE=localhost/mainstay:test "$SCRIPTS/chart.sh" "$1"
+    exit
+fi
+
+: "${MAINSTAY_IMAGE:?set it to the REPOSITORY:TAG of an image that the cluster can run}"
+export KUBECONFIG=$WORK/kubeconfig
+(umask 077 && kubectl --kubeconfig "$MAINSTAY_KUBECONFIG" config view --minify --flatten >"$KUBECONFIG")
+# These would override the kubeconfig.
+unset HELM_NAMESPACE "${!HELM_KUBE@}"
+NAMESPACE=mainstay-test-$RANDOM
+kubectl create namespace $NAMESPACE
+kubectl config set-context --current --namespace $NAMESPACE
+trap leave_namespace EXIT
+write_values '{source: none}'
+"scenario_$1"
+echo "[$SECONDS s] passed"
