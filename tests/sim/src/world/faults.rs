@@ -256,7 +256,10 @@ impl World {
 
     /// Checks that the leader survived what [`World::complain`] did.
     pub(super) fn still_leads(&self, member: usize, term: u64, disturbances: u64) {
-        if self.disturbances == disturbances {
+        // Without pre-vote, the member raises its term, and spreads it when it responds to a late duplicate from a former
+        // leader (Raft thesis, section 9.6).
+        let may_be_disrupted = !self.settings.pre_vote && self.settings.duplicates > 0;
+        if self.disturbances == disturbances && !may_be_disrupted {
             let role = self.members[member].run.as_ref().map(|run| run.member.node().role());
             ensure!(
                 role.is_some_and(|role| role.is_leader && role.term == term),
