@@ -27,6 +27,8 @@ cluster=m0=https://127.0.0.1:2380,m1=https://127.0.0.1:2381,m2=https://127.0.0.1
 pids=()
 # start MEMBER PLATFORM
 start() {
+  # With a page size above that of the host, QEMU maps only the part of a file that exists, and zeros for the rest.
+  [ "$2" != 2 ] || truncate -s ">64M" "m$1/member/snap/db"
   # shellcheck disable=SC2086
   ${platforms[$2]}etcd --name "m$1" --data-dir "m$1" --initial-cluster $cluster --peer-auto-tls --snapshot-count 10 \
     --listen-client-urls "http://127.0.0.1:237$1" --advertise-client-urls "http://127.0.0.1:237$1" \
@@ -37,10 +39,15 @@ agree() { [ "$(etcdctl endpoint hashkv | cut -d, -f2 | uniq -c | awk '{print $1}
 write() { head -c "$(($2 * 9000))" /dev/urandom | ctl put "key/$1/$2"; }
 has_keys() { ETCDCTL_ENDPOINTS=127.0.0.1:237$1 etcdctl get --prefix key/ -w json | grep -q "\"count\":$2}"; }
 
+for member in 0 1 2; do start $member 1; done
+check eventually etcdctl endpoint health
+kill -9 "${pids[@]}"
+wait
+
 # Each data directory moves through all three platforms, after a crash.
 for round in 0 1 2; do
   for member in 0 1 2; do start $member $(((member + round) % 3)); done
-  eventually ctl endpoint health
+  eventually etcdctl endpoint health
   for key in $(seq 20); do eventually write $round "$key" > /dev/null; done
   ctl defrag
   check eventually agree
