@@ -6,6 +6,7 @@
 
 mod delivery;
 mod memory;
+pub mod pacing;
 mod response;
 #[cfg(test)]
 mod tests;

@@ -10,10 +10,10 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use tokio::sync::Notify;
 use transport::net::io::Stream;
+use watchstream::pacing::WatchPacing;
 
 use super::unread::Backlog;
 use super::usage::Attribution;
-use super::watch_pacing::WatchPacing;
 use super::{Handler, Services, Waiting};
 use crate::mail::{Door, Pipes};
 

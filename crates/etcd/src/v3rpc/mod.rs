@@ -48,7 +48,6 @@ mod unread;
 mod usage;
 mod waiting;
 mod watch;
-mod watch_pacing;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -270,7 +269,7 @@ impl Services {
     /// Hands the turn's requests to the member thread: one lock, at most one wake-up.
     pub(crate) fn send_turn(&mut self) {
         (self.answered_bytes, self.received) = (0, 0);
-        self.watch.load = watch_pacing::WatchLoad::default();
+        self.watch.load = watchstream::pacing::WatchLoad::default();
         self.watch.delivery.begin_slice();
         let turn = &mut self.turn;
         if !turn.proposals.is_empty() {

@@ -18,11 +18,11 @@ use tokio::sync::{Notify, Semaphore, watch};
 use transport::listen::Protocols;
 use transport::net::enter::{Greeting, Serves, first_bytes, is_tls};
 use transport::net::io::{Socket, Stream};
+use watchstream::pacing::POSTPONED_ITERATIONS_MAX;
 
 use super::client::{Client, State};
 use super::dispatch::{Assignment, Entrances, Inbox};
 use super::http1::Visitor;
-use super::watch_pacing::POSTPONED_ITERATIONS_MAX;
 use super::{MemoryBudget, Services};
 use crate::mail::CONNECTIONS_MAX;
 use crate::mail::Mail;

@@ -21,9 +21,9 @@ use mvcc::watch::WatchSpec;
 use pb::watch_create_request::FilterType;
 use pb::watch_request::RequestUnion;
 use prost::Message;
+use watchstream::pacing::WatchLoad;
 use watchstream::{Delivery, WatchMemory};
 
-use super::watch_pacing::WatchLoad;
 use super::{Clients, Handler, Services, Waiting};
 use crate::member::handle::{Shared, State};
 

@@ -30,7 +30,7 @@ impl Node {
             match (request.action, request.origin.proposer) {
                 // The alarm was off at `origin.applied`, so the log must reach back to there.
                 (AlarmAction::Activate, Proposer::Disk) => {
-                    is_proven |= request.origin.applied >= log.first_index() - 1
+                    is_proven |= request.origin.applied >= log.first_index() - 1;
                 }
                 (AlarmAction::Activate, _) => return false,
                 _ => break,

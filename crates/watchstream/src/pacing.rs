@@ -17,14 +17,15 @@ const NEW_READS: u8 = 8;
 const ITERATION_REQUESTS: usize = 256;
 const ITERATION_DROPS: usize = 512;
 /// The most iterations for which one read is postponed.
-pub(super) const POSTPONED_ITERATIONS_MAX: usize = 64;
+pub const POSTPONED_ITERATIONS_MAX: usize = 64;
 
 /// The work on watchers in this iteration of the event loop.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct WatchLoad {
-    pub(super) requests: usize,
+pub struct WatchLoad {
+    /// Requests on watch streams.
+    pub requests: usize,
     /// Watchers whose streams were closed.
-    pub(super) dropped: usize,
+    pub dropped: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,7 +40,7 @@ enum Phase {
 
 /// What the recent input of one connection predicts about its next.
 #[derive(Debug, Default)]
-pub(super) struct WatchPacing {
+pub struct WatchPacing {
     phase: Phase,
     requests: usize,
     reads: u8,
@@ -47,7 +48,7 @@ pub(super) struct WatchPacing {
 
 impl WatchPacing {
     /// The most bytes that the next read may take.
-    pub(super) fn read_limit(&self) -> usize {
+    pub fn read_limit(&self) -> usize {
         match self.phase {
             Phase::Probe => PROBE_READ_BYTES,
             Phase::Burst => BURST_READ_BYTES,
@@ -56,7 +57,7 @@ impl WatchPacing {
     }
 
     /// Notes that `bytes` of input contained `requests` watch requests.
-    pub(super) fn observe(&mut self, bytes: usize, requests: usize) {
+    pub fn observe(&mut self, bytes: usize, requests: usize) {
         self.requests = self.requests.saturating_add(requests);
         self.reads = self.reads.saturating_add(1);
         let has_more = bytes >= PROBE_READ_BYTES;
@@ -67,12 +68,13 @@ impl WatchPacing {
         };
     }
 
-    pub(super) fn is_in_burst(&self) -> bool {
+    /// Whether the connection is sending watch requests in bulk.
+    pub fn is_in_burst(&self) -> bool {
         self.phase == Phase::Burst
     }
 
     /// Whether the next read should wait for another iteration, because it may well add to this load.
-    pub(super) fn postpones(&self, load: WatchLoad) -> bool {
+    pub fn postpones(&self, load: WatchLoad) -> bool {
         (load.requests >= ITERATION_REQUESTS && self.reads < NEW_READS && self.phase == Phase::Probe)
             || (load.dropped >= ITERATION_DROPS && self.requests >= MANY_REQUESTS)
     }
