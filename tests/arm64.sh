@@ -11,6 +11,8 @@ trap 'echo "failed in line $LINENO: $BASH_COMMAND"; tail -n 5 m?.log' ERR
 trap 'jobs -p | xargs -r kill -9; wait; rm -rf "$work"' EXIT
 cd "$work"
 ip link set lo up
+# QEMU needs memory for every page of address space, of which a member would reserve a terabyte.
+ulimit -v $((32 << 20))
 for architecture in amd64 arm64; do
   mkdir $architecture
   tar -xf "$dist"/etcd-v*-linux-$architecture.tar.gz -C $architecture --strip-components 1

@@ -2,7 +2,8 @@
 //!
 //! What it must not know: sockets, threads, clocks and users. Time is counted in units of work.
 //!
-//! Reading order: `delivery.rs` (what is sent when), `memory.rs` (what streams may hold), `response.rs` (the bytes).
+//! Reading order: `delivery.rs` (what is sent when), `memory.rs` (what streams may hold), `response.rs` (the bytes),
+//! `pacing.rs` (how fast requests are read).
 
 mod delivery;
 mod memory;
