@@ -157,12 +157,17 @@ fn copy_log(disk: &Arc<dyn Disk>, dir: &Path, bytes: &[u8]) {
         }
     }
     let mut log = log.unwrap();
-    assert!(log.segments().count() > 3);
+    let segments = log.segments().count();
+    assert!(segments > 3);
     log.release_to(33);
     drop(log);
     // Keep only the segments that a start at the newest snapshot needs.
-    let kept = wal::purge(&**disk, dir, 2).unwrap();
-    assert!(!kept.is_empty());
+    let (deadline, mut removed) = (std::time::Instant::now() + harness::PATIENCE, 0);
+    // A process that another test is starting shares the locks of the segments until it executes its binary.
+    while segments - removed > 2 {
+        assert!(std::time::Instant::now() < deadline, "the segments stay locked");
+        removed += wal::purge(&**disk, dir, 2).unwrap().len();
+    }
 }
 
 #[test]
