@@ -14,10 +14,13 @@ pub(super) const IF_IT_PERSISTS: &str =
     "If that does not help, for example because it runs on a copy of another member's directory, replace it:";
 
 /// Removes a member and adds it again with an empty data directory. Empty if that is not possible: the other members
-/// must keep quorum.
+/// must keep quorum, and one of them must have an intact database.
 pub(super) fn replace(cluster: &Cluster, member: &Member) -> Vec<Step> {
     let working = cluster.responders().filter(|one| one.member.is_voter() && one.seen.has_leader());
     let (own, others): (Vec<_>, Vec<_>) = working.partition(|one| one.member.id == member.id);
+    if others.iter().all(|one| one.seen.is_corrupt()) {
+        return Vec::new();
+    }
     let others = others.iter().filter(|one| one.seen.replicates()).count();
     let is_needed_for_quorum = !own.is_empty() && cluster.voters() > 2 && others <= cluster.voters() / 2;
     let Some(removal) = remove(cluster, member).filter(|_| !is_needed_for_quorum) else { return Vec::new() };

@@ -424,3 +424,14 @@ fn a_joining_member_does_not_get_the_peer_url_of_a_member_with_the_same_name() {
         "--initial-cluster=1=http://10.0.0.1:2380,m2=http://10.0.0.2:2380,m3=http://10.0.0.3:2380"
     );
 }
+
+/// Found by a drill: the advice replaced the only intact member, to which nobody could then send a database.
+#[test]
+fn no_member_is_replaced_while_all_others_are_corrupt() {
+    let mut cluster = healthy(3);
+    fail(&mut cluster, 3, Failure::Silent);
+    for (member, is_replaceable) in [(1, true), (2, false)] {
+        own(seen(&mut cluster, member)).repair.corrupt = true;
+        assert_eq!(!super::replace::replace(&cluster, &cluster.members[2]).is_empty(), is_replaceable);
+    }
+}
