@@ -425,7 +425,7 @@ fn a_joining_member_does_not_get_the_peer_url_of_a_member_with_the_same_name() {
     );
 }
 
-/// Found by a drill: the advice replaced the only intact member, to which nobody could then send a database.
+/// The advice replaced the only intact member, and no other member could then send it a database.
 #[test]
 fn no_member_is_replaced_while_all_others_are_corrupt() {
     let mut cluster = healthy(3);

@@ -358,7 +358,7 @@ impl Applicant<'_> {
 /// Gives a new cluster the root user from the environment, if there is one.
 async fn enable_authentication(core: &etcdserver::Config) -> Result<(), String> {
     let Some(password) = std::env::var_os(ROOT_PASSWORD) else { return Ok(()) };
-    // A line break is left over from `echo` or an editor, and nobody would type it when logging in.
+    // A line break is left over from `echo` or an editor, and users would omit it when logging in.
     let is_valid = |text: &String| !text.is_empty() && !text.contains(['\r', '\n']);
     let password = password.into_string().ok().filter(is_valid);
     let password = password.ok_or("the password must be non-empty UTF-8 text without a line break")?;

@@ -44,7 +44,7 @@ impl Handler<'_> {
         }
         validate::put(&put)?;
         self.propose_at_cost(cost, call, field::PUT, to_propose::<PutRequest>(message, put.odd)?)?;
-        self.count_write(call, put.key, |check| put_needs(&put).try_for_each(check));
+        self.count_write(put.key, |check| put_needs(&put).try_for_each(check));
         Ok(())
     }
 
@@ -52,7 +52,7 @@ impl Handler<'_> {
         let delete = DeleteRange::parse(message)?;
         validate::delete_range(&delete)?;
         self.propose(call, field::DELETE_RANGE, to_propose::<DeleteRangeRequest>(message, delete.odd)?)?;
-        self.count_write(call, delete.key, |check| delete_needs(&delete).try_for_each(check));
+        self.count_write(delete.key, |check| delete_needs(&delete).try_for_each(check));
         self.doubt_under_alarm(call)
     }
 
@@ -98,7 +98,7 @@ impl Handler<'_> {
             return Err(self.services.refuse_for_unread());
         }
         self.propose_at_cost(cost, call, field::TXN, to_propose::<TxnRequest>(message, txn.odd)?)?;
-        self.count_write(call, accounting::first_key(&txn), |check| for_each_need(&txn, check));
+        self.count_write(accounting::first_key(&txn), |check| for_each_need(&txn, check));
         if validate::may_keep_deleted(&txn) || self.may_split_members(&txn) {
             self.doubt_last(call)?;
         }
@@ -106,14 +106,8 @@ impl Handler<'_> {
     }
 
     /// Attributes the write that a call has just proposed to its client, unless it is going to be denied.
-    fn count_write(
-        &self,
-        call: u32,
-        key: &[u8],
-        check_needs: impl FnOnce(&mut CheckNeed<'_>) -> Result<(), ErrorCode>,
-    ) {
-        let last = self.services.turn.proposals.last();
-        let Some(proposal) = last.filter(|last| last.reply_to == Some(self.reply_to(call))) else { return };
+    fn count_write(&self, key: &[u8], check_needs: impl FnOnce(&mut CheckNeed<'_>) -> Result<(), ErrorCode>) {
+        let Some(proposal) = self.services.turn.proposals.last() else { return };
         let store = &self.services.shared.published.load().store;
         // Checking a lease takes time in proportion to its keys.
         let mut check = |need: Need<'_>| match need {

@@ -159,12 +159,18 @@ impl Share {
 
     /// A body that counts until it was sent. Without `has_length` it is sent in chunks.
     pub fn body(self: &Arc<Share>, text: Vec<u8>, has_length: bool) -> Body {
-        Body::new(Counted { left: self.part(text), has_length })
+        let (length, mut rest) = (text.len() as u64, self.part(text));
+        let next = move || (!rest.is_empty()).then(|| rest.split_to(rest.len().min(PIECE_BYTES)));
+        Share::lazy_body(std::iter::from_fn(next), length, has_length)
     }
 
-    /// A body whose parts are made as the client reads them. Without a `length` it is sent in chunks.
-    pub fn lazy_body(parts: impl Iterator<Item = Bytes> + Send + 'static, length: Option<u64>) -> Body {
-        Body::new(Lazy { parts: Box::new(parts), left: length })
+    /// A body of `length` bytes whose parts are made as the client reads them. Without `has_length` it is sent in chunks.
+    pub fn lazy_body(
+        parts: impl Iterator<Item = Bytes> + Send + Unpin + 'static,
+        length: u64,
+        has_length: bool,
+    ) -> Body {
+        Body::new(Lazy { parts, left: length, has_length })
     }
 
     /// A part of a streamed answer, which counts until it was sent.
@@ -202,12 +208,13 @@ impl AsRef<[u8]> for Text {
     }
 }
 
-struct Lazy {
-    parts: Box<dyn Iterator<Item = Bytes> + Send>,
-    left: Option<u64>,
+struct Lazy<I> {
+    parts: I,
+    left: u64,
+    has_length: bool,
 }
 
-impl HttpBody for Lazy {
+impl<I: Iterator<Item = Bytes> + Unpin> HttpBody for Lazy<I> {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -216,41 +223,16 @@ impl HttpBody for Lazy {
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let Some(part) = self.parts.next() else { return Poll::Ready(None) };
-        self.left = self.left.map(|left| left - part.len() as u64);
+        self.left -= part.len() as u64;
         Poll::Ready(Some(Ok(Frame::data(part))))
     }
 
-    fn size_hint(&self) -> SizeHint {
-        self.left.map(SizeHint::with_exact).unwrap_or_default()
-    }
-}
-
-struct Counted {
-    left: Bytes,
-    has_length: bool,
-}
-
-impl HttpBody for Counted {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        if self.left.is_empty() {
-            return Poll::Ready(None);
-        }
-        let count = self.left.len().min(PIECE_BYTES);
-        Poll::Ready(Some(Ok(Frame::data(self.left.split_to(count)))))
-    }
-
     fn is_end_stream(&self) -> bool {
-        self.left.is_empty()
+        self.left == 0
     }
 
     fn size_hint(&self) -> SizeHint {
-        if self.has_length { SizeHint::with_exact(self.left.len() as u64) } else { SizeHint::default() }
+        if self.has_length { SizeHint::with_exact(self.left) } else { SizeHint::default() }
     }
 }
 

@@ -173,7 +173,7 @@ async fn lazy_body(
         let _counts_until_the_end = &held;
         unread.part(part.expect("the first pass has succeeded"))
     });
-    Ok(Share::lazy_body(parts, has_length.then_some(length)))
+    Ok(Share::lazy_body(parts, length, has_length))
 }
 
 /// Answers with one line for each message. Nothing is sent before the first one, as in etcd.
