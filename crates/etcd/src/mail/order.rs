@@ -142,6 +142,12 @@ impl Pipes {
             };
             if pipe.fill(take) {
                 self.open.remove(&call);
+            } else if connection.replies().buffered(call) == 0
+                && let Taken::End(code, text) = connection.take(call)
+            {
+                // A full pipe must not delay the status: until the caller has it, its response counts against no limit.
+                pipe.end(Status { code, message: text.into_string().into() });
+                self.open.remove(&call);
             }
         }
     }
