@@ -37,6 +37,9 @@ pub struct Survey {
     /// Tombstones of the transaction that is being read. Only a later compaction removes them.
     tombstone_bytes: u64,
     reached: Reclaimable,
+    /// Whether the records after `last_revision` are counted too.
+    counts_all: bool,
+    counted_bytes: u64,
     /// Ascending in revision and in bytes.
     points: Vec<Reclaimable>,
 }
@@ -51,8 +54,20 @@ impl Survey {
             replaced: BTreeMap::new(),
             tombstone_bytes: 0,
             reached: Reclaimable::default(),
+            counts_all: false,
+            counted_bytes: 0,
             points: Vec::new(),
         }
+    }
+
+    /// The same survey, which also measures [`Survey::total_bytes`].
+    pub fn counting_all(self) -> Survey {
+        Survey { counts_all: true, ..self }
+    }
+
+    /// The bytes of all records, unless they were not counted or the survey has found what was wanted.
+    pub fn total_bytes(&self) -> Option<u64> {
+        (self.counts_all && self.reached.bytes < self.wanted_bytes).then_some(self.counted_bytes)
     }
 
     /// Whether nothing more has to be read.
@@ -78,7 +93,8 @@ impl Survey {
             let main = stored.revision.main;
             if transaction.replace(main) != Some(main) {
                 self.keep_point();
-                if main > self.last_revision || self.reached.bytes >= self.wanted_bytes {
+                if (main > self.last_revision && !self.counts_all) || self.reached.bytes >= self.wanted_bytes
+                {
                     return false;
                 }
                 if read > budget {
@@ -89,9 +105,12 @@ impl Survey {
                 self.free(state, main, tombstones);
             }
             read += RECORD_OVERHEAD + stored.value.len() as u64;
-            outcome = self.read(state, stored);
+            if main <= self.last_revision {
+                outcome = self.read(state, stored);
+            }
             outcome.is_ok()
         })?;
+        self.counted_bytes += read;
         outcome
     }
 
@@ -115,7 +134,7 @@ impl Survey {
 
     /// Notes that a compaction at `revision` frees `bytes` more than an earlier one.
     fn free(&mut self, state: &State, revision: i64, bytes: u64) {
-        if bytes > 0 && revision > state.compact_revision {
+        if bytes > 0 && revision > state.compact_revision && revision <= self.last_revision {
             self.reached = Reclaimable { revision, bytes: self.reached.bytes + bytes };
         }
     }

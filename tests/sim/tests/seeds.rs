@@ -86,6 +86,10 @@ const STORIES: &[(u64, &str)] = &[
         "requests that were on their way together added a seventeenth member, for which the simulator had no place, and \
          the checker waited for it to start",
     ),
+    (
+        21746,
+        "with a history of five times the quota, page overhead counted as live data, so nothing was compacted",
+    ),
 ];
 
 /// Seeds with settings that the others lack: seven members, no pre-vote, directories of 3.5, no faults, autopilot, and

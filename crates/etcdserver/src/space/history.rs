@@ -23,6 +23,8 @@ const RESURVEY_FACTOR: u64 = 10;
 const HOLD_NS: u64 = 2 * SECOND;
 /// The age of revisions is known to within this fraction of the minimum history.
 const AGE_SAMPLES: u64 = 64;
+/// Leaves are about half full at worst. Space beyond that is attributed to other buckets, which no compaction frees.
+const PAGE_BYTES_PER_RECORD_BYTE_MAX: u64 = 2;
 
 /// The next piece of a survey of the history.
 #[derive(Debug)]
@@ -139,7 +141,8 @@ impl History {
         self.phase = Phase::Surveying { since_ns: now_ns, compact_revision, last_revision, usage };
         let excess = usage.in_use - usage.percent(COMPACT_TO);
         let wanted = if Fault::GreedyCompaction.is_on() { u64::MAX } else { excess };
-        Some(Box::new(Survey::new(wanted, last_revision)))
+        let survey = Survey::new(wanted, last_revision);
+        Some(Box::new(if conditions.has_alarm { survey.counting_all() } else { survey }))
     }
 
     /// The newest revision that may be compacted; 0 if there is none.
@@ -216,8 +219,57 @@ fn choose(survey: &Survey, conditions: Conditions) -> Option<Reclaimable> {
     let is_blocked = conditions.has_alarm && usage.total > usage.percent(DISARM_AT);
     let is_due =
         is_blocked || most.bytes >= usage.percent(WORTHWHILE) || usage.in_use >= usage.percent(CRITICAL);
-    if !is_due || most.bytes < excess_over(HIGH) {
+    if !is_due {
         return None;
     }
+    if most.bytes < excess_over(HIGH) {
+        // Far above the quota, the unused ends of the history's pages can alone exceed it. They are freed with the
+        // records, so what remains is estimated from the records that stay.
+        let total = survey.total_bytes().filter(|_| is_blocked)?;
+        let pages = usage.in_use.min(total.saturating_mul(PAGE_BYTES_PER_RECORD_BYTE_MAX)).max(1);
+        let in_records = |bytes: u64| (u128::from(bytes) * u128::from(total) / u128::from(pages)) as u64;
+        let helps = most.bytes >= in_records(excess_over(HIGH));
+        return survey.at_least(in_records(excess_over(COMPACT_TO))).filter(|_| helps);
+    }
     survey.at_least(excess_over(HIGH).max(most.bytes / 2))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    /// The decision about 1,000 writes to so many keys, which take five times the quota in pages that are 70% full.
+    fn plan(keys: u32, has_alarm: bool) -> Option<Reclaimable> {
+        let disk: Arc<dyn disk::Disk> = Arc::new(disk::mem::MemDisk::new());
+        let options = bolt::Options { directory_bucket: Some(b"key"), ..bolt::Options::default() };
+        let db = bolt::Db::open(&disk, "/db".as_ref(), options).unwrap();
+        let (mut store, _) = mvcc::Store::restore(db.reader().view()).unwrap();
+        for write in 0..1_000 {
+            let mut txn = store.write();
+            txn.put(&(write % keys).to_be_bytes(), &[1; 650], 0, false).unwrap();
+            txn.end();
+        }
+        let conditions = Conditions {
+            usage: Usage { total: 1_000_000, in_use: 1_000_000, quota: Some(200_000) },
+            revision: store.revision(),
+            compact_revision: store.compact_revision(),
+            is_compacting: false,
+            is_leader: true,
+            has_alarm,
+            is_defrag_futile: false,
+        };
+        let mut survey = History::new(0).tick(0, conditions).unwrap();
+        store.view().survey(&mut survey, u64::MAX).unwrap();
+        choose(&survey, conditions)
+    }
+
+    #[test]
+    fn far_above_the_quota_history_is_compacted_if_the_remaining_keys_fit() {
+        assert!((875..890).contains(&plan(1, true).unwrap().revision), "60% of the quota remains");
+        assert_eq!(plan(150, true).unwrap().revision, 1_001);
+        assert_eq!(plan(170, true), None);
+        assert_eq!(plan(1, false), None, "without an alarm, only a certain gain justifies it");
+    }
 }

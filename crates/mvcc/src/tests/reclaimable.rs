@@ -68,6 +68,12 @@ fn the_survey_stops_at_its_last_revision() {
     let found = survey(&member(), u64::MAX, 40).most().unwrap();
     assert!(found.revision <= 40);
     assert_eq!(freed_by_compaction(member(), 40), found.bytes);
+
+    let (member, mut counting) = (member(), Survey::new(u64::MAX, 40).counting_all());
+    while !counting.is_complete() {
+        member.store.view().survey(&mut counting, 200).unwrap();
+    }
+    assert_eq!((counting.most(), counting.total_bytes()), (Some(found), Some(stored_bytes(&member))));
 }
 
 #[test]
