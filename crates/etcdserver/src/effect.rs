@@ -68,8 +68,8 @@ pub struct Proposal {
 pub enum RaftInput {
     /// One heartbeat interval has passed.
     Tick,
-    /// Proposals have waited long enough for further ones.
-    BatchDue,
+    /// The time of [`crate::raft::Node::timer_ns`] has come.
+    Timer,
     /// A message from a peer, already checked to come from the same cluster.
     Message(raftpb::Message),
     /// Requests of clients, one batch per turn of a network thread.

@@ -248,8 +248,8 @@ impl Member {
     pub fn tick(&mut self, now: Now) -> Result<(), Error> {
         if now.mono_ns >= self.node.next_wakeup_ns() {
             self.node.step(now, RaftInput::Tick)?;
-        } else if now.mono_ns >= self.node.batch_deadline_ns() {
-            self.node.step(now, RaftInput::BatchDue)?;
+        } else if now.mono_ns >= self.node.timer_ns() {
+            self.node.step(now, RaftInput::Timer)?;
         }
         let next_ns = self.node.next_wakeup_ns();
         if std::mem::replace(&mut self.looked_before_ns, next_ns) != next_ns {
@@ -406,7 +406,7 @@ impl Member {
         if self.is_cut_short {
             return 0;
         }
-        let raft_ns = self.node.next_wakeup_ns().min(self.node.batch_deadline_ns());
+        let raft_ns = self.node.next_wakeup_ns().min(self.node.timer_ns());
         raft_ns.min(self.flush_due()).min(self.compaction.due.unwrap_or(u64::MAX))
     }
 

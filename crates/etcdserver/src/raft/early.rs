@@ -37,6 +37,8 @@ struct Lost {
     since_ns: u64,
     /// When this member asks for votes next.
     next_ns: u64,
+    /// When the first attempt is due. It does not wait for a tick.
+    timer_ns: Option<u64>,
 }
 
 /// When the leader was last heard from, and whether its process has ended.
@@ -51,6 +53,11 @@ pub(crate) struct Early {
 impl Early {
     pub(crate) fn new(is_on: bool) -> Early {
         Early { is_on, ..Early::default() }
+    }
+
+    /// When [`Node::campaign_early`] must be called between ticks.
+    pub(super) fn deadline_ns(&self) -> Option<u64> {
+        self.lost?.timer_ns
     }
 }
 
@@ -80,7 +87,16 @@ impl Node {
         let before_us = voters.iter().filter(|voter| **voter != id && **voter < self.id).count() as u64;
         let behind_all = if self.placement.priority.is_low() { voters.len() as u64 + 4 } else { 0 };
         let next_ns = now_ns + (before_us + behind_all) * self.heartbeat_ns / 2;
-        self.early.lost = Some(Lost { leader: id, is_removed, is_deaf: false, since_ns: now_ns, next_ns });
+        // The others may have received the last heartbeat slightly later, and would ignore the request.
+        let turn_ns = self.overdue_ns() + (1 + 4 * (before_us + behind_all)) * self.heartbeat_ns / 32;
+        let timer_ns = (!is_removed).then_some(turn_ns.max(next_ns));
+        self.early.lost =
+            Some(Lost { leader: id, is_removed, is_deaf: false, since_ns: now_ns, next_ns, timer_ns });
+    }
+
+    /// When the leader's next heartbeat is overdue.
+    fn overdue_ns(&self) -> u64 {
+        self.early.heard_ns + self.heartbeat_ns * 9 / 8
     }
 
     /// Whether this member has lost the leader: it was removed, or its connections are closed and its heartbeats are
@@ -95,7 +111,7 @@ impl Node {
             self.early.lost = None;
             return false;
         }
-        lost.is_removed || lost.is_deaf || self.now.mono_ns >= self.early.heard_ns + self.heartbeat_ns * 5 / 4
+        lost.is_removed || lost.is_deaf || self.now.mono_ns >= self.overdue_ns()
     }
 
     /// Whether this member was the leader until it was removed.
@@ -196,6 +212,9 @@ impl Node {
 
     /// Campaigns if it is time to. Called with every tick.
     pub(super) fn campaign_early(&mut self) {
+        if let Some(lost) = &mut self.early.lost {
+            lost.timer_ns.take_if(|at_ns| *at_ns <= self.now.mono_ns);
+        }
         if !self.has_lost_leader()
             || !self.may_campaign()
             || !self.raft.raft.promotable()

@@ -35,7 +35,7 @@ impl Acknowledged {
 }
 
 /// Whether a message proposes a membership change.
-fn changes_members(message: &eraftpb::Message) -> bool {
+pub(super) fn changes_members(message: &eraftpb::Message) -> bool {
     message.entries.iter().any(|entry| entry.get_entry_type() == eraftpb::EntryType::EntryConfChange)
 }
 
@@ -275,7 +275,7 @@ impl Node {
             // Their senders notice by their time-out.
             return;
         }
-        if leads && self.joins_batch(&message.entries) {
+        if leads && self.joins_batch(&message) {
             return self.add_to_batch(message);
         }
         if !self.drop_stale_disarms(&mut message) {

@@ -12,6 +12,8 @@
 //!    batch follows as soon as one is applied, so that clients wait behind one batch at most.
 //! 5. A leader that has not heard from a quorum for most of an election timeout is not the primary lessor. An upstream
 //!    successor extends leases by only one election timeout, so it would not honor a later renewal.
+//! 6. An upstream successor drops that extension when it renews a lease itself. So while one is possible, a renewal is
+//!    acknowledged only if no successor can have been elected yet, not even early or by a transfer.
 
 use std::collections::BTreeSet;
 
@@ -138,6 +140,13 @@ impl Node {
             && self.has_heard_quorum_within(self.election_ns * 3 / 4)
     }
 
+    /// Whether an upstream member may have been the leader when a request arrived (rule 6).
+    fn may_have_upstream_successor(&self, arrived_ns: u64) -> bool {
+        let span_ns = self.heartbeat_ns + self.now.mono_ns.saturating_sub(arrived_ns);
+        (self.raft.raft.lead_transferee.is_some() || !self.has_heard_quorum_within(span_ns))
+            && self.other_voters().iter().any(|id| self.peer_status(*id).is_none())
+    }
+
     /// Lets deadlines begin once this leader has applied an entry of its own term.
     pub(super) fn promote_leases(&mut self) {
         self.notice_sleep();
@@ -246,7 +255,10 @@ impl Node {
                         answers.cleared.extend(clear.then_some((renewal.lease, 0)));
                         return false;
                     }
-                    Renewed::For { ttl } if is_current || self.fast_lease_keep_alive => {
+                    Renewed::For { ttl }
+                        if (is_current || self.fast_lease_keep_alive)
+                            && !self.may_have_upstream_successor(waiter.since_ns) =>
+                    {
                         answers.renewed.push((renewal, ttl));
                     }
                     Renewed::Unknown if is_current => answers.renewed.push((renewal, 0)),

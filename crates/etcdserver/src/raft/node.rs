@@ -189,7 +189,7 @@ impl Node {
         self.notice_pause();
         match input {
             RaftInput::Tick => self.tick(),
-            RaftInput::BatchDue => {}
+            RaftInput::Timer => self.campaign_early(),
             RaftInput::Message(message) => self.message(message)?,
             RaftInput::Propose(batch) => self.propose(batch),
             RaftInput::ConfChange { reply_to, change } => self.propose_conf_change(reply_to, change),
@@ -236,9 +236,9 @@ impl Node {
         out.append(&mut self.effects);
     }
 
-    /// When [`RaftInput::BatchDue`] is needed, unless another input comes first.
-    pub fn batch_deadline_ns(&self) -> u64 {
-        self.batcher.deadline_ns().unwrap_or(u64::MAX)
+    /// When [`RaftInput::Timer`] is needed for a batch of proposals or an early election, unless another input comes first.
+    pub fn timer_ns(&self) -> u64 {
+        self.batcher.deadline_ns().into_iter().chain(self.early.deadline_ns()).min().unwrap_or(u64::MAX)
     }
 
     /// When the next tick is due.

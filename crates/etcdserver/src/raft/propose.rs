@@ -373,9 +373,10 @@ impl Node {
     }
 
     /// Whether forwarded requests join the leader's next batch. If not, that batch is appended first, to keep the order.
-    pub(super) fn joins_batch(&mut self, entries: &[eraftpb::Entry]) -> bool {
+    pub(super) fn joins_batch(&mut self, message: &eraftpb::Message) -> bool {
+        let entries = &message.entries;
         let joins = self.batcher.observe(self.now.mono_ns, self.uncommitted() + entries.len())
-            && entries.iter().all(|entry| entry.get_entry_type() == eraftpb::EntryType::EntryNormal)
+            && !super::incoming::changes_members(message)
             && self.proposals.own_parked.count + entries.len() <= OWN_PARKED_MAX
             && self.proposals.has_room(entries.iter().map(|entry| entry.data.len()).sum())
             && self.raft.raft.prs().get(self.id).is_some();

@@ -302,3 +302,17 @@ fn renewed_and_ended(loss: Loss, phase: usize) -> (u64, u64) {
     }
     (promised_ns, 0)
 }
+
+#[test]
+fn the_election_begins_between_ticks_as_soon_as_a_heartbeat_is_overdue() {
+    let (mut sim, leader, others) = three();
+    sim.crash(leader, 0);
+    lose(&mut sim, leader, &others);
+    let wait_ns = sim.node(others[0]).unwrap().timer_ns() - sim.now.mono_ns;
+    assert!((110 * MILLISECOND..120 * MILLISECOND).contains(&wait_ns), "{wait_ns}");
+    sim.now = sim.now.plus(wait_ns);
+    sim.step(others[0], RaftInput::Timer);
+    sim.settle();
+    assert_eq!(sim.leader(), Some(others[0]));
+    assert!(others.iter().all(|id| sim.node(*id).unwrap().timer_ns() == u64::MAX));
+}

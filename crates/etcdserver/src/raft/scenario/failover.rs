@@ -174,20 +174,35 @@ fn a_pause_of_all_members_causes_no_election() {
     assert_eq!(sim.told, []);
 }
 
-/// An upstream successor extends leases by only one election timeout.
-#[test]
-fn a_leader_that_is_cut_off_stops_renewing_leases_within_an_election_timeout() {
-    let (mut sim, leader, _) = cluster(Config::default(), 3, &[1, 2, 3]);
+/// Cuts off the leader of three members, and sends it a keepalive after `meanwhile`. Returns whether the response waited
+/// for the partition to heal.
+fn keepalive_waits(upstream: &[u64], meanwhile: impl Fn(&mut Sim, u64)) -> bool {
+    let (mut sim, leader, _) = cluster(Config { fast_failover: false, ..Config::default() }, 3, upstream);
     let body = LeaseGrantRequest { id: 7, ttl: 5 }.encode_to_vec().into();
     sim.step(leader, RaftInput::Propose(vec![Proposal { field: 8, body, ..put(leader, 1) }]));
     sim.settle();
     isolate(&mut sim, leader);
-    sim.tick(&sim.ids(), 8);
+    meanwhile(&mut sim, leader);
     sim.told.clear();
     sim.step(leader, RaftInput::Renew(vec![Renewal { reply_to: reply_to(leader, 2), lease: 7 }]));
     sim.settle();
-    assert_eq!(sim.told, []);
+    let has_waited = sim.told.is_empty();
     sim.cut.clear();
-    sim.tick(&sim.ids(), 1);
+    sim.tick(&sim.ids(), 11);
     assert_eq!(sim.told, [Told::Renewed(reply_to(leader, 2), 5)]);
+    has_waited
+}
+
+#[test]
+fn a_leader_that_is_cut_off_stops_renewing_leases_within_an_election_timeout() {
+    assert!(!keepalive_waits(&[], |sim, _| sim.tick(&sim.ids(), 7)));
+    assert!(keepalive_waits(&[], |sim, _| sim.tick(&sim.ids(), 8)));
+}
+
+/// Its own renewal would replace the extension that covers those of the former leader.
+#[test]
+fn no_renewal_is_acknowledged_once_an_upstream_successor_is_possible() {
+    assert!(!keepalive_waits(&[1, 2, 3], |_, _| ()));
+    assert!(keepalive_waits(&[1, 2, 3], |sim, _| sim.tick(&sim.ids(), 1)));
+    assert!(keepalive_waits(&[1, 2, 3], |sim, id| sim.step(id, RaftInput::TransferLeader { to: id % 3 + 1 })));
 }
