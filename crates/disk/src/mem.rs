@@ -49,6 +49,7 @@ struct State {
     skipped_sync: Option<u64>,
     fault: Option<Fault>,
     capacity: Option<u64>,
+    has_page_cache: bool,
     handles: u64,
     /// (node, kind, handle) of every lock held.
     locks: Vec<(NodeId, LockKind, u64)>,
@@ -113,6 +114,7 @@ impl MemDisk {
             skipped_sync: None,
             fault: None,
             capacity,
+            has_page_cache: true,
             handles: 0,
             locks: Vec::new(),
         };
@@ -169,6 +171,11 @@ impl MemDisk {
         let state = self.state();
         let node = state.tree.find(path).ok().flatten().expect("the file exists");
         state.tree.content(node).bad_blocks.add(offset);
+    }
+
+    /// Makes the mappings that are created from now on report that nothing is in the page cache.
+    pub fn disable_page_cache(&self) {
+        self.state().has_page_cache = false;
     }
 
     /// Limits what all files together may allocate; `None` lifts the limit.
@@ -476,7 +483,11 @@ impl File for MemFile {
             .begin()
             .and_then(|()| map::FileMapping::new(state.tree.content_mut(self.node).mapped()?, reserve));
         let bad_blocks = state.tree.content(self.node).bad_blocks.clone();
-        Ok(Arc::new(MemMapping { mapping: self.named("map", mapped)?, bad_blocks }))
+        Ok(Arc::new(MemMapping {
+            mapping: self.named("map", mapped)?,
+            bad_blocks,
+            is_cached: state.has_page_cache,
+        }))
     }
 }
 

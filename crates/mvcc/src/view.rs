@@ -100,6 +100,10 @@ impl View {
         source.range(query, visit)
     }
 
+    pub(crate) fn records(&self) -> Records<'_> {
+        self.0.records()
+    }
+
     /// Starts reading the record of `revision` from the disk, so that one thread can wait for several records at once.
     pub fn start_loading(&self, revision: Revision) {
         self.file().start_loading(&revision.key());

@@ -44,7 +44,7 @@ const DRAIN_BYTES_MIN: usize = 1 << 20;
 /// What is left to do after a slice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outlook {
-    /// Nothing, until an event arrives or a stream drains.
+    /// Nothing, until an event arrives, a stream drains or a prefetch ends.
     Idle,
     /// New events are waiting.
     Live,
@@ -94,7 +94,7 @@ impl Delivery {
     /// Starts at the revision of the view. Responses above `fragment_bytes` are fragmented on request.
     pub fn new(view: &View, memory: Arc<WatchMemory>, fragment_bytes: usize) -> Delivery {
         Delivery {
-            hub: Hub::new(view),
+            hub: Hub::new(view).with_prefetch(),
             encoder: Encoder { blocks: Blocks::new(memory.clone()), fragment_bytes },
             memory,
             backlog: VecDeque::new(),
@@ -150,7 +150,7 @@ impl Delivery {
             if let Some(response) = self.pending.pop_front() {
                 return Ok(Some(response));
             }
-            if self.backlog.is_empty() {
+            if !self.can_publish() {
                 self.history_debt = 0;
             }
             self.is_history = self.may_read_history
@@ -159,7 +159,7 @@ impl Delivery {
                 && !self.memory.is_exhausted();
             if self.is_history {
                 self.read_history(view, ids)?;
-            } else if self.backlog.is_empty() {
+            } else if !self.can_publish() {
                 break;
             } else {
                 self.publish_round(view.compact_revision(), ids)?;
@@ -210,7 +210,7 @@ impl Delivery {
     /// What is left to do.
     pub fn outlook(&self) -> Outlook {
         let is_sending = !self.pending.is_empty();
-        if !self.backlog.is_empty() || (is_sending && !self.is_history) {
+        if self.can_publish() || (is_sending && !self.is_history) {
             Outlook::Live
         } else if !is_sending && !self.hub.needs_history() {
             Outlook::Idle
@@ -236,6 +236,10 @@ impl Delivery {
         let mut stalled: Vec<u64> = self.samples.keys().copied().filter(is_stalled).collect();
         stalled.sort_by_key(|stream| std::cmp::Reverse(self.samples[stream]));
         stalled
+    }
+
+    fn can_publish(&self) -> bool {
+        !self.backlog.is_empty() && !self.hub.events_await_disk()
     }
 
     fn charge(&mut self, work: usize) {
@@ -265,6 +269,11 @@ impl Delivery {
             self.publish(self.pace(compact_revision), ids)?;
             work +=
                 self.pending.range(sent..).map(|it| it.watchers() * MESSAGE_WORK + it.bytes()).sum::<usize>();
+            if self.hub.events_await_disk() {
+                // The backlog ages meanwhile, so that a long one is merged and its records are read in parallel.
+                self.clock += SLICE_WORK as u64;
+                break;
+            }
         }
         Ok(())
     }

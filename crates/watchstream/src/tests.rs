@@ -31,7 +31,7 @@ impl grpc::Sink for Paced {
 }
 
 struct Server {
-    _db: bolt::Db,
+    db: bolt::Db,
     store: Store,
     delivery: Delivery,
     connection: Connection,
@@ -40,13 +40,15 @@ struct Server {
 
 impl Server {
     fn with_memory(memory: usize) -> Server {
-        let disk: Arc<dyn disk::Disk> = Arc::new(disk::mem::MemDisk::new());
+        let disk = disk::mem::MemDisk::new();
+        disk.disable_page_cache();
+        let disk: Arc<dyn disk::Disk> = Arc::new(disk);
         let options = bolt::Options { directory_bucket: Some(b"key"), ..bolt::Options::default() };
         let db = bolt::Db::open(&disk, "/db".as_ref(), options).unwrap();
         let (store, _) = Store::restore(db.reader().view()).unwrap();
         let delivery = Delivery::new(&store.view(), WatchMemory::within(memory), usize::MAX);
         Server {
-            _db: db,
+            db,
             store,
             delivery,
             connection: Connection::inside(grpc::Settings::default(), 0),
@@ -79,6 +81,13 @@ impl Server {
         txn.put(key.as_bytes(), &vec![b'v'; bytes], 0, false).unwrap();
         let batches = Vec::from_iter(txn.end());
         self.delivery.push(&batches, &self.store.view(), &HeaderIds::default()).unwrap();
+    }
+
+    /// Moves all records to the file, none of which is cached.
+    fn evict(&mut self) {
+        self.run();
+        self.db.commit(&self.store.freeze_all().unwrap()).unwrap();
+        self.store.committed(self.db.reader().view());
     }
 
     /// Runs slices until nothing can be done. Returns the number of responses in each.
@@ -229,4 +238,38 @@ fn a_compaction_that_overtakes_the_backlog_takes_nothing_from_it() {
     server.run();
     let Taken::Message(message) = server.connection.take(call) else { panic!("no response") };
     assert_eq!(WatchResponse::decode(message).unwrap().events[0].prev_kv.as_ref().unwrap().value, "v");
+}
+
+#[test]
+fn live_events_pass_while_history_waits_for_the_disk() {
+    let mut server = Server::with_memory(1 << 30);
+    (0..3).for_each(|_| server.put("a", 10_000));
+    server.evict();
+    let (behind, live) = (server.watch("a", 2), server.watch("b", 0));
+    assert!(server.read(behind).is_empty());
+    let prefetch = server.delivery.hub.take_prefetch().unwrap();
+    server.put("b", 1);
+    assert_eq!(server.read(live), [[5]]);
+    prefetch.run();
+    assert_eq!(server.read(behind).concat(), [2, 3, 4]);
+}
+
+#[test]
+fn an_uncached_previous_value_pauses_delivery_and_keeps_the_backlog_bounded() {
+    for (puts, memory) in [(1, 1 << 30), (200, 8 << 20)] {
+        let mut server = Server::with_memory(memory);
+        server.put("prev", 50_000);
+        server.evict();
+        let call = server.watch("prev", 0);
+        server.put("prev", 50_000);
+        assert!(server.read(call).is_empty());
+        (0..puts).for_each(|_| server.put("prev", 50_000));
+        assert_eq!(server.delivery.hub.needs_history(), puts > 1);
+        let mut revisions = Vec::new();
+        while let Some(prefetch) = server.delivery.hub.take_prefetch() {
+            prefetch.run();
+            revisions.extend(server.read(call).concat());
+        }
+        assert_eq!(revisions, Vec::from_iter(3..4 + puts));
+    }
 }

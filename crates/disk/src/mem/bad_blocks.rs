@@ -48,6 +48,7 @@ impl BadBlocks {
 pub(super) struct MemMapping {
     pub(super) mapping: FileMapping,
     pub(super) bad_blocks: BadBlocks,
+    pub(super) is_cached: bool,
 }
 
 impl Mapping for MemMapping {
@@ -63,6 +64,6 @@ impl Mapping for MemMapping {
     }
 
     fn is_cached(&self, offset: u64, len: usize) -> bool {
-        self.mapping.is_cached(offset, len)
+        self.is_cached && self.mapping.is_cached(offset, len)
     }
 }

@@ -22,6 +22,7 @@ use bytes::Bytes;
 use super::events::EventList;
 use super::group::Matcher;
 use super::hub::{Hub, Watcher};
+use super::prefetch::Gate;
 use super::{HubOutput, Kind, Map, Options};
 use crate::event::Arena;
 use crate::{RangeEnd, Result, View};
@@ -60,6 +61,10 @@ pub(super) struct Behind {
     sweep: i64,
     /// Whether the next piece is for the watcher that misses least, and not for the sweep.
     nearest_next: bool,
+    pub(super) history: Gate,
+    pub(super) previous: Gate,
+    /// The piece that waits for a prefetch. It is read next, or the prefetches of two pieces could displace each other.
+    interrupted: Option<i64>,
 }
 
 impl Behind {
@@ -71,11 +76,18 @@ impl Behind {
             flood_steps: 0,
             sweep: 0,
             nearest_next: true,
+            history: Gate::default(),
+            previous: Gate::default(),
+            interrupted: None,
         }
     }
 
     pub(super) fn len(&self) -> usize {
         self.positions.len()
+    }
+
+    pub(super) fn awaits_disk(&self) -> bool {
+        self.history.is_waiting() || self.previous.is_waiting()
     }
 
     /// Adds a watcher; returns the number of its key or range.
@@ -121,6 +133,11 @@ impl Behind {
 
     /// The position to read from next.
     fn pick(&mut self) -> Option<i64> {
+        if let Some(from) = self.interrupted.take()
+            && let Some((position, _)) = self.positions.range((from, 0)..).next()
+        {
+            return Some(*position);
+        }
         let nearest = self.positions.last()?.0;
         self.nearest_next = !self.nearest_next;
         if !self.nearest_next {
@@ -159,10 +176,11 @@ impl Hub {
             }
             left = 0;
         }
-        while left > 0 {
+        while left > 0 && !self.behind.awaits_disk() {
             let Some(from) = self.behind.pick() else { return Ok(false) };
             let (moved, bytes) = self.read_piece(view, from, left.min(PIECE_BYTES), &mut credits, out)?;
             if !moved {
+                self.behind.interrupted = self.behind.awaits_disk().then_some(from);
                 break;
             }
             left = left.saturating_sub(bytes.max(STEP_BYTES));
@@ -191,6 +209,15 @@ impl Hub {
     ) -> Result<usize> {
         let (watcher, revision) = (self.watcher(number), self.revision());
         let position = watcher.position().expect("it is behind");
+        // Uncached history is left to the pieces, which prefetch it.
+        let newest = view.key_state(&watcher.key, revision).map(|state| state.modified);
+        if let Some(record) = newest.filter(|record| record.main >= position)
+            && self.behind.history.samples()
+            && self.behind.history.misses(view, record)
+        {
+            return Ok(WATCHER_BYTES);
+        }
+        let watcher = self.watcher(number);
         let Some(batches) = view.key_history(&watcher.key, (position, revision), PIECE_BYTES, arena)? else {
             return Ok(STEP_BYTES);
         };
@@ -217,13 +244,20 @@ impl Hub {
         credits: &mut Credits,
         out: &mut Vec<HubOutput>,
     ) -> Result<(bool, usize)> {
+        let revisions = from..self.revision() + 1;
+        let end = self.behind.history.admit_history(view, revisions);
+        if end == from {
+            return Ok((false, 0));
+        }
         let matcher = &self.behind.matcher;
-        let mut piece = view.history(from, self.revision(), budget, &mut |key| matcher.any(key))?;
+        let mut piece = view.history(from, end - 1, budget, &mut |key| matcher.any(key))?;
         let mut events = EventList::new(&piece.batches);
         let mut hits = matcher.hits(&events);
         let wants_previous =
-            |group| matcher.get(group).iter().any(|watcher| self.watcher(*watcher).options.prev_kv);
-        piece.next = events.look_up_for(&mut hits, wants_previous, view)?.unwrap_or(piece.next);
+            |group| matcher.get(group).iter().any(|watcher| self.watchers.get(*watcher).options.prev_kv);
+        piece.next = events
+            .look_up_for(&mut hits, wants_previous, view, &mut self.behind.previous)?
+            .unwrap_or(piece.next);
         let mut sending =
             Sending { events: &events, revision: self.revision(), lists: BTreeMap::new(), bytes: 0 };
         let mut waiting = BTreeSet::new();

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::Options;
+use super::prefetch::{Gate, Previous};
 use crate::event::{Event, EventBatch, EventKind};
 use crate::kv::{put_varint, varint_len};
-use crate::{Error, Result, View};
+use crate::{Result, View};
 
 /// Revisions share a response until their previous records have this many bytes. A short event can have a long one.
 const PREVIOUS_BYTES_MAX: usize = 1 << 20;
@@ -42,41 +43,60 @@ impl<'a> EventList<'a> {
     /// There is none for the put that created the key, nor if compaction has removed it.
     pub(super) fn look_up(&mut self, index: u32, view: &View) -> Result<()> {
         self.with_previous.resize(self.events.len(), None);
-        let known = &mut self.with_previous[index as usize];
-        if known.is_some() {
+        if self.with_previous[index as usize].is_some() {
             return Ok(());
         }
-        let (revision, event) = self.events[index as usize];
-        let previous = match event.kind {
-            EventKind::Put if event.created => None,
-            _ => match view.key_at(event.key(), revision - 1) {
-                Err(Error::Compacted) => None,
-                previous => previous?,
-            },
-        };
-        *known = Some(match previous {
-            Some(record) => with_previous(&event.encoded, &record),
+        let event = self.events[index as usize].1;
+        let previous = self.previous(index, view).map(|it| view.records().must_get(it.record)).transpose()?;
+        self.with_previous[index as usize] = Some(match previous {
+            Some(record) => with_previous(&event.encoded, record),
             None => event.encoded.clone(),
         });
         Ok(())
     }
 
-    /// Looks up the previous records of the hits whose group wants them. If they are too long for one response, removes the
-    /// hits of later revisions, and returns the first of those revisions.
+    fn previous(&self, index: u32, view: &View) -> Option<Previous> {
+        let (revision, event) = self.events[index as usize];
+        assert!(revision <= view.revision() + 1, "the view has the state before the event");
+        if (event.kind == EventKind::Put && event.created) || revision <= view.compact_revision() {
+            return None;
+        }
+        view.key_state(event.key(), revision - 1).map(|state| Previous { revision, record: state.modified })
+    }
+
+    /// Whether the first of these events must wait for its previous record. If so, those of all are prefetched.
+    fn must_prefetch(&self, indexes: &[u32], view: &View, gate: &mut Gate) -> bool {
+        let is_missing = gate.prefetched_until(self.revision(indexes[0])).is_none()
+            && gate.samples()
+            && self.previous(indexes[0], view).is_some_and(|previous| gate.misses(view, previous.record));
+        if is_missing {
+            gate.prefetch_previous(
+                view,
+                indexes.iter().filter_map(|index| self.previous(*index, view)).collect(),
+            );
+        }
+        is_missing
+    }
+
+    /// Looks up the previous records of the hits whose group wants them. If they are too long for one response, or not in
+    /// the page cache, removes the hits from some revision on, and returns that revision.
     pub(super) fn look_up_for(
         &mut self,
         hits: &mut Vec<(u32, u32)>,
         wants_previous: impl Fn(u32) -> bool,
         view: &View,
+        gate: &mut Gate,
     ) -> Result<Option<i64>> {
         let groups = hits.chunk_by(|a, b| a.0 == b.0).filter(|hits| wants_previous(hits[0].0));
         let mut wanted: Vec<u32> = groups.flatten().map(|(_, index)| *index).collect();
         wanted.sort_unstable();
         wanted.dedup();
         let (mut bytes, mut last) = (0, 0);
-        for index in wanted {
+        for (at, index) in wanted.iter().copied().enumerate() {
             let (revision, event) = self.events[index as usize];
-            if bytes > PREVIOUS_BYTES_MAX && revision > last {
+            if (bytes > PREVIOUS_BYTES_MAX && revision > last)
+                || self.must_prefetch(&wanted[at..], view, gate)
+            {
                 hits.retain(|(_, index)| self.revision(*index) < revision);
                 return Ok(Some(revision));
             }
@@ -111,7 +131,7 @@ impl<'a> EventList<'a> {
 }
 
 /// Appends the key's previous record to an encoded event: `prev_kv` is the last field, number 3.
-fn with_previous(event: &Bytes, record: &Bytes) -> Bytes {
+fn with_previous(event: &Bytes, record: &[u8]) -> Bytes {
     let len = event.len() + 1 + varint_len(record.len() as u64) + record.len();
     let mut out = BytesMut::with_capacity(len);
     out.put_slice(event);

@@ -15,6 +15,7 @@ use bytes::Bytes;
 
 use super::events::EventList;
 use super::interval::IntervalTree;
+use super::prefetch::Gate;
 use super::slots::Slots;
 use super::{HubOutput, Kind, Map, Options, Pace, VARIANTS};
 use crate::{EventBatch, RangeEnd, Result, View};
@@ -159,6 +160,7 @@ pub(super) struct Sent {
 
 /// The watchers that have been sent everything.
 pub(super) struct Synced {
+    pub(super) previous: Gate,
     groups: Matcher<Group>,
     members: Slots<Member>,
     by_kind: Map<(u32, u64, Options), u32>,
@@ -166,7 +168,12 @@ pub(super) struct Synced {
 
 impl Synced {
     pub(super) fn new() -> Synced {
-        Synced { groups: Matcher::new(), members: Slots::new(), by_kind: Map::default() }
+        Synced {
+            previous: Gate::default(),
+            groups: Matcher::new(),
+            members: Slots::new(),
+            by_kind: Map::default(),
+        }
     }
 
     /// Adds a watcher.
@@ -252,7 +259,8 @@ impl Synced {
         let last = batches.last().expect("there is at least one revision").revision;
         let (mut events, mut missed) = (EventList::new(batches.iter().map(Arc::as_ref)), Vec::new());
         let mut hits = self.groups.hits(&events);
-        let rest = events.look_up_for(&mut hits, |group| self.groups.get(group).want_previous > 0, view)?;
+        let wants_previous = |group| pace != Pace::Deferred && self.groups.get(group).want_previous > 0;
+        let rest = events.look_up_for(&mut hits, wants_previous, view, &mut self.previous)?;
         let revision = rest.map_or(last, |next| next - 1);
         for hits in hits.chunk_by(|a, b| a.0 == b.0) {
             let mut lists: [Option<Arc<[Bytes]>>; VARIANTS] = Default::default();

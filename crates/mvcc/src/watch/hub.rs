@@ -22,6 +22,7 @@ use bytes::Bytes;
 
 use super::catch_up::{Behind, REVISIONS_PER_RESPONSE};
 use super::group::{Place, Synced};
+use super::prefetch::{Gate, Prefetch};
 use super::slots::Slots;
 use super::{
     CreateError, HubCounts, HubOutput, Kind, Map, Options, Pace, WHOLE_STREAM, WatchSpec, WatcherStatus,
@@ -35,7 +36,7 @@ pub struct Hub {
     streams: Map<u64, Stream>,
     /// Streams that take nothing more for now.
     full: BTreeSet<u64>,
-    watchers: Slots<Watcher>,
+    pub(super) watchers: Slots<Watcher>,
     synced: Synced,
     pub(super) behind: Behind,
     future: BTreeSet<(i64, u32)>,
@@ -121,6 +122,26 @@ impl Hub {
             now: 1,
             progress_wanted: Vec::new(),
         }
+    }
+
+    /// Makes the hub pause instead of waiting for the disk. The caller must run what [`Hub::take_prefetch`] returns.
+    pub fn with_prefetch(mut self) -> Hub {
+        self.gates().into_iter().for_each(|gate| gate.is_enabled = true);
+        self
+    }
+
+    /// Work for another thread. At most three exist at a time.
+    pub fn take_prefetch(&mut self) -> Option<Prefetch> {
+        self.gates().into_iter().find_map(|gate| gate.request.take())
+    }
+
+    fn gates(&mut self) -> [&mut Gate; 3] {
+        [&mut self.synced.previous, &mut self.behind.history, &mut self.behind.previous]
+    }
+
+    /// Whether live events wait for a prefetch. Meanwhile, they may be published only with [`Pace::Deferred`].
+    pub fn events_await_disk(&self) -> bool {
+        self.synced.previous.is_waiting()
     }
 
     /// The revision up to which synced watchers have been sent everything.
@@ -317,9 +338,9 @@ impl Hub {
         &self.full
     }
 
-    /// Whether any watcher needs history and can take it.
+    /// Whether any watcher needs history and can take it, unless that waits for a prefetch.
     pub fn needs_history(&self) -> bool {
-        self.behind.len() > 0
+        self.behind.len() > 0 && !self.behind.awaits_disk()
     }
 
     fn settle_lagging(&mut self, stream: u64) {

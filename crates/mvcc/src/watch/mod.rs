@@ -7,7 +7,7 @@
 //! must be sent in the same order. They share the encoded events, so holding them back is cheap.
 //!
 //! Reading order: this file, `hub.rs` (the state of each watcher), `group.rs` (live events), `catch_up.rs`
-//! (history), `events.rs` (the bytes), `interval.rs`, `fragment.rs`.
+//! (history), `events.rs` (the bytes), `prefetch.rs`, `interval.rs`, `fragment.rs`.
 
 mod catch_up;
 mod events;
@@ -15,6 +15,7 @@ mod fragment;
 mod group;
 mod hub;
 mod interval;
+mod prefetch;
 mod slots;
 
 #[cfg(test)]
@@ -26,6 +27,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 pub use fragment::fragments;
 pub use hub::Hub;
+pub use prefetch::Prefetch;
 
 use crate::RangeEnd;
 

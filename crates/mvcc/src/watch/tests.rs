@@ -36,7 +36,9 @@ struct Bench {
 
 impl Bench {
     fn new() -> Bench {
-        let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
+        let disk = MemDisk::new();
+        disk.disable_page_cache();
+        let disk: Arc<dyn Disk> = Arc::new(disk);
         let options = bolt::Options { directory_bucket: Some(b"key"), ..bolt::Options::default() };
         let db = bolt::Db::open(&disk, Path::new("/db"), options).unwrap();
         let (store, _) = Store::restore(db.reader().view()).unwrap();
@@ -68,7 +70,11 @@ impl Bench {
     fn deliver(&mut self) {
         let view = self.view();
         for batch in std::mem::take(&mut self.queued) {
-            self.hub.publish(&[batch], Pace::Live, &view, &mut self.out).unwrap();
+            while self.hub.publish(std::slice::from_ref(&batch), Pace::Live, &view, &mut self.out).unwrap()
+                == 0
+            {
+                self.hub.take_prefetch().unwrap().run();
+            }
         }
     }
 
@@ -108,7 +114,9 @@ impl Bench {
 
     fn catch_up(&mut self) {
         let view = self.view();
-        while self.hub.catch_up(&view, 1 << 20, &mut self.out).unwrap() {}
+        while self.hub.catch_up(&view, 1 << 20, &mut self.out).unwrap() {
+            self.hub.take_prefetch().into_iter().for_each(Prefetch::run);
+        }
     }
 
     fn ask_progress(&mut self, stream: u64) {

@@ -94,6 +94,15 @@ impl Services {
         }
         sent.measure(self.metrics(), began.elapsed());
         self.measure_watchers();
+        while let Some(prefetch) = self.watch.delivery.hub.take_prefetch() {
+            let (done, wake) = (tokio::task::spawn_blocking(|| prefetch.run()), self.watch_wake.clone());
+            tokio::task::spawn_local(async move {
+                // It is cancelled only at shutdown.
+                if done.await.is_ok() {
+                    wake.notify_one();
+                }
+            });
+        }
     }
 
     /// Sends what waits for a stream, so that the response to a request does not overtake it.

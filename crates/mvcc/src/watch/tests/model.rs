@@ -264,6 +264,7 @@ impl Run {
                 while left > 0 {
                     let taken = hub.publish(&queued[..left], *pace, &view, out).unwrap();
                     left -= queued.drain(..taken).count();
+                    std::iter::from_fn(|| hub.take_prefetch()).for_each(crate::watch::Prefetch::run);
                 }
             }
             Op::DropQueue => self.bench.queued.clear(),
@@ -349,6 +350,17 @@ proptest! {
         let mut run = Run::new();
         for op in &ops {
             run.step(op);
+        }
+        run.finish();
+    }
+
+    #[test]
+    fn nothing_is_lost_or_stuck_without_a_page_cache(ops in prop::collection::vec(op(), 1..120)) {
+        let mut run = Run::new();
+        run.bench.hub = run.bench.hub.with_prefetch();
+        for op in &ops {
+            run.step(op);
+            run.bench.flush();
         }
         run.finish();
     }
