@@ -65,9 +65,10 @@ impl Survey {
         Survey { counts_all: true, ..self }
     }
 
-    /// The bytes of all records, unless they were not counted or the survey has found what was wanted.
+    /// The bytes of all records, if they were counted and a compaction would free some, but less than was wanted.
     pub fn total_bytes(&self) -> Option<u64> {
-        (self.counts_all && self.reached.bytes < self.wanted_bytes).then_some(self.counted_bytes)
+        (self.counts_all && (1..self.wanted_bytes).contains(&self.reached.bytes))
+            .then_some(self.counted_bytes)
     }
 
     /// Whether nothing more has to be read.
@@ -93,7 +94,8 @@ impl Survey {
             let main = stored.revision.main;
             if transaction.replace(main) != Some(main) {
                 self.keep_point();
-                if (main > self.last_revision && !self.counts_all) || self.reached.bytes >= self.wanted_bytes
+                if (main > self.last_revision && (!self.counts_all || self.reached.bytes == 0))
+                    || self.reached.bytes >= self.wanted_bytes
                 {
                     return false;
                 }

@@ -224,12 +224,13 @@ fn choose(survey: &Survey, conditions: Conditions) -> Option<Reclaimable> {
     }
     if most.bytes < excess_over(HIGH) {
         // Far above the quota, the unused ends of the history's pages can alone exceed it. They are freed with the
-        // records, so what remains is estimated from the records that stay.
+        // records, so what remains is bounded by the records that stay.
         let total = survey.total_bytes().filter(|_| is_blocked)?;
-        let pages = usage.in_use.min(total.saturating_mul(PAGE_BYTES_PER_RECORD_BYTE_MAX)).max(1);
-        let in_records = |bytes: u64| (u128::from(bytes) * u128::from(total) / u128::from(pages)) as u64;
-        let helps = most.bytes >= in_records(excess_over(HIGH));
-        return survey.at_least(in_records(excess_over(COMPACT_TO))).filter(|_| helps);
+        let pages = |record_bytes: u64| record_bytes * PAGE_BYTES_PER_RECORD_BYTE_MAX;
+        let remaining = pages(total - most.bytes) + usage.in_use.saturating_sub(pages(total));
+        let wanted = u128::from(excess_over(COMPACT_TO)) * u128::from(total)
+            / u128::from(usage.in_use.min(pages(total)));
+        return survey.at_least(wanted as u64).filter(|_| remaining <= usage.percent(HIGH));
     }
     survey.at_least(excess_over(HIGH).max(most.bytes / 2))
 }
@@ -268,8 +269,8 @@ mod tests {
     #[test]
     fn far_above_the_quota_history_is_compacted_if_the_remaining_keys_fit() {
         assert!((875..890).contains(&plan(1, true).unwrap().revision), "60% of the quota remains");
-        assert_eq!(plan(150, true).unwrap().revision, 1_001);
-        assert_eq!(plan(170, true), None);
+        assert!(plan(110, true).is_some());
+        assert_eq!(plan(120, true), None, "the remaining keys may not fit");
         assert_eq!(plan(1, false), None, "without an alarm, only a certain gain justifies it");
     }
 }
