@@ -37,8 +37,9 @@ struct Lost {
     since_ns: u64,
     /// When this member asks for votes next.
     next_ns: u64,
-    /// When the first attempt is due. It does not wait for a tick.
+    /// When one of the first two attempts is due. They do not wait for a tick.
     timer_ns: Option<u64>,
+    has_campaigned: bool,
 }
 
 /// When the leader was last heard from, and whether its process has ended.
@@ -90,8 +91,15 @@ impl Node {
         // The others may have received the last heartbeat slightly later, and would ignore the request.
         let turn_ns = self.overdue_ns() + (1 + 4 * (before_us + behind_all)) * self.heartbeat_ns / 32;
         let timer_ns = (!is_removed).then_some(turn_ns.max(next_ns));
-        self.early.lost =
-            Some(Lost { leader: id, is_removed, is_deaf: false, since_ns: now_ns, next_ns, timer_ns });
+        self.early.lost = Some(Lost {
+            leader: id,
+            is_removed,
+            is_deaf: false,
+            since_ns: now_ns,
+            next_ns,
+            timer_ns,
+            has_campaigned: false,
+        });
     }
 
     /// When the leader's next heartbeat is overdue.
@@ -225,7 +233,10 @@ impl Node {
         }
         let now_ns = self.now.mono_ns;
         let Some(lost) = self.early.lost.as_mut().filter(|lost| now_ns >= lost.next_ns) else { return };
-        lost.next_ns = now_ns + 2 * self.heartbeat_ns;
+        // The first attempt may come too early for a member that is further from the leader.
+        let is_first = !std::mem::replace(&mut lost.has_campaigned, true) && !lost.is_removed;
+        lost.timer_ns = is_first.then_some(now_ns + self.heartbeat_ns / 2);
+        lost.next_ns = lost.timer_ns.unwrap_or(now_ns + 2 * self.heartbeat_ns);
         // Raft does not campaign while a membership change waits to be applied. A later tick tries again.
         let _ = self.raft.campaign();
         self.timeouts.pin(&mut self.raft);

@@ -143,8 +143,11 @@ impl Node {
     /// Whether an upstream member may have been the leader when a request arrived (rule 6).
     fn may_have_upstream_successor(&self, arrived_ns: u64) -> bool {
         let span_ns = self.heartbeat_ns + self.now.mono_ns.saturating_sub(arrived_ns);
-        (self.raft.raft.lead_transferee.is_some() || !self.has_heard_quorum_within(span_ns))
-            && self.other_voters().iter().any(|id| self.peer_status(*id).is_none())
+        let raft = &self.raft.raft;
+        let may_be_upstream = |id| id != self.id && self.peer_status(id).is_none();
+        raft.lead_transferee.is_some_and(|id| self.responds(id) && may_be_upstream(id))
+            || (raft.prs().conf().voters().ids().iter().any(may_be_upstream)
+                && !self.has_heard_quorum_within(span_ns))
     }
 
     /// Lets deadlines begin once this leader has applied an entry of its own term.

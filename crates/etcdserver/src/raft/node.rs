@@ -389,6 +389,8 @@ impl Node {
         self.take_late_requests();
         self.ask_late_reads_again();
         self.sweep_leases();
+        // Keepalives that waited for an aborted transfer must not wait for the next one too.
+        self.work_off_lease_waiters();
         self.place_leader();
         self.resize_window();
     }

@@ -304,15 +304,20 @@ fn renewed_and_ended(loss: Loss, phase: usize) -> (u64, u64) {
 }
 
 #[test]
-fn the_election_begins_between_ticks_as_soon_as_a_heartbeat_is_overdue() {
-    let (mut sim, leader, others) = three();
-    sim.crash(leader, 0);
-    lose(&mut sim, leader, &others);
-    let wait_ns = sim.node(others[0]).unwrap().timer_ns() - sim.now.mono_ns;
-    assert!((110 * MILLISECOND..120 * MILLISECOND).contains(&wait_ns), "{wait_ns}");
-    sim.now = sim.now.plus(wait_ns);
-    sim.step(others[0], RaftInput::Timer);
-    sim.settle();
-    assert_eq!(sim.leader(), Some(others[0]));
-    assert!(others.iter().all(|id| sim.node(*id).unwrap().timer_ns() == u64::MAX));
+fn the_election_begins_between_ticks_and_is_repeated_soon_if_it_came_too_early() {
+    for (informed, expected_ms) in [(2, 115), (1, 165)] {
+        let (mut sim, leader, others) = three();
+        let began_ns = sim.now.mono_ns;
+        sim.crash(leader, 0);
+        lose(&mut sim, leader, &others[..informed]);
+        while sim.leader() != Some(others[0]) {
+            let wait_ns = sim.node(others[0]).unwrap().timer_ns() - sim.now.mono_ns;
+            assert!((1..SECOND).contains(&wait_ns));
+            sim.now = sim.now.plus(wait_ns);
+            sim.step(others[0], RaftInput::Timer);
+            sim.settle();
+            lose(&mut sim, leader, &others[informed..]);
+        }
+        assert_eq!((sim.now.mono_ns - began_ns) / MILLISECOND, expected_ms);
+    }
 }

@@ -203,6 +203,7 @@ fn a_leader_that_is_cut_off_stops_renewing_leases_within_an_election_timeout() {
 #[test]
 fn no_renewal_is_acknowledged_once_an_upstream_successor_is_possible() {
     assert!(!keepalive_waits(&[1, 2, 3], |_, _| ()));
+    assert!(!keepalive_waits(&[], |sim, id| sim.step(id, RaftInput::TransferLeader { to: id % 3 + 1 })));
     assert!(keepalive_waits(&[1, 2, 3], |sim, _| sim.tick(&sim.ids(), 1)));
     assert!(keepalive_waits(&[1, 2, 3], |sim, id| sim.step(id, RaftInput::TransferLeader { to: id % 3 + 1 })));
 }
