@@ -103,6 +103,16 @@ impl<'a> Records<'a> {
         self.walk_with(cursor, from, visit)
     }
 
+    /// [`Records::walk`] with read-ahead, for records that are not in the page cache.
+    pub(crate) fn walk_uncached(
+        &self,
+        from: Revision,
+        visit: &mut dyn FnMut(Stored<'a>) -> bool,
+    ) -> Result<()> {
+        let cursor = self.file.bucket(Bucket::Key.name())?.map(|bucket| bucket.cursor().reading_ahead());
+        self.walk_with(cursor, from, visit)
+    }
+
     /// [`Records::walk`] for a hash. It verifies every page, so that corruption does not look like divergence.
     pub(crate) fn walk_verified(
         &self,

@@ -273,3 +273,18 @@ fn an_uncached_previous_value_pauses_delivery_and_keeps_the_backlog_bounded() {
         assert_eq!(revisions, Vec::from_iter(3..4 + puts));
     }
 }
+
+#[test]
+fn a_flood_of_watchers_prefetches_the_records_of_their_keys_in_batches() {
+    let mut server = Server::with_memory(1 << 30);
+    (0..2_000).for_each(|key| server.put(&key.to_string(), 10));
+    server.evict();
+    let calls = Vec::from_iter((0..2_000).map(|key| server.watch(&key.to_string(), 2)));
+    let mut responses = vec![server.run().iter().sum::<usize>()];
+    while let Some(prefetch) = server.delivery.hub.take_prefetch() {
+        prefetch.run();
+        responses.push(server.run().iter().sum());
+    }
+    assert_eq!(responses[..3], [0, 64, 64]);
+    calls.into_iter().zip(2..).for_each(|(call, revision)| assert_eq!(server.read(call), [[revision]]));
+}

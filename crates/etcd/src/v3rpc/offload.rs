@@ -7,7 +7,6 @@
 //! Switching threads costs more than reading one key from a fast disk. So a worker takes several such gets, starts all
 //! their reads, and then waits for them.
 
-use std::io;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -409,16 +408,19 @@ impl Services {
 /// priority; it runs no tasks.
 fn workers() -> &'static Runtime {
     static WORKERS: OnceLock<Runtime> = OnceLock::new();
-    let build = || -> io::Result<Runtime> {
-        let mut builder = Builder::new_current_thread();
-        builder
-            .thread_name("reader")
-            .thread_keep_alive(WORKER_IDLE_MAX)
-            .on_thread_start(telemetry::system::lower_thread_priority)
-            .build()
-    };
-    WORKERS
-        .get_or_init(|| build().expect("a runtime without sockets and timers needs nothing from the system"))
+    WORKERS.get_or_init(|| pool("reader", telemetry::system::lower_thread_priority))
+}
+
+/// The workers for watchers, at most three for each network thread. Live events wait for them, so they keep their priority.
+pub(super) fn prefetchers() -> &'static Runtime {
+    static WORKERS: OnceLock<Runtime> = OnceLock::new();
+    WORKERS.get_or_init(|| pool("prefetch", || ()))
+}
+
+fn pool(name: &str, on_start: fn()) -> Runtime {
+    let mut builder = Builder::new_current_thread();
+    builder.thread_name(name).thread_keep_alive(WORKER_IDLE_MAX).on_thread_start(on_start);
+    builder.build().expect("a runtime without sockets and timers needs nothing from the system")
 }
 
 impl Thread {

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use super::events::EventList;
 use super::group::Matcher;
 use super::hub::{Hub, Watcher};
-use super::prefetch::Gate;
+use super::prefetch::{Gate, PARALLEL_READS};
 use super::{HubOutput, Kind, Map, Options};
 use crate::event::Arena;
 use crate::{RangeEnd, Result, View};
@@ -65,6 +65,8 @@ pub(super) struct Behind {
     pub(super) previous: Gate,
     /// The piece that waits for a prefetch. It is read next, or the prefetches of two pieces could displace each other.
     interrupted: Option<i64>,
+    /// How many of the first `singles` have been prefetched.
+    prefetched_singles: usize,
 }
 
 impl Behind {
@@ -79,6 +81,7 @@ impl Behind {
             history: Gate::default(),
             previous: Gate::default(),
             interrupted: None,
+            prefetched_singles: 0,
         }
     }
 
@@ -170,6 +173,7 @@ impl Hub {
         if self.behind.is_flooded() {
             let mut arena = Arena::default();
             while left > 0
+                && !self.next_key_awaits_disk(view)
                 && let Some(number) = self.behind.singles.pop_first()
             {
                 left = left.saturating_sub(self.read_key(view, number, &mut arena, out)?);
@@ -199,6 +203,25 @@ impl Hub {
         }
     }
 
+    /// Whether the next watcher of a single key must wait for its record. Those of the following ones are prefetched too.
+    fn next_key_awaits_disk(&mut self, view: &View) -> bool {
+        let Behind { singles, history, prefetched_singles, .. } = &mut self.behind;
+        if *prefetched_singles > 0 || history.is_waiting() || !history.samples() {
+            *prefetched_singles = prefetched_singles.saturating_sub(1);
+            return history.is_waiting();
+        }
+        let missed = |number: &u32| {
+            let watcher = self.watchers.get(*number);
+            let record = view.key_state(&watcher.key, view.revision())?.modified;
+            (record.main >= watcher.position()?).then_some(record)
+        };
+        if singles.first().and_then(missed).is_some_and(|record| history.misses(view, record)) {
+            history.prefetch_records(view, singles.iter().take(PARALLEL_READS).filter_map(missed).collect());
+            *prefetched_singles = PARALLEL_READS;
+        }
+        history.is_waiting()
+    }
+
     /// Sends the watcher of a single key all that it misses, unless that is much. Returns what the work counts as.
     fn read_key(
         &mut self,
@@ -209,15 +232,6 @@ impl Hub {
     ) -> Result<usize> {
         let (watcher, revision) = (self.watcher(number), self.revision());
         let position = watcher.position().expect("it is behind");
-        // Uncached history is left to the pieces, which prefetch it.
-        let newest = view.key_state(&watcher.key, revision).map(|state| state.modified);
-        if let Some(record) = newest.filter(|record| record.main >= position)
-            && self.behind.history.samples()
-            && self.behind.history.misses(view, record)
-        {
-            return Ok(WATCHER_BYTES);
-        }
-        let watcher = self.watcher(number);
         let Some(batches) = view.key_history(&watcher.key, (position, revision), PIECE_BYTES, arena)? else {
             return Ok(STEP_BYTES);
         };

@@ -14,10 +14,10 @@ const SAMPLE_INTERVAL: u32 = 16;
 /// After a miss, this many records are all checked.
 const CHECKS_AFTER_MISS: u32 = 1 << 14;
 /// One prefetch ends with the transaction that reaches this size.
-const PREFETCH_BYTES: usize = 4 << 20;
+const PREFETCH_BYTES: usize = 1 << 20;
 const PAGE_BYTES: usize = 4 << 10;
-/// The most previous records that are requested from the disk at once.
-const PARALLEL_READS: usize = 64;
+/// The most scattered records that are requested from the disk at once.
+pub(super) const PARALLEL_READS: usize = 64;
 
 /// The record that an event of `revision` has replaced.
 #[derive(Clone, Copy, Debug)]
@@ -66,7 +66,7 @@ impl Prefetch {
         match &self.wanted {
             Wanted::History => {
                 let from = Revision::new(self.revisions.start, 0);
-                records.walk(from, &mut |stored| touch(stored.revision.main, stored.value))?;
+                records.walk_uncached(from, &mut |stored| touch(stored.revision.main, stored.value))?;
             }
             Wanted::Previous(all) => {
                 let started = all.chunks(PARALLEL_READS).inspect(|chunk| {
@@ -150,6 +150,14 @@ impl Gate {
     pub(super) fn prefetch_previous(&mut self, view: &View, all: Vec<Previous>) {
         let revisions = all[0].revision..all[all.len() - 1].revision + 1;
         self.prefetch(view, Wanted::Previous(all), revisions);
+    }
+
+    /// Requests records without exempting any revision from later checks.
+    pub(super) fn prefetch_records(&mut self, view: &View, records: Vec<Revision>) {
+        self.prefetch_previous(
+            view,
+            records.into_iter().map(|record| Previous { revision: 0, record }).collect(),
+        );
     }
 
     fn prefetch(&mut self, view: &View, wanted: Wanted, revisions: Range<i64>) {

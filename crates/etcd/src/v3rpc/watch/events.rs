@@ -10,6 +10,7 @@ use watchstream::{Outlook, Response};
 
 use super::{WatchService, place_of};
 use crate::member::handle::State;
+use crate::v3rpc::offload::prefetchers;
 use crate::v3rpc::{Clients, Services, Waiting};
 
 /// The longest sleep of the watch task, which is woken when there is something to send.
@@ -18,7 +19,7 @@ const IDLE_SLEEP_MS: u64 = 60_000;
 const CHECK_INTERVAL_MS: u64 = 1_000;
 const EXHAUSTED_SLEEP_MS: u64 = 10;
 
-const EVICTED: &str =
+pub(in crate::v3rpc) const EVICTED: &str =
     "closing a watch stream whose client is not reading, because watch responses have exhausted their memory";
 
 impl Services {
@@ -95,7 +96,7 @@ impl Services {
         sent.measure(self.metrics(), began.elapsed());
         self.measure_watchers();
         while let Some(prefetch) = self.watch.delivery.hub.take_prefetch() {
-            let (done, wake) = (tokio::task::spawn_blocking(|| prefetch.run()), self.watch_wake.clone());
+            let (done, wake) = (prefetchers().spawn_blocking(|| prefetch.run()), self.watch_wake.clone());
             tokio::task::spawn_local(async move {
                 // It is cancelled only at shutdown.
                 if done.await.is_ok() {
