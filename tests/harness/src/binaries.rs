@@ -42,6 +42,12 @@ pub fn ours() -> Binaries {
     }
 }
 
+/// The flag that `MAINSTAY_NETWORK_THREADS` selects, if the program is our server. A test's own flag overrides it.
+pub(crate) fn network_threads_flag(program: &Path) -> Option<String> {
+    let threads = std::env::var("MAINSTAY_NETWORK_THREADS").ok()?;
+    (program == ours().etcd).then(|| format!("--network-threads={threads}"))
+}
+
 /// `cargo test` does not rebuild the binaries of other packages, so this checks them, once for each process.
 fn up_to_date_dir() -> PathBuf {
     static NEWER_SOURCE: LazyLock<Option<PathBuf>> = LazyLock::new(|| {

@@ -146,6 +146,7 @@ impl Member {
             .arg(format!("--listen-peer-urls={peer}"))
             .arg(format!("--initial-advertise-peer-urls={peer}"))
             .arg(format!("--initial-cluster=m0={peer}"))
+            .args(crate::binaries::network_threads_flag(&self.binaries.etcd))
             .args(&self.options.flags)
             .envs(self.options.environment.iter().cloned())
             .stdin(Stdio::null())

@@ -17,7 +17,9 @@ impl Process {
     /// Starts a program in the folder of its log, which holds both of its outputs.
     pub fn start(program: &Path, arguments: &[String], log: &Path) -> Process {
         let file = File::options().create(true).append(true).open(log).expect("scratch is writable");
+        let has_subcommand = arguments.first().is_some_and(|first| !first.starts_with('-'));
         let child = Command::new(program)
+            .args(crate::binaries::network_threads_flag(program).filter(|_| !has_subcommand))
             .args(arguments)
             .current_dir(log.parent().expect("a log lies in a folder"))
             .stdin(Stdio::null())
