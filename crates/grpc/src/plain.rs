@@ -26,7 +26,7 @@ impl Replies {
     /// Sends a part of the body of a plain answer. Returns how many bytes are then queued.
     pub fn plain_data(&mut self, call: u32, data: Bytes) -> usize {
         let Some(slot) = self.answerable(call) else { return 0 };
-        self.streams.queued += data.len();
+        self.streams.enqueued(slot, data.len());
         self.streams.at(slot).queue.push_shared(data);
         self.queued_more(slot);
         self.streams.at(slot).queue.len()

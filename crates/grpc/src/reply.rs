@@ -309,7 +309,7 @@ impl Replies {
             Finish::Status(code, text) => Some((*code, &**text)),
             Finish::Plain => None,
         };
-        if let Some((code, text)) = how.filter(|_| s.surfaced) {
+        if let Some((code, text)) = how.filter(|_| s.surfaced && !s.plain) {
             self.tally.ended((s.id, s.method, s.opened_ms), code, text);
         }
         s.finish = Some(finish);

@@ -1,8 +1,9 @@
 //! A member with several network threads: a paused leader, stalled watchers, revoked permissions and a memory limit.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
+use std::process::{Command, Stdio};
 
 use api::etcdserverpb as pb;
 use e2e::raw::{Raw, flag, frame, kind, message, request_headers};
@@ -242,21 +243,70 @@ fn unread_results_of_writes_and_incomplete_json_requests_stay_within_the_memory(
     });
 }
 
+const WATCH_KEY: &str = r#"{"create_request":{"key":"a2V5"}}"#;
+
+/// Opens 60 watchers that stop reading in the middle of a large event, and then lets one of them read it.
+fn assert_shared_text<R: Read>(open: impl Fn(&str) -> R) {
+    let (scratch, address) = (tempfile::tempdir().unwrap(), format!("127.0.0.1:{}", harness::free_port()));
+    let listen = format!("--listen-client-http-urls=http://{address},https://{address}");
+    let cluster =
+        Cluster::start(&[&ours()], scratch.path(), &["--max-request-bytes=9000000", "--auto-tls", &listen]);
+    let member = cluster.member(0);
+    let mut watchers = [(); 60].map(|()| BufReader::new(open(&address)));
+    watchers.iter_mut().for_each(|stream| assert!(stream.skip_until(b'}').unwrap() > 0));
+    let before = peak_mebibytes(member.pid());
+    runtime().block_on(async { Link::new(&member.client_url()).call(put("key", 8_400_000)).await.unwrap() });
+    watchers.iter_mut().for_each(|stream| stream.read_exact(&mut [0; 10_000]).unwrap());
+    let growth = peak_mebibytes(member.pid()) - before;
+    assert!(growth < 400, "{growth} MiB");
+    assert!(watchers[0].skip_until(b'}').unwrap() > 11_190_000);
+}
+
 /// Each of them held two copies of an event.
 #[test]
 fn stalled_json_watchers_share_the_text_of_an_event() {
-    let scratch = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(&[&ours()], scratch.path(), &["--max-request-bytes=9000000"]);
-    let (member, create) = (cluster.member(0), r#"{"create_request":{"key":"a2V5"}}"#);
-    let mut watchers = [(); 40].map(|()| post(&member.endpoint(), "watch", create.len(), create).unwrap());
-    let mut read =
-        |bytes| watchers.iter_mut().for_each(|socket| socket.read_exact(&mut vec![0; bytes]).unwrap());
-    read(1);
-    let before = peak_mebibytes(member.pid());
-    runtime().block_on(async { Link::new(&member.client_url()).call(put("key", 8_000_000)).await.unwrap() });
-    read(10_000);
-    let growth = peak_mebibytes(member.pid()) - before;
-    assert!(growth < 300, "{growth} MiB");
+    assert_shared_text(|address| post(address, "watch", WATCH_KEY.len(), WATCH_KEY).unwrap());
+}
+
+#[test]
+fn stalled_websocket_watchers_share_the_text_of_an_event() {
+    assert_shared_text(|address| {
+        let mut socket = TcpStream::connect(address).unwrap();
+        let upgrade = "GET /v3/watch HTTP/1.1\r\nHost: localhost\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\
+                       Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n";
+        socket.write_all(upgrade.as_bytes()).unwrap();
+        socket.read_exact(&mut [0]).unwrap();
+        let masked_text_frame = [0x81, 0x80 | WATCH_KEY.len() as u8, 0, 0, 0, 0];
+        socket.write_all(&[&masked_text_frame, WATCH_KEY.as_bytes()].concat()).unwrap();
+        socket
+    });
+}
+
+#[test]
+fn stalled_http2_watchers_share_the_text_of_an_event() {
+    if !Command::new("curl")
+        .arg("--version")
+        .output()
+        .is_ok_and(|it| String::from_utf8_lossy(&it.stdout).contains("HTTP2"))
+    {
+        return skip("needs curl with HTTP/2");
+    }
+    assert_shared_text(|address| {
+        let mut curl = Command::new("curl");
+        curl.args([
+            "-skN",
+            "--noproxy",
+            "*",
+            "--http2",
+            "-d",
+            WATCH_KEY,
+            &format!("https://{address}/v3/watch"),
+        ]);
+        let mut child = curl.stdout(Stdio::piped()).spawn().unwrap();
+        let output = child.stdout.take().unwrap();
+        std::thread::spawn(move || child.wait());
+        output
+    });
 }
 
 /// The proxy queued 64 MiB for every stream.

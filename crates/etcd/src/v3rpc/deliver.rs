@@ -93,6 +93,9 @@ impl Services {
     /// Sends a part of the answer to an HTTP request that is not gRPC.
     fn deliver_plain(&mut self, to: ReplyTo, part: PlainAnswer, clients: &mut Clients) {
         let Some(client) = clients.get_mut(&to.connection) else { return };
+        if let PlainAnswer::Evict(reason) = part {
+            self.shared.logger.warn(reason, &[("remote-addr", client.remote().into())]);
+        }
         let replies = client.connection.replies();
         match part {
             PlainAnswer::Head(..) => {
@@ -102,7 +105,7 @@ impl Services {
                 let Some(Waiting::Feed(feed)) = client.calls.get_mut(&to.stream) else { return };
                 feed.sent(part.tell(replies, to.stream));
             }
-            PlainAnswer::End => {
+            PlainAnswer::End | PlainAnswer::Evict(_) => {
                 client.calls.remove(&to.stream);
                 part.tell(replies, to.stream);
             }

@@ -5,12 +5,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use tokio::sync::Notify;
-use transport::http::unread::Share;
+use transport::http::unread::{Share, Stall};
 use transport::net::io::Stream;
 
 use super::thread::Thread;
 use super::unread::PATIENCE_MS;
 use crate::http;
+
+const UPLOAD_STALLED: &str =
+    "closing a connection whose request has stopped arriving while others are rejected for lack of memory";
 
 /// One such connection.
 pub(crate) struct Visitor {
@@ -55,9 +58,13 @@ impl Thread {
         tokio::select! {
             () = serving => {}
             () = end.notified() => {}
-            () = share.stalled() => {
+            stall = share.stalled() => {
                 let connections = self.connections.borrow();
-                connections.services.warn_of_closing(&connections.visitors[&number].remote);
+                let (services, remote) = (&connections.services, &connections.visitors[&number].remote);
+                match stall {
+                    Stall::Response => services.warn_of_closing(remote),
+                    Stall::Request => services.shared.logger.warn(UPLOAD_STALLED, &[("remote-addr", remote.clone().into())]),
+                }
             }
         }
         self.connections.borrow_mut().visitors.remove(&number);

@@ -138,6 +138,9 @@ impl grpc::Sink for Handler<'_> {
             );
             return;
         };
+        if request.uri().path().ends_with("/watch") {
+            replies.pace(call);
+        }
         let (listener, mut gone) = lock_queue::Listener::new();
         let permits = Arc::new(Semaphore::new(PLAIN_AHEAD));
         self.calls.insert(call, Waiting::Feed(maintenance::Feed::new(&permits, Some(listener), false)));
@@ -147,12 +150,15 @@ impl grpc::Sink for Handler<'_> {
         let port = if is_named { http::Port::NamedClient } else { http::Port::SecureClient };
         let source = self.attribution.source.clone();
         tokio::task::spawn_local(async move {
-            let arrival = http::Arrival { port, thread, goes_on: None, unread, source };
+            let arrival = http::Arrival { port, thread, goes_on: None, unread: unread.clone(), source };
             let tell = |part| shared.tell_call(to, Mail::Plain(to, part));
             let answer = http::answer_plain(shared.clone(), arrival, request, &permits, &tell);
             let _client_may_go = gone
                 .or(async {
-                    let _: () = answer.await;
+                    tokio::select! {
+                        () = answer => {}
+                        _ = unread.stalled() => tell(plain::PlainAnswer::Evict(super::watch::EVICTED)),
+                    }
                     Ok(())
                 })
                 .await;

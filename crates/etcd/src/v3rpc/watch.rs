@@ -24,6 +24,7 @@ use prost::Message;
 use watchstream::pacing::WatchLoad;
 use watchstream::{Delivery, WatchMemory};
 
+pub(super) use self::events::EVICTED;
 use super::{Clients, Handler, Services, Waiting};
 use crate::member::handle::{Shared, State};
 

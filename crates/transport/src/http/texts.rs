@@ -1,4 +1,4 @@
-//! Long texts that many HTTP/1 streams send, such as the JSON of a watch event, are in memory once.
+//! Long texts that many HTTP streams send, such as the JSON of a watch event, are in memory once.
 //!
 //! When they reach their limit, connections that hold one and hardly read are closed. At twice the limit, no text is added.
 

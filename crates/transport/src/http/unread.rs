@@ -119,6 +119,13 @@ impl Account {
     }
 }
 
+/// What a client has stopped transferring.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stall {
+    Request,
+    Response,
+}
+
 /// The part of one connection.
 #[derive(Debug)]
 pub struct Share {
@@ -164,7 +171,8 @@ impl Share {
     }
 
     /// Returns when a large request has made no progress after another one was rejected.
-    async fn upload_stalled(&self, requests: &Account) {
+    async fn upload_stalled(&self) {
+        let Some(requests) = &self.requests else { return std::future::pending().await };
         let progress = || [&self.received, &self.taken].map(|bytes| bytes.load(Ordering::Relaxed));
         loop {
             requests.room.notified().await;
@@ -185,10 +193,6 @@ impl Share {
 
     /// The same part of a stream, in memory that connections with an equal one share. `None` if there is no memory.
     pub fn shared_part(self: &Arc<Share>, part: Bytes) -> Option<Bytes> {
-        // Only HTTP/1 connections are closed when they stall.
-        if self.requests.is_none() {
-            return Some(part);
-        }
         let Some(text) = self.account.pool.texts.share(&part) else {
             return (!self.account.is_full()).then_some(part);
         };
@@ -196,12 +200,15 @@ impl Share {
         Some(Bytes::from_owner(SharedPart { text, share: self.clone() }))
     }
 
-    /// Returns when the connection must be closed, because it makes no progress while others wait for its memory.
-    pub async fn stalled(&self) {
+    /// Returns when the connection or HTTP/2 stream must be closed, because it makes no progress while others wait for its
+    /// memory.
+    pub async fn stalled(&self) -> Stall {
         let progress =
             || (self.shared_texts.load(Ordering::Relaxed) > 0).then(|| self.taken.load(Ordering::Relaxed));
-        let Some(requests) = &self.requests else { return std::future::pending().await };
-        tokio::select! { () = self.account.pool.texts.stalled(progress) => {}, () = self.upload_stalled(requests) => {} }
+        tokio::select! {
+            () = self.account.pool.texts.stalled(progress) => Stall::Response,
+            () = self.upload_stalled() => Stall::Request,
+        }
     }
 
     fn wake_producer(&self) {
@@ -297,6 +304,10 @@ impl AsRef<[u8]> for SharedPart {
 
 impl Drop for SharedPart {
     fn drop(&mut self) {
+        // An HTTP/2 stream has no socket of its own that would report its progress.
+        if self.share.requests.is_none() {
+            self.share.took(self.text.bytes.len());
+        }
         self.share.shared_texts.fetch_sub(1, Ordering::Relaxed);
         self.share.wake_producer();
     }

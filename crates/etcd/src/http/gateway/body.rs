@@ -234,7 +234,7 @@ impl Lines {
         }
         ready!(self.unread.poll_drained(cx));
         let line = ready!(self.call.poll_next(cx))
-            .and_then(|message| message.map(|message| self.line(&message)).transpose());
+            .and_then(|message| message.map(|message| self.share(self.line(&message)?)).transpose());
         self.is_over = !matches!(line, Ok(Some(_)));
         Poll::Ready(line.transpose())
     }
@@ -257,11 +257,11 @@ impl Lines {
         Ok(self.unread.part(out))
     }
 
-    fn share(&mut self, line: Bytes) -> Result<Bytes, Status> {
+    fn share(&self, line: Bytes) -> Result<Bytes, Status> {
         if !self.is_watch || line.len() < SHARED_LINE_BYTES {
             return Ok(line);
         }
-        self.unread.shared_part(line).ok_or(STREAMS_EXHAUSTED).inspect_err(|_| self.is_over = true)
+        self.unread.shared_part(line).ok_or(STREAMS_EXHAUSTED)
     }
 
     /// The line that tells an error.
@@ -311,7 +311,7 @@ impl HttpBody for Lines {
         if let Some(first) = self.first.take() {
             return Poll::Ready(Some(Ok(Frame::data(first))));
         }
-        let line = ready!(self.poll_line(cx)).map(|line| self.share(line?));
+        let line = ready!(self.poll_line(cx));
         let line = line.map(|line| line.unwrap_or_else(|status| self.error_line(&status)));
         Poll::Ready(line.map(|line| Ok(Frame::data(line))))
     }

@@ -15,7 +15,7 @@ use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use futures_util::{SinkExt, StreamExt};
 use grpc::Metadata;
 use hyper::upgrade::{OnUpgrade, Upgraded};
@@ -23,7 +23,8 @@ use hyper_util::rt::TokioIo;
 use sha1::{Digest, Sha1};
 use tokio::io::AsyncWriteExt;
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message, Utf8Bytes};
 
@@ -36,6 +37,9 @@ use crate::member::inside::Caller;
 const GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// Longest wait for a client to take the Close frame.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The default of 128 KiB would be most of the memory of an idle connection. The buffer grows for a longer message.
+const READ_BUFFER_BYTES: usize = 2 << 10;
 
 /// A websocket to a client.
 type Socket = WebSocketStream<TokioIo<Upgraded>>;
@@ -120,7 +124,10 @@ async fn serve(
     // An error means that the client has gone.
     let Ok(upgraded) = upgrade.await else { return };
     let max = text_max(&caller);
-    let config = WebSocketConfig::default().max_message_size(Some(max)).max_frame_size(Some(max));
+    let config = WebSocketConfig::default()
+        .read_buffer_size(READ_BUFFER_BYTES)
+        .max_message_size(Some(max))
+        .max_frame_size(Some(max));
     let mut socket =
         WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;
     let code = match row {
@@ -167,7 +174,7 @@ async fn relay(
                 let is_last = !matches!(line, Some(Ok(_)));
                 let line = line.map(|line| line.unwrap_or_else(|status| lines.error_line(&status)));
                 let Some(line) = line else { return CloseCode::Normal };
-                if !send(socket, line).await || is_last {
+                if send(socket, line).await.is_err() || is_last {
                     return CloseCode::Normal;
                 }
             }
@@ -203,19 +210,21 @@ async fn next(socket: &mut Socket) -> Result<Bytes, CloseCode> {
     }
 }
 
-/// Sends a line without its end; says whether the client is still there.
-async fn send(socket: &mut Socket, line: Bytes) -> bool {
-    let line = line.strip_suffix(b"\n").map_or(line.clone(), |text| line.slice_ref(text));
-    match Utf8Bytes::try_from(line) {
-        Ok(text) => socket.send(Message::Text(text)).await.is_ok(),
-        Err(_) => false,
-    }
+/// Sends a line of JSON without its end. The library would copy it into a buffer of this connection, which never shrinks.
+async fn send(socket: &mut Socket, line: Bytes) -> Result<(), Error> {
+    let (text, mut head) = (line.strip_suffix(b"\n").unwrap_or(&line), Vec::new());
+    FrameHeader { opcode: OpCode::Data(Data::Text), ..FrameHeader::default() }
+        .format(text.len() as u64, &mut head)?;
+    // The library may have written a part of a Pong frame.
+    socket.flush().await?;
+    socket.get_mut().write_all_buf(&mut Buf::chain(&head[..], text)).await?;
+    Ok(socket.get_mut().flush().await?)
 }
 
 async fn refuse(socket: &mut Socket, status: &Status) -> CloseCode {
     let mut out = Vec::new();
     error_object(status, Style::Whole, &mut out);
-    send(socket, out.into()).await;
+    let _closed_anyway = send(socket, out.into()).await;
     CloseCode::Normal
 }
 
