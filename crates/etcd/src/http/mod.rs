@@ -152,7 +152,9 @@ pub(crate) async fn answer_plain(
     tell: &impl Fn(PlainAnswer),
 ) {
     let is_head = request.method() == Method::HEAD;
-    plain::send(answer(shared, arrival, request).await, is_head, permits, tell).await;
+    // The handlers' state is large, and a watch would otherwise keep it for as long as it runs.
+    let response = Box::pin(answer(shared, arrival, request)).await;
+    plain::send(response, is_head, permits, tell).await;
 }
 
 /// Answers on the listeners for metrics: no check of the host, no CORS, and no other paths.

@@ -109,7 +109,8 @@ pub(super) fn report(shared: &Shared, report: &Report) {
             logger.warn("compacting the oldest history; the database is near its quota", &fields);
         }
         Report::CompactionCannotHelp { reclaimable, usage } => {
-            let remedy = "delete keys, raise --quota-backend-bytes, or lower --autopilot-min-history";
+            let remedy = "raise --quota-backend-bytes, or lower --autopilot-min-history if it is set; if no client needs \
+                          the history, try etcdctl compact, which may free more than estimated; otherwise delete unused keys";
             let mut fields = usage_fields(usage);
             fields.extend([("reclaimable-bytes", (*reclaimable).into()), ("remedy", remedy.into())]);
             logger.warn("the database is near its quota, and compaction cannot free enough space", &fields);

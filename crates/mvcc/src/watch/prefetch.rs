@@ -15,7 +15,6 @@ const SAMPLE_INTERVAL: u32 = 16;
 const CHECKS_AFTER_MISS: u32 = 1 << 14;
 /// One prefetch ends with the transaction that reaches this size.
 const PREFETCH_BYTES: usize = 1 << 20;
-const PAGE_BYTES: usize = 4 << 10;
 /// The most scattered records that are requested from the disk at once.
 pub(super) const PARALLEL_READS: usize = 64;
 
@@ -53,27 +52,26 @@ impl Prefetch {
     fn read(&self) -> crate::Result<i64> {
         let records = self.view.records();
         let (mut bytes, mut last, mut end) = (0, 0, self.revisions.end);
-        let mut touch = |revision: i64, value: &[u8]| {
+        // Finding a record reads all pages of its leaf.
+        let mut count = |revision: i64, value: &[u8]| {
             if revision >= end || (bytes >= PREFETCH_BYTES && revision > last) {
                 end = end.min(revision);
                 return false;
             }
-            // A leaf that was verified before its eviction is not read as a whole again.
-            std::hint::black_box(value.iter().step_by(PAGE_BYTES).chain(value.last()).max());
             (bytes, last) = (bytes + value.len(), revision);
             true
         };
         match &self.wanted {
             Wanted::History => {
                 let from = Revision::new(self.revisions.start, 0);
-                records.walk_uncached(from, &mut |stored| touch(stored.revision.main, stored.value))?;
+                records.walk_uncached(from, &mut |stored| count(stored.revision.main, stored.value))?;
             }
             Wanted::Previous(all) => {
                 let started = all.chunks(PARALLEL_READS).inspect(|chunk| {
                     chunk.iter().for_each(|previous| self.view.start_loading(previous.record));
                 });
                 for previous in started.flatten() {
-                    if !touch(previous.revision, records.must_get(previous.record)?) {
+                    if !count(previous.revision, records.must_get(previous.record)?) {
                         break;
                     }
                 }
@@ -129,21 +127,13 @@ impl Gate {
 
     /// The end of the revisions whose history can be read now. If that is their start, a prefetch has been requested.
     pub(super) fn admit_history(&mut self, view: &View, revisions: Range<i64>) -> i64 {
-        let mut admitted = revisions.start;
-        // The length of a piece is not known in advance, so the sample covers every order of magnitude.
-        let offsets = (0..=crate::history::RECORDS_MAX.ilog2()).map(|power| (1 << power) - 1);
-        for revision in offsets.map(|offset| revisions.start + offset).take_while(|it| *it < revisions.end) {
-            if self.misses(view, Revision::new(revision, 0)) {
-                let prefetched = self.prefetched_until(revisions.start).unwrap_or(admitted);
-                admitted = admitted.max(prefetched).min(revisions.end);
-                if admitted == revisions.start {
-                    self.prefetch(view, Wanted::History, revisions);
-                }
-                return admitted;
-            }
-            admitted = revision + 1;
+        let cached =
+            cached_until(revisions.clone(), |revision| self.misses(view, Revision::new(revision, 0)));
+        let admitted = cached.max(self.prefetched_until(revisions.start).unwrap_or(0)).min(revisions.end);
+        if admitted == revisions.start {
+            self.prefetch(view, Wanted::History, revisions);
         }
-        revisions.end
+        admitted
     }
 
     /// Requests these records, which are in the order of their events.
@@ -164,5 +154,31 @@ impl Gate {
         let end = Arc::new(OnceLock::new());
         self.last = Some(Prefetched { start: revisions.start, end: end.clone() });
         self.request = Some(Prefetch { view: view.clone(), wanted, revisions, end });
+    }
+}
+
+/// The end of the revisions that seem to be cached. A read also looks at the record there, to find that it is complete.
+fn cached_until(revisions: Range<i64>, mut is_missing: impl FnMut(i64) -> bool) -> i64 {
+    let mut cached = revisions.start;
+    // The length of a piece is not known in advance, so the sample covers every order of magnitude.
+    let offsets = (0..=crate::history::RECORDS_MAX.ilog2()).map(|power| (1 << power) - 1);
+    for revision in offsets.map(|offset| revisions.start + offset).take_while(|it| *it < revisions.end) {
+        if is_missing(revision) {
+            return cached;
+        }
+        cached = revision;
+    }
+    revisions.end
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each piece of one revision read the next one from the disk, so no prefetch was ever requested.
+    #[test]
+    fn the_record_after_a_piece_is_cached_too() {
+        let until = |first_missing| cached_until(10..100, |revision| revision >= first_missing);
+        assert_eq!([10, 11, 12, 20, 100].map(until), [10, 10, 11, 17, 100]);
     }
 }
