@@ -11,6 +11,8 @@ use crate::now::SECOND;
 const EVIDENCE_NS: u64 = 10 * SECOND;
 /// Waiting ends after this many consecutive batches that did not grow in the second half of their interval.
 const FUTILE_BATCHES_MAX: u32 = 6;
+/// After this many consecutive WAL writes that outlast the interval, the disk is slow enough to form the batches itself.
+const SLOW_WRITES_MAX: u32 = 32;
 /// Beyond these, a larger batch saves little.
 const BATCH_ENTRIES_MAX: usize = 32;
 const BATCH_BYTES_MAX: usize = 128 << 10;
@@ -33,6 +35,7 @@ pub(super) struct Batcher {
     /// wait for their responses fill it before the interval ends.
     target: usize,
     futile: u32,
+    slow_writes: u32,
     released_ns: u64,
     /// The size of the waiting batch, and when it last grew.
     held: usize,
@@ -51,7 +54,15 @@ impl Batcher {
             self.target = (concurrency / 2).clamp(2, BATCH_ENTRIES_MAX);
             self.futile = 0;
         }
-        now_ns < self.active_until_ns && self.futile < FUTILE_BATCHES_MAX
+        now_ns < self.active_until_ns
+            && self.futile < FUTILE_BATCHES_MAX
+            && self.slow_writes < SLOW_WRITES_MAX
+    }
+
+    /// Notes how long a write to the WAL has taken to become durable.
+    pub(super) fn observe_write(&mut self, took_ns: u64) {
+        self.slow_writes =
+            if took_ns < self.settings.interval_ns { 0 } else { self.slow_writes.saturating_add(1) };
     }
 
     /// Whether the parked proposals should wait for further ones. If not, the caller appends them.
@@ -119,6 +130,16 @@ mod tests {
             assert!(clients > 15 || sequential_writes(batcher(0), clients) == undelayed, "{clients}");
             assert!(sequential_writes(batcher(1_000), clients) >= undelayed / 100 * 98, "{clients}");
         }
+    }
+
+    /// With syncs of 2 ms, waiting cost 64 clients a tenth of their throughput and saved nothing.
+    #[test]
+    fn nothing_waits_while_syncs_outlast_the_interval() {
+        let (mut batcher, pending) = (batcher(64), Pending { appended: 60, parked: 4, parked_bytes: 0 });
+        (0..SLOW_WRITES_MAX).for_each(|_| batcher.observe_write(2 * MILLISECOND));
+        assert!(!batcher.holds(STEP_NS, pending));
+        batcher.observe_write(MILLISECOND);
+        assert!(batcher.holds(2 * STEP_NS, pending));
     }
 
     #[test]

@@ -217,6 +217,7 @@ impl Node {
 
     /// The log lane has made everything up to this ready durable.
     pub(super) fn persisted(&mut self, number: u64) {
+        self.batcher.observe_write(self.oldest_write_age_ns());
         let mut last = None;
         let mut messages = Vec::new();
         while let Some(front) = self.held.front() {
