@@ -1,6 +1,9 @@
 //! How much memory this process may use, and returning what it no longer needs.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 /// Where control groups are mounted.
 const GROUPS: &str = "/sys/fs/cgroup";
@@ -15,7 +18,15 @@ pub fn limit() -> u64 {
 
 /// Bytes of this process that the kernel cannot reclaim without swapping; `None` if it does not report them.
 pub fn anonymous() -> Option<u64> {
-    size_in("/proc/self/status", "RssAnon:")
+    // A long read asks after every megabyte. Opening and formatting `status` would cost a tenth of its time.
+    static STATM: OnceLock<File> = OnceLock::new();
+    let file =
+        STATM.get().or_else(|| File::open("/proc/self/statm").ok().map(|file| STATM.get_or_init(|| file)))?;
+    let mut text = [0; 160];
+    let len = file.read_at(&mut text, 0).ok()?;
+    let mut pages = str::from_utf8(&text[..len]).ok()?.split(' ').map(|field| field.parse::<u64>().ok());
+    let (resident, shared) = (pages.nth(1)??, pages.next()??);
+    Some(resident.saturating_sub(shared) * rustix::param::page_size() as u64)
 }
 
 fn machine() -> Option<u64> {
@@ -66,6 +77,14 @@ pub fn give_back(all: bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn anonymous_memory_follows_allocations_as_the_kernel_reports_them() {
+        assert!(anonymous().is_some());
+        let _held = std::hint::black_box(vec![1_u8; 128 << 20]);
+        let (ours, reported) = (anonymous().unwrap(), size_in("/proc/self/status", "RssAnon:").unwrap());
+        assert!(ours >= 120 << 20 && ours.abs_diff(reported) < 64 << 20, "{ours} {reported}");
+    }
 
     #[test]
     fn every_group_above_the_process_may_limit_it() {
