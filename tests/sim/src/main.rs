@@ -48,7 +48,7 @@ fn usage() -> ExitCode {
 
 fn choose(name: &str) -> bool {
     let fault = sim::faults().find(|fault| fault.name() == name);
-    planted::choose(fault);
+    plant(fault);
     fault.is_some()
 }
 
@@ -70,7 +70,7 @@ fn many(from: u64, to: u64) -> ExitCode {
     let runs = to.saturating_sub(from);
     let fault = planted::chosen();
     let reports = side_by_side(runs as usize, |at| {
-        planted::choose(fault);
+        plant(fault);
         let seed = from + at as u64;
         let report: Report = sim::run(seed);
         if let Some(failure) = &report.failure {
@@ -127,6 +127,13 @@ fn side_by_side<T: Send>(count: usize, work: impl Fn(usize) -> T + Sync) -> Vec<
     });
     all.sort_by_key(|(at, _)| *at);
     all.into_iter().map(|(_, done)| done).collect()
+}
+
+/// A release build has no planted faults, but runs many seeds faster.
+fn plant(fault: Option<planted::Fault>) {
+    if fault.is_some() {
+        planted::choose(fault);
+    }
 }
 
 /// Runs every planted fault until it is found.
