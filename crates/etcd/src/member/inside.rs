@@ -81,6 +81,10 @@ impl Call {
         self.order(What::CloseSide);
     }
 
+    pub(crate) fn has_message(&self) -> bool {
+        !self.pipe.ready.lock().messages.is_empty()
+    }
+
     /// The next message; `None` after the last one.
     pub(crate) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         if self.is_over {

@@ -9,6 +9,7 @@ mod io;
 mod normalize;
 pub mod plain;
 pub mod response;
+pub mod slices;
 mod texts;
 pub mod unread;
 

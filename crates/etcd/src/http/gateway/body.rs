@@ -21,6 +21,7 @@ use hyper::body::Frame;
 use protojson::read;
 use protojson::write::{self, Style};
 use tokio::time::Sleep;
+use transport::http::slices::Slices;
 
 use crate::http::Share;
 use crate::member::inside::Call;
@@ -167,6 +168,7 @@ pub(super) struct Lines {
     kind: &'static Message,
     is_stream: bool,
     is_watch: bool,
+    slices: Slices,
     requests: Option<(Body, Requests)>,
     unread: Arc<Share>,
     /// Over when the caller does not want to wait any longer.
@@ -193,6 +195,7 @@ impl Lines {
             kind,
             is_stream,
             is_watch: row.method == Method::Watch,
+            slices: Slices::default(),
             requests,
             unread,
             limit,
@@ -233,6 +236,9 @@ impl Lines {
             return Poll::Ready(Some(Err(super::too_late())));
         }
         ready!(self.unread.poll_drained(cx));
+        if self.is_watch && self.call.has_message() {
+            ready!(self.slices.poll_admit(cx));
+        }
         let line = ready!(self.call.poll_next(cx))
             .and_then(|message| message.map(|message| self.share(self.line(&message)?)).transpose());
         self.is_over = !matches!(line, Ok(Some(_)));
@@ -254,6 +260,9 @@ impl Lines {
             write::message(self.kind, message, Style::Whole, &mut out)?;
         }
         out.push(b'\n');
+        if self.is_watch {
+            Slices::charge(out.len());
+        }
         Ok(self.unread.part(out))
     }
 
