@@ -27,7 +27,12 @@ impl Replies {
     pub fn plain_data(&mut self, call: u32, data: Bytes) -> usize {
         let Some(slot) = self.answerable(call) else { return 0 };
         self.streams.enqueued(slot, data.len());
-        self.streams.at(slot).queue.push_shared(data);
+        let stream = self.streams.at(slot);
+        if stream.is_paced && !data.is_empty() {
+            stream.queue.push_accounted(data);
+        } else {
+            stream.queue.push_shared(data);
+        }
         self.queued_more(slot);
         self.streams.at(slot).queue.len()
     }

@@ -91,6 +91,12 @@ impl SendQueue {
         }
     }
 
+    /// Queues bytes whose owner accounts for them until they are dropped, so no part of them is copied.
+    pub(crate) fn push_accounted(&mut self, data: Bytes) {
+        self.bytes += data.len();
+        self.pieces.push_back(Piece::Shared(data, 0));
+    }
+
     /// Moves the first `n` bytes to the output.
     pub(crate) fn take(&mut self, mut n: usize, out: &mut OutBuf) {
         self.bytes -= n;

@@ -268,6 +268,24 @@ fn stalled_json_watchers_share_the_text_of_an_event() {
     assert_shared_text(|address| post(address, "watch", WATCH_KEY.len(), WATCH_KEY).unwrap());
 }
 
+/// Each had its own copy of the event while it waited for its time slice.
+#[test]
+fn json_watchers_that_wait_for_their_turn_share_the_event() {
+    let scratch = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(&[&ours()], scratch.path(), &[]);
+    let member = cluster.member(0);
+    let mut watchers =
+        [(); 600].map(|()| post(&member.endpoint(), "watch", WATCH_KEY.len(), WATCH_KEY).unwrap());
+    let mut read =
+        |bytes| watchers.iter_mut().for_each(|socket| socket.read_exact(&mut vec![0; bytes]).unwrap());
+    read(1);
+    let before = peak_mebibytes(member.pid());
+    runtime().block_on(async { Link::new(&member.client_url()).call(put("key", 300_000)).await.unwrap() });
+    read(400_000);
+    let growth = peak_mebibytes(member.pid()) - before;
+    assert!(growth < 90, "{growth} MiB");
+}
+
 #[test]
 fn stalled_websocket_watchers_share_the_text_of_an_event() {
     assert_shared_text(|address| {

@@ -8,4 +8,4 @@ mod order;
 pub(crate) use answer::{CallStats, Done, Mail, SlowCall};
 pub(crate) use input::MemberInput;
 pub(crate) use mailbox::{TaskMailbox, ThreadMailbox};
-pub(crate) use order::{CONNECTIONS_MAX, Door, Order, Pipe, Pipes, What};
+pub(crate) use order::{Admission, CONNECTIONS_MAX, Door, Order, Pipe, Pipes, What};

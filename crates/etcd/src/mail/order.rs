@@ -15,6 +15,7 @@ use foldhash::fast::FixedState;
 use grpc::{Metadata, Taken};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
+use transport::http::slices::Slices;
 
 /// Most messages that are made ready for a caller before it asks for them.
 const AHEAD_MAX: usize = 4;
@@ -78,12 +79,28 @@ pub(crate) struct Ready {
     /// The pipe was full or its caller was not waiting, so there may be more on the connection.
     pub(crate) was_full: bool,
     pub(crate) waker: Option<Waker>,
+    pub(crate) admission: Admission,
+}
+
+/// Whether a pipe may be filled. A message waits for its time slice on the connection, where it is still shared.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Admission {
+    #[default]
+    Unlimited,
+    IfUncrowded,
+    Needed,
+    Granted,
 }
 
 impl Pipe {
     /// Takes over messages of the call while there is room. Returns whether its end is known.
     fn fill(&self, mut take: impl FnMut() -> Taken) -> bool {
         let mut ready = self.ready.lock();
+        if ready.waker.is_some() && ready.admission != Admission::Unlimited {
+            let may_fill = ready.admission == Admission::Granted || !Slices::is_crowded();
+            ready.admission = if may_fill { Admission::IfUncrowded } else { Admission::Needed };
+            ready.waker.take_if(|_| !may_fill).into_iter().for_each(Waker::wake);
+        }
         // A caller that is not waiting may have stalled, and would keep its copy.
         while ready.waker.is_some()
             && ready.messages.len() < AHEAD_MAX
@@ -116,6 +133,9 @@ impl Ready {
         if (has_end || !self.messages.is_empty())
             && let Some(waker) = self.waker.take()
         {
+            if self.admission != Admission::Unlimited && !has_end {
+                Slices::charge(self.messages.iter().map(Bytes::len).sum());
+            }
             waker.wake();
         }
         has_end

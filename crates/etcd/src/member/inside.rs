@@ -13,8 +13,9 @@ use api::error::Code;
 use api::methods::Method;
 use bytes::Bytes;
 use grpc::Metadata;
+use transport::http::slices::Slices;
 
-use crate::mail::{Door, Mail, Order, Pipe, What};
+use crate::mail::{Admission, Door, Mail, Order, Pipe, What};
 use crate::member::handle::Shared;
 
 /// Makes calls through one door of one network thread.
@@ -81,8 +82,15 @@ impl Call {
         self.order(What::CloseSide);
     }
 
-    pub(crate) fn has_message(&self) -> bool {
-        !self.pipe.ready.lock().messages.is_empty()
+    /// Makes the call get its messages in time slices. To be polled before each [`poll_next`](Call::poll_next).
+    pub(crate) fn poll_slice(&self, slices: &mut Slices, cx: &mut Context<'_>) -> Poll<()> {
+        let admission = &mut self.pipe.ready.lock().admission;
+        match admission {
+            Admission::Unlimited => *admission = Admission::IfUncrowded,
+            Admission::Needed => return slices.poll_admit(cx).map(|()| *admission = Admission::Granted),
+            Admission::IfUncrowded | Admission::Granted => {}
+        }
+        Poll::Ready(())
     }
 
     /// The next message; `None` after the last one.

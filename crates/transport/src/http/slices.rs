@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 use tokio::sync::oneshot;
 
 /// About a millisecond of encoding.
-const SLICE_BYTES: usize = 256 << 10;
+const SLICE_BYTES: usize = 128 << 10;
 /// Limits a slice whose messages turn out to be longer than the earlier ones.
 const STREAMS_PER_SLICE_MAX: usize = 32;
 
@@ -50,7 +50,12 @@ impl Slices {
         Poll::Ready(())
     }
 
-    /// Notes that a message of this length was encoded.
+    /// Whether the current slice is used up, so that a stream must be admitted first.
+    pub fn is_crowded() -> bool {
+        QUEUE.with_borrow(|queue| queue.is_scheduling)
+    }
+
+    /// Notes that a message of this length is about to be encoded.
     pub fn charge(bytes: usize) {
         QUEUE.with_borrow_mut(|queue| {
             (queue.spent_bytes, queue.last_bytes) = (queue.spent_bytes + bytes, bytes);
@@ -63,7 +68,7 @@ impl Slices {
 
 /// Admits the waiting streams in order, a slice for each poll of the sockets.
 async fn schedule() {
-    while QUEUE.with_borrow(|queue| queue.is_scheduling) {
+    while Slices::is_crowded() {
         tokio::task::yield_now().await;
         QUEUE.with_borrow_mut(|queue| {
             let streams = (SLICE_BYTES / queue.last_bytes.max(1)).clamp(1, STREAMS_PER_SLICE_MAX);
@@ -101,7 +106,7 @@ mod tests {
                 assert!(encoded.borrow().len() <= before + 1);
             }
             assert_eq!(*encoded.borrow(), Vec::from_iter(0..50));
-            assert!(!QUEUE.with_borrow(|queue| queue.is_scheduling));
+            assert!(!Slices::is_crowded());
         };
         tokio::task::LocalSet::new().run_until(test).await;
     }

@@ -23,6 +23,8 @@ use super::texts::{SharedText, Texts};
 const PIECE_BYTES: usize = 64 << 10;
 /// Unsent bytes of a streamed response beyond which its producer waits.
 const STREAM_AHEAD_BYTES: usize = 2 << 10;
+/// From this length on, equal parts of streams share their text.
+const SHARED_PART_BYTES: usize = 4 << 10;
 /// A request of up to this size is never rejected for lack of memory.
 const SMALL_REQUEST_BYTES: usize = 16 << 10;
 /// A request counts as at most this much, because the excess of a body is read but not kept.
@@ -193,6 +195,10 @@ impl Share {
 
     /// The same part of a stream, in memory that connections with an equal one share. `None` if there is no memory.
     pub fn shared_part(self: &Arc<Share>, part: Bytes) -> Option<Bytes> {
+        // An HTTP/2 stream can be closed only for a shared text, so its short parts count there too.
+        if part.len() < SHARED_PART_BYTES && self.requests.is_some() {
+            return Some(part);
+        }
         let Some(text) = self.account.pool.texts.share(&part) else {
             return (!self.account.is_full()).then_some(part);
         };

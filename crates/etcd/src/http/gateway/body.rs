@@ -28,8 +28,6 @@ use crate::member::inside::Call;
 
 /// Requests of a stream that are passed on before other work has its turn.
 const REQUESTS_PER_TURN: usize = 64;
-/// From this length on, equal watch responses share their text.
-const SHARED_LINE_BYTES: usize = 4 << 10;
 const STREAMS_EXHAUSTED: Status = Status::fixed(
     Code::Unavailable,
     "etcdserver: too many events are unsent; watch again from the last revision",
@@ -236,8 +234,8 @@ impl Lines {
             return Poll::Ready(Some(Err(super::too_late())));
         }
         ready!(self.unread.poll_drained(cx));
-        if self.is_watch && self.call.has_message() {
-            ready!(self.slices.poll_admit(cx));
+        if self.is_watch {
+            ready!(self.call.poll_slice(&mut self.slices, cx));
         }
         let line = ready!(self.call.poll_next(cx))
             .and_then(|message| message.map(|message| self.share(self.line(&message)?)).transpose());
@@ -260,14 +258,11 @@ impl Lines {
             write::message(self.kind, message, Style::Whole, &mut out)?;
         }
         out.push(b'\n');
-        if self.is_watch {
-            Slices::charge(out.len());
-        }
         Ok(self.unread.part(out))
     }
 
     fn share(&self, line: Bytes) -> Result<Bytes, Status> {
-        if !self.is_watch || line.len() < SHARED_LINE_BYTES {
+        if !self.is_watch {
             return Ok(line);
         }
         self.unread.shared_part(line).ok_or(STREAMS_EXHAUSTED)
