@@ -358,7 +358,10 @@ fn memory(pid: u32) -> u64 {
 fn handshakes_that_never_end_keep_nobody_out() {
     let dir = scratch();
     let ca = Authority::new(dir.path(), "ca");
-    let mut server = Server::start(dir.path(), &served_with(&ca.sign("server", LOOPBACK)));
+    let mut flags = served_with(&ca.sign("server", LOOPBACK));
+    // Each network thread has its own limit, which a thousand connections must exceed.
+    flags.push("--network-threads=1".into());
+    let mut server = Server::start(dir.path(), &flags);
     server.ctl(&ca.cert(), None, &["put", "a", "1"]).ok();
     let before = memory(server.process.pid());
     let mut stalled = Vec::new();
