@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use api::etcdserverpb as pb;
 use e2e::raw::{Raw, flag, frame, kind, message, request_headers};
 use e2e::rpc::{Answers, Link, runtime};
-use harness::{Binaries, Cluster, PATIENCE, ours, run, skip};
+use harness::{Binaries, Cluster, Member, Options, PATIENCE, ours, run, skip};
 use pb::watch_request::RequestUnion;
 use prost::Message;
 
@@ -247,11 +247,12 @@ const WATCH_KEY: &str = r#"{"create_request":{"key":"a2V5"}}"#;
 
 /// Opens 60 watchers that stop reading in the middle of a large event, and then lets one of them read it.
 fn assert_shared_text<R: Read>(open: impl Fn(&str) -> R) {
-    let (scratch, address) = (tempfile::tempdir().unwrap(), format!("127.0.0.1:{}", harness::free_port()));
-    let listen = format!("--listen-client-http-urls=http://{address},https://{address}");
-    let cluster =
-        Cluster::start(&[&ours()], scratch.path(), &["--max-request-bytes=9000000", "--auto-tls", &listen]);
-    let member = cluster.member(0);
+    let scratch = tempfile::tempdir().unwrap();
+    let mut member = Member::place(&ours(), &scratch.path().join("data"), Options::default());
+    let address = member.endpoint();
+    let listen = format!("--listen-client-urls=http://{address},https://{address}");
+    member.set_flags(vec!["--max-request-bytes=9000000".into(), "--auto-tls".into(), listen]);
+    member.start_again();
     let mut watchers = [(); 60].map(|()| BufReader::new(open(&address)));
     watchers.iter_mut().for_each(|stream| assert!(stream.skip_until(b'}').unwrap() > 0));
     let before = peak_mebibytes(member.pid());
