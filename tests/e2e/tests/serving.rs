@@ -259,7 +259,7 @@ fn assert_shared_text<R: Read>(open: impl Fn(&str) -> R) {
     runtime().block_on(async { Link::new(&member.client_url()).call(put("key", 8_400_000)).await.unwrap() });
     watchers.iter_mut().for_each(|stream| stream.read_exact(&mut [0; 10_000]).unwrap());
     let growth = peak_mebibytes(member.pid()) - before;
-    assert!(growth < 400, "{growth} MiB");
+    assert!(growth < 300, "{growth} MiB");
     assert!(watchers[0].skip_until(b'}').unwrap() > 11_190_000);
 }
 

@@ -174,21 +174,23 @@ fn a_pause_of_all_members_causes_no_election() {
     assert_eq!(sim.told, []);
 }
 
-/// Cuts off the leader of three members, and sends it a keepalive after `meanwhile`. Returns whether the response waited
+/// Cuts off the leader of three members, and sends it a keepalive after `during_partition`. Returns whether the response waited
 /// for the partition to heal.
-fn keepalive_waits(upstream: &[u64], meanwhile: impl Fn(&mut Sim, u64)) -> bool {
+fn keepalive_waits(upstream: &[u64], during_partition: impl Fn(&mut Sim, u64)) -> bool {
     let (mut sim, leader, _) = cluster(Config { fast_failover: false, ..Config::default() }, 3, upstream);
     let body = LeaseGrantRequest { id: 7, ttl: 5 }.encode_to_vec().into();
     sim.step(leader, RaftInput::Propose(vec![Proposal { field: 8, body, ..put(leader, 1) }]));
     sim.settle();
     isolate(&mut sim, leader);
-    meanwhile(&mut sim, leader);
+    during_partition(&mut sim, leader);
     sim.told.clear();
     sim.step(leader, RaftInput::Renew(vec![Renewal { reply_to: reply_to(leader, 2), lease: 7 }]));
     sim.settle();
     let has_waited = sim.told.is_empty();
     sim.cut.clear();
-    sim.tick(&sim.ids(), 11);
+    // A transfer whose message was lost is aborted only after an election timeout.
+    let is_transferring = sim.node(leader).unwrap().raft.raft.lead_transferee.is_some();
+    sim.tick(&sim.ids(), if is_transferring { 11 } else { 1 });
     assert_eq!(sim.told, [Told::Renewed(reply_to(leader, 2), 5)]);
     has_waited
 }
@@ -197,6 +199,7 @@ fn keepalive_waits(upstream: &[u64], meanwhile: impl Fn(&mut Sim, u64)) -> bool 
 fn a_leader_that_is_cut_off_stops_renewing_leases_within_an_election_timeout() {
     assert!(!keepalive_waits(&[], |sim, _| sim.tick(&sim.ids(), 7)));
     assert!(keepalive_waits(&[], |sim, _| sim.tick(&sim.ids(), 8)));
+    assert!(keepalive_waits(&[1, 2, 3], |sim, _| sim.tick(&sim.ids(), 8)));
 }
 
 /// Its own renewal would replace the extension that covers those of the former leader.
