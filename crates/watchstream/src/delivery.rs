@@ -270,7 +270,7 @@ impl Delivery {
             work +=
                 self.pending.range(sent..).map(|it| it.watchers() * MESSAGE_WORK + it.bytes()).sum::<usize>();
             if self.hub.events_await_disk() {
-                // The backlog ages meanwhile, so that a long one is merged and its records are read in parallel.
+                // The backlog ages during the wait, so that a long one is merged and its records are read in parallel.
                 self.clock += SLICE_WORK as u64;
                 break;
             }

@@ -139,7 +139,7 @@ impl Hub {
         [&mut self.synced.previous, &mut self.behind.history, &mut self.behind.previous]
     }
 
-    /// Whether live events wait for a prefetch. Meanwhile, they may be published only with [`Pace::Deferred`].
+    /// Whether live events wait for a prefetch. Until it ends, they may be published only with [`Pace::Deferred`].
     pub fn events_await_disk(&self) -> bool {
         self.synced.previous.is_waiting()
     }

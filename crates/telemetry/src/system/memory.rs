@@ -18,7 +18,7 @@ pub fn limit() -> u64 {
 
 /// Bytes of this process that the kernel cannot reclaim without swapping; `None` if it does not report them.
 pub fn anonymous() -> Option<u64> {
-    // A long read asks after every megabyte. Opening and formatting `status` would cost a tenth of its time.
+    // A long read calls this after every megabyte, so the file stays open. It is also much shorter than `status`.
     static STATM: OnceLock<File> = OnceLock::new();
     let file =
         STATM.get().or_else(|| File::open("/proc/self/statm").ok().map(|file| STATM.get_or_init(|| file)))?;
