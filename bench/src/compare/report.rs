@@ -37,24 +37,30 @@ pub(super) fn page(options: &Options, upstream: &str, machine: &str, results: &R
          figures.\n\
          - A round is repeated if steal time exceeds {}% of CPU time or unrelated processes use more than {}%. \
          A dagger (†) marks a row that still includes such a round, and is therefore less reliable.\n\
-         - Puts and gets use values of 256 bytes.\n",
+         - Values have 256 bytes unless a row gives another size.\n",
         rounds(options.rounds),
         options.seconds,
         options.max_steal,
         options.max_foreign
     );
     equal_load(&mut text, options, &results.steady);
-    table(&mut text, "## One member", &results.single);
+    table(
+        &mut text,
+        "## One member\n\nThis section and the next two measure saturation: each client sends a request as soon as it \
+         has the previous response. The exceptions are the rows with a fixed rate, and the watch rows, which have \
+         100 puts per second.",
+        &results.single,
+    );
     results.single.iter().for_each(|pair| request_kinds(&mut text, pair));
-    if let Some(series) = &results.store {
-        store(&mut text, options, series);
-    }
     cluster(&mut text, results);
+    if !results.access.is_empty() {
+        text.push_str(&access(options, None, &results.access));
+    }
     if !results.bad_days.rows.is_empty() {
         bad_days(&mut text, options, &results.bad_days.rows);
     }
-    if !results.access.is_empty() {
-        text.push_str(&access(options, None, &results.access));
+    if let Some(series) = &results.store {
+        store(&mut text, options, series);
     }
     text
 }
@@ -108,7 +114,10 @@ fn equal_load(text: &mut String, options: &Options, rows: &[steady::Row]) {
     let introduction = format!(
         "## Equal load\n\nBoth servers receive the same rate of guarded updates for {} s, with one watcher and one \
          compaction. A Kubernetes node renews a Lease of 500 bytes every 10 s, and a Pod has about 15 kB. \
-         *Amplification* is the bytes written to the device per byte stored; the WAL and the database make 2 the minimum.",
+         *Amplification* is the bytes written to the device per byte stored; the WAL and the database make 2 the minimum. \
+         CPU time is the sum of all members, and errors are those of the worst round.\n\n\
+         Latency is measured from the time at which an update was due. If a server achieves less than the rate, its \
+         latency grows with the length of the round, and the row no longer compares equal loads.",
         steady::ROUND_FACTOR * options.seconds
     );
     let columns = [
@@ -120,9 +129,14 @@ fn equal_load(text: &mut String, options: &Options, rows: &[steady::Row]) {
         "p50 (ms)",
         "p99 (ms)",
         "Errors",
+        "Incidents",
     ];
     head(text, &introduction, &columns);
     for steady::Row { title, series } in rows {
+        let incidents = series.sides.each_ref().map(|rounds| {
+            let none = if rounds.is_empty() { "-" } else { "none" };
+            rounds.iter().find_map(|it| it.incident).map_or(none.to_owned(), |incident| incident.to_string())
+        });
         let cells = [
             marked(title, series),
             both(series.medians(|it| it.load.throughput), 0),
@@ -131,7 +145,8 @@ fn equal_load(text: &mut String, options: &Options, rows: &[steady::Row]) {
             both(series.medians(|it| it.amplification), 2),
             both(series.medians(|it| it.load.p50), 1),
             both(series.medians(|it| it.load.p99), 0),
-            both(series.medians(|it| it.load.errors as f64), 0),
+            both(series.maxima(|it| it.load.errors as f64), 0),
+            incidents.join(" / "),
         ];
         line(text, &cells);
     }
@@ -258,7 +273,7 @@ fn bad_days(text: &mut String, options: &Options, rows: &[(Scenario, Series<Outc
 
 fn scenario_row(text: &mut String, options: &Options, scenario: &Scenario, series: &Series<Outcome>) {
     let sides = |cell: &dyn Fn(usize) -> String| [UPSTREAM, MAINSTAY].map(cell).join(" / ");
-    let worst = |of: fn(&Outcome) -> f64| sides(&|side| figure(spread(&series.values(side, of))[1], 0));
+    let worst = |of: fn(&Outcome) -> f64| both(series.maxima(of), 0);
     let length = if scenario.long { format!(" ({} s)", 2.0 * options.fault_seconds) } else { String::new() };
     let mut cells = vec![
         marked(&format!("`{}`: {}{length}", scenario.name, scenario.title), series),
@@ -490,6 +505,21 @@ mod tests {
             "| `costly-delete`: one request deletes 500,000 keys | - / 0.0 | - / 2.0 (1.0-9.0) | - / 7 | - / 0 | - / 0 \
              | - / 0 | - / finished in 2.00 s | - / lease lost |\n"
         );
+    }
+
+    #[test]
+    fn an_equal_load_row_shows_the_errors_and_incidents_of_the_worst_round() {
+        let round = |errors, incident| steady::Steady {
+            load: Measured { errors, ..Measured::default() },
+            amplification: 2.0,
+            incident,
+        };
+        let overloaded =
+            vec![round(0, None), round(7, Some(steady::Incident::WatcherCanceled)), round(0, None)];
+        let series = Series { sides: [overloaded, vec![round(0, None)]], disturbed: false };
+        let mut text = String::new();
+        equal_load(&mut text, &Options::from_flags(""), &[steady::Row { title: String::new(), series }]);
+        assert!(text.ends_with("| 7 / 0 | watcher canceled / none |\n"), "{text}");
     }
 
     #[test]

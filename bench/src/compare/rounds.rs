@@ -36,6 +36,10 @@ impl<T> Series<T> {
         [UPSTREAM, MAINSTAY].map(|side| median(&self.values(side, &of)))
     }
 
+    pub(super) fn maxima(&self, of: impl Fn(&T) -> f64) -> [f64; 2] {
+        [UPSTREAM, MAINSTAY].map(|side| spread(&self.values(side, &of))[1])
+    }
+
     /// Upstream's figure divided by Mainstay's, for each round.
     pub(super) fn ratios(&self, of: impl Fn(&T) -> f64) -> Vec<f64> {
         let [upstream, mainstay] = &self.sides;

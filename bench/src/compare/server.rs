@@ -164,6 +164,13 @@ impl Target {
         command.spawn().map_err(Error::io("load generator"))
     }
 
+    pub(super) fn revision(&self) -> Result<f64> {
+        let response = finish(self.begin("revision")?)?;
+        response["extra"]["revision"]
+            .as_f64()
+            .ok_or_else(|| Error::Load("the response has no revision".into()))
+    }
+
     /// One row, for so many seconds.
     pub(super) fn load(&self, arguments: &str, seconds: f64) -> Result<Measured> {
         let warmup = (seconds / 4.0).min(0.5);

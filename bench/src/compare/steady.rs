@@ -14,7 +14,7 @@ use super::disturbance::Meter;
 use super::error::{Error, Result};
 use super::report::grouped;
 use super::rounds::{MAINSTAY, Rounds, Series};
-use super::server::{Measured, abort, finish, measured};
+use super::server::{Measured, Target, abort, finish, measured};
 
 const PREFIX: &str = "/registry/leases/kube-node-lease/";
 const KEY_BYTES: u64 = 64;
@@ -42,6 +42,23 @@ pub(super) struct Steady {
     pub(super) load: Measured,
     /// Bytes written to the device per byte of keys and values. NaN if the file system has no block device.
     pub(super) amplification: f64,
+    pub(super) incident: Option<Incident>,
+}
+
+/// Work that an overloaded server left out, which makes its other figures look better.
+#[derive(Clone, Copy)]
+pub(super) enum Incident {
+    CompactionFailed,
+    WatcherCanceled,
+}
+
+impl fmt::Display for Incident {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Incident::CompactionFailed => "compaction failed",
+            Incident::WatcherCanceled => "watcher canceled",
+        })
+    }
 }
 
 impl fmt::Display for Steady {
@@ -82,22 +99,25 @@ impl Load {
             "--prev-kv",
             "-w=protobuf",
         ]);
-        let watcher = watch.stdout(Stdio::null()).spawn().map_err(Error::io(etcdctl.display()))?;
+        let mut watcher = watch.stdout(Stdio::null()).spawn().map_err(Error::io(etcdctl.display()))?;
         // Every key is written three times.
         let keys = (rate as f64 * seconds / 3.0).ceil();
-        let updates = || {
-            let load = target.begin(&format!(
-                "txn --clients 2000 --conns 6 --prefix {PREFIX} --key-size {KEY_BYTES} --val-size {value_bytes} \
-                 --key-space-size {keys} --sequential --rate {rate} --duration {seconds} --warmup 0 --allow-errors"
-            ))?;
-            std::thread::sleep(Duration::from_secs_f64(seconds / 2.0));
-            let revision = finish(target.begin("revision")?)?["extra"]["revision"].as_f64().unwrap_or(1.0);
-            std::thread::sleep(Duration::from_secs_f64(seconds / 4.0));
-            finish(target.begin(&format!("compact --revision {revision}"))?)?;
+        let mut incident = None;
+        let load = target.begin(&format!(
+            "txn --clients 2000 --conns 6 --prefix {PREFIX} --key-size {KEY_BYTES} --val-size {value_bytes} \
+             --key-space-size {keys} --sequential --rate {rate} --duration {seconds} --warmup 0 --allow-errors"
+        ));
+        let values = load.and_then(|load| {
+            if let Err(error) = compact_first_half(&target, Duration::from_secs_f64(seconds)) {
+                eprintln!("bench compare: {}: compaction: {error}", self.name);
+                incident = Some(Incident::CompactionFailed);
+            }
             finish(load)
-        };
-        let values = updates();
-        abort(watcher)?;
+        });
+        match watcher.try_wait().map_err(Error::io("watcher"))? {
+            Some(_) => incident = Some(Incident::WatcherCanceled),
+            None => abort(watcher)?,
+        }
         let mut values = values?;
         // Updates that were still queued at the end count in the latency, but were not made.
         let backlog = values["extra"]["backlog_at_end"].as_f64().unwrap_or(0.0);
@@ -106,8 +126,16 @@ impl Load {
         let written =
             device_bytes(&options.data).zip(before).map_or(f64::NAN, |(after, before)| after - before);
         let stored = updates * (members as u64 * (KEY_BYTES + value_bytes)) as f64;
-        Ok(Steady { load: measured(&values), amplification: written / stored })
+        Ok(Steady { load: measured(&values), amplification: written / stored, incident })
     }
+}
+
+/// After three quarters of a round, compacts the revisions of its first half.
+fn compact_first_half(target: &Target, round: Duration) -> Result<()> {
+    std::thread::sleep(round / 2);
+    let revision = target.revision()?;
+    std::thread::sleep(round / 4);
+    finish(target.begin(&format!("compact --revision {revision}"))?).map(drop)
 }
 
 /// What anybody has written to the device of a directory. `/proc/PID/io` would count whole folios.

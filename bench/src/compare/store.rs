@@ -127,7 +127,7 @@ fn compact(server: &Server, options: &Options, store: &mut Store) -> Result<i64>
         Ok(())
     };
     let before = put_rate(server, alone)?;
-    let at = (revision(server)? * 0.9) as i64;
+    let at = (server.target().revision()? * 0.9) as i64;
     let from = Instant::now();
     store.puts_during =
         put_rate(server, || server.run(&format!("compact --physical --revision {at}")).map(drop))?;
@@ -140,14 +140,9 @@ fn compact(server: &Server, options: &Options, store: &mut Store) -> Result<i64>
 
 /// Puts per second while something is done.
 fn put_rate(server: &Server, work: impl FnOnce() -> Result<()>) -> Result<f64> {
-    let (from, first) = (Instant::now(), revision(server)?);
+    let (from, first) = (Instant::now(), server.target().revision()?);
     work()?;
-    Ok((revision(server)? - first) / from.elapsed().as_secs_f64())
-}
-
-fn revision(server: &Server) -> Result<f64> {
-    let answer = server.run("revision")?;
-    answer["extra"]["revision"].as_f64().ok_or_else(|| Error::Load("the response has no revision".into()))
+    Ok((server.target().revision()? - first) / from.elapsed().as_secs_f64())
 }
 
 /// Puts at a steady rate, alone and while a watcher receives the revisions that it missed over and over. They take turns,
@@ -156,7 +151,7 @@ fn watch_behind(server: &Server, options: &Options, compacted: i64, store: &mut 
     const PUTS: &str = "put --clients 64 --conns 8 --prefix /beside/ --key-space-size 100";
     let lag = watcher_lag(options) as i64;
     // After a short compaction, the watcher would start at a compacted revision.
-    let missing = compacted + lag + 1 - revision(server)? as i64;
+    let missing = compacted + lag + 1 - server.target().revision()? as i64;
     if missing > 0 {
         server.run(&format!("{PUTS} --total {missing} --warmup 0"))?;
     }
@@ -178,7 +173,7 @@ fn watch_behind(server: &Server, options: &Options, compacted: i64, store: &mut 
 /// Defragments beside a put and a get every five milliseconds, due whether or not earlier ones were answered. All history
 /// goes first: what the puts after the compaction wrote fills the room that it made.
 fn defragment(server: &Server, options: &Options, store: &mut Store) -> Result<()> {
-    server.run(&format!("compact --physical --revision {}", revision(server)?))?;
+    server.run(&format!("compact --physical --revision {}", server.target().revision()?))?;
     let seconds = options.baseline_seconds + 5.0;
     let beside = format!(
         "--clients 64 --conns 4 --rate 200 --duration {seconds} --warmup 1 --allow-errors --prefix /beside/"
