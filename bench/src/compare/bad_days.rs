@@ -80,7 +80,7 @@ impl Scenario {
     }
 
     /// The text that `--only` searches.
-    fn selector(&self) -> String {
+    pub(super) fn selector(&self) -> String {
         format!("bad-day/{}/{}", if self.is_noise() { "noise" } else { "fault" }, self.name)
     }
 }

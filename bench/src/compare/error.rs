@@ -9,6 +9,14 @@ pub(super) type Result<T> = std::result::Result<T, Error>;
 
 #[derive(Debug)]
 pub(super) enum Error {
+    NotPositive {
+        flag: &'static str,
+    },
+    UnknownRow {
+        part: String,
+        names: Vec<String>,
+    },
+    PartialReport(PathBuf),
     UpstreamMissing,
     BaselineNotEtcd(PathBuf),
     /// `subject` is a path or an action.
@@ -41,6 +49,13 @@ impl Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Error::NotPositive { flag } => write!(f, "--{flag} must be greater than 0"),
+            Error::UnknownRow { part, names } => {
+                write!(f, "--only {part} matches none of these rows: {}", names.join(", "))
+            }
+            Error::PartialReport(path) => {
+                write!(f, "--only would remove all other rows from {}: write to another file", path.display())
+            }
             Error::UpstreamMissing => write!(f, "upstream etcd is missing: run `cargo xtask peers`"),
             Error::BaselineNotEtcd(path) => {
                 write!(

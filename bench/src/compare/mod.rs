@@ -12,6 +12,7 @@ mod cluster;
 mod disturbance;
 mod error;
 mod options;
+mod preflight;
 mod probe;
 mod relay;
 mod report;
@@ -72,6 +73,7 @@ pub(crate) fn run(options: &Options) -> ExitCode {
 }
 
 fn compare(options: &Options) -> Result<()> {
+    preflight::check(options)?;
     let binaries = [reference(options)?, harness::ours()];
     let meter = Meter::start()?;
     let results = measure(&Rounds::new(options), &binaries)?;

@@ -19,8 +19,8 @@ pub(crate) struct Options {
     /// Measured seconds per workload, server and round [--quick: 1]
     #[arg(long, default_value_t = 5.0, default_value_if("quick", "true", "1"))]
     pub(super) seconds: f64,
-    /// Only rows whose name contains one of these, such as steady, put-64, cluster, cloud, access, failover, store, bad-day,
-    /// noise, fault or leader-far
+    /// Only rows whose name contains one of these, such as steady, largest, put-64, cluster, cloud, access, failover,
+    /// store, bad-day, noise, fault or leader-far
     #[arg(long, value_delimiter = ',')]
     pub(super) only: Vec<String>,
     /// Only this server

@@ -112,9 +112,10 @@ fn equal_load(text: &mut String, options: &Options, rows: &[steady::Row]) {
         return;
     }
     let introduction = format!(
-        "## Equal load\n\nBoth servers receive the same rate of guarded updates for {} s, with one watcher and one \
+        "## Equal load\n\nBoth servers receive the same rate of guarded updates in longer rounds of {} s, with one watcher and one \
          compaction. A Kubernetes node renews a Lease of 500 bytes every 10 s, and a Pod has about 15 kB. \
-         *Amplification* is the bytes written to the device per byte stored; the WAL and the database make 2 the minimum. \
+         *Amplification* is the bytes written to the whole device per byte that the members store; the WAL and the \
+         database make 2 the minimum. It is a dash on a file system without a block device. \
          CPU time is the sum of all members, and errors are those of the worst round.\n\n\
          Latency is measured from the time at which an update was due. If a server achieves less than the rate, its \
          latency grows with the length of the round, and the row no longer compares equal loads.",
@@ -380,7 +381,7 @@ fn rewrite(path: &Path, change: impl FnOnce(&str) -> String) -> Result<()> {
 }
 
 /// The sections at the end of a report that no run writes. A new run keeps them.
-fn by_hand(report: &str) -> &str {
+pub(super) fn by_hand(report: &str) -> &str {
     report.find("\n## Large stores").map_or("", |at| &report[at..])
 }
 

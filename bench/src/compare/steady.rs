@@ -38,6 +38,10 @@ const LOADS: [Load; 7] = [
     Load { name: "largest-pods", members: 3, rate: 3_334, value_bytes: 15_000 },
 ];
 
+pub(super) fn names() -> impl Iterator<Item = &'static str> {
+    LOADS.iter().map(|load| load.name)
+}
+
 pub(super) struct Steady {
     pub(super) load: Measured,
     /// Bytes written to the device per byte of keys and values. NaN if the file system has no block device.
