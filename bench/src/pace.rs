@@ -13,6 +13,13 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
+/// Above this rate, one tick releases several operations.
+const TICKS_PER_SECOND_MAX: f64 = 20_000.0;
+
+fn due_at(start: Instant, rate: f64, k: u64) -> Instant {
+    start + Duration::from_secs_f64(k as f64 / rate)
+}
+
 /// Wakes its task at a steady rate. tokio's timer rounds to a millisecond; a sleeping thread does not.
 struct Ticks {
     due: Arc<Notify>,
@@ -20,14 +27,13 @@ struct Ticks {
 }
 
 impl Ticks {
-    fn start(every: Duration) -> io::Result<Ticks> {
+    /// The ticks follow the schedule of the operations. Any offset from it would be added to every latency.
+    fn start(start: Instant, rate: f64) -> io::Result<Ticks> {
         let ticks = Ticks { due: Arc::default(), ended: Arc::default() };
         let (due, ended) = (ticks.due.clone(), ticks.ended.clone());
         std::thread::Builder::new().name("pacer".into()).spawn(move || {
-            let mut next = Instant::now();
-            while !ended.load(Ordering::Relaxed) {
-                next += every;
-                std::thread::sleep(next.saturating_duration_since(Instant::now()));
+            for k in (1..).take_while(|_| !ended.load(Ordering::Relaxed)) {
+                std::thread::sleep(due_at(start, rate, k).saturating_duration_since(Instant::now()));
                 due.notify_one();
             }
         })?;
@@ -61,13 +67,13 @@ impl Pacer {
         until: Option<Instant>,
         stop: impl Fn() -> bool,
     ) -> io::Result<()> {
-        let ticks = Ticks::start(Duration::from_secs_f64(1.0 / self.rate).max(Duration::from_micros(50)))?;
+        let ticks = Ticks::start(start, self.rate.min(TICKS_PER_SECOND_MAX))?;
         let mut k = 0u64;
         loop {
             let now = Instant::now();
             let mut next;
             loop {
-                next = start + Duration::from_secs_f64(k as f64 / self.rate);
+                next = due_at(start, self.rate, k);
                 if next > now || until.is_some_and(|u| next >= u) {
                     break;
                 }
@@ -103,5 +109,18 @@ impl Pacer {
             Poll::Pending
         })
         .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ticks_count_from_the_start_of_the_schedule() {
+        let start = Instant::now() + Duration::from_millis(50);
+        let ticks = Ticks::start(start, 1000.0).unwrap();
+        tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(ticks.due.notified());
+        assert!(Instant::now() >= start + Duration::from_millis(1));
     }
 }
