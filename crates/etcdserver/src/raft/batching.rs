@@ -30,6 +30,7 @@ pub(super) struct Pending {
 #[derive(Debug, Default)]
 pub(super) struct Batcher {
     settings: Batching,
+    is_alone: bool,
     active_until_ns: u64,
     /// A batch of this size is appended at once. It is at most half of the observed concurrency, so that clients that
     /// wait for their responses fill it before the interval ends.
@@ -47,6 +48,15 @@ impl Batcher {
         Batcher { settings, ..Batcher::default() }
     }
 
+    pub(super) fn set_alone(&mut self, is_alone: bool) {
+        self.is_alone = is_alone;
+    }
+
+    /// A single member commits in half the time of a cluster, so the whole interval would make it slower than upstream etcd.
+    fn interval_ns(&self) -> u64 {
+        if self.is_alone { self.settings.interval_ns / 2 } else { self.settings.interval_ns }
+    }
+
     /// Notes how many proposals are pending. Returns whether proposals may wait at present.
     pub(super) fn observe(&mut self, now_ns: u64, concurrency: usize) -> bool {
         if self.settings.interval_ns > 0 && concurrency >= self.settings.concurrency {
@@ -61,15 +71,14 @@ impl Batcher {
 
     /// Notes how long a write to the WAL has taken to become durable.
     pub(super) fn observe_write(&mut self, took_ns: u64) {
-        self.slow_writes =
-            if took_ns < self.settings.interval_ns { 0 } else { self.slow_writes.saturating_add(1) };
+        self.slow_writes = if took_ns < self.interval_ns() { 0 } else { self.slow_writes.saturating_add(1) };
     }
 
     /// Whether the parked proposals should wait for further ones. If not, the caller appends them.
     pub(super) fn holds(&mut self, now_ns: u64, pending: Pending) -> bool {
         let is_active = self.observe(now_ns, pending.appended + pending.parked);
         let is_full = pending.parked >= self.target || pending.parked_bytes >= BATCH_BYTES_MAX;
-        let interval_ns = self.settings.interval_ns;
+        let interval_ns = self.interval_ns();
         if is_active && !is_full && now_ns < self.released_ns + interval_ns {
             if pending.parked > std::mem::replace(&mut self.held, pending.parked) {
                 self.grown_ns = now_ns;
@@ -92,7 +101,7 @@ impl Batcher {
 
     /// When the waiting batch must be appended.
     pub(super) fn deadline_ns(&self) -> Option<u64> {
-        (self.held > 0).then(|| self.released_ns + self.settings.interval_ns)
+        (self.held > 0).then(|| self.released_ns + self.interval_ns())
     }
 }
 

@@ -411,6 +411,8 @@ impl Node {
     pub(super) fn transfer_leader(&mut self, to: u64) {
         let to = if to == 0 { self.best_successor().unwrap_or(0) } else { to };
         if to != 0 {
+            // After a slow transfer, the writes that upstream members have forwarded would be too old to pass on.
+            self.append_batch();
             self.raft.transfer_leader(to);
         }
     }

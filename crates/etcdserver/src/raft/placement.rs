@@ -178,7 +178,7 @@ impl Node {
         if let Some((to, reason)) = transfer {
             self.placement.transferred_ns = Some(self.now.mono_ns);
             self.effects.push(RaftEffect::Transferring { to, reason });
-            self.raft.transfer_leader(to);
+            self.transfer_leader(to);
         }
     }
 }

@@ -340,20 +340,31 @@ impl Node {
         if parked.is_empty() && held.is_empty() && conf_queue.is_empty() {
             return self.batcher.cancel();
         }
+        if !self.leader_takes_proposals() {
+            return self.batcher.cancel();
+        }
+        let leads = self.raft.raft.state == StateRole::Leader;
+        self.proposals.fill_window();
+        if !(leads && self.waits_for_batch()) {
+            self.hand_over_proposals(leads);
+        }
+    }
+
+    fn leader_takes_proposals(&self) -> bool {
         let raft = &self.raft.raft;
-        let leads = raft.state == StateRole::Leader;
-        let takes = raft.leader_id != 0
+        raft.leader_id != 0
             && raft.lead_transferee.is_none()
             && !self.leader_is_out_of_reach()
             && matches!(raft.state, StateRole::Leader | StateRole::Follower)
             // A leader that has been removed, or is about to be, takes no more requests.
-            && (!leads || (raft.prs().get(self.id).is_some() && !self.is_leaving()));
-        if !takes {
-            return self.batcher.cancel();
-        }
-        self.proposals.fill_window();
-        if !(leads && self.waits_for_batch()) {
-            self.hand_over_proposals(leads);
+            && (raft.state != StateRole::Leader || (raft.prs().get(self.id).is_some() && !self.is_leaving()))
+    }
+
+    /// Ends the wait of the leader's batch, if there is one.
+    pub(super) fn append_batch(&mut self) {
+        let leads = self.raft.raft.state == StateRole::Leader;
+        if self.batcher.deadline_ns().is_some() && leads && self.leader_takes_proposals() {
+            self.hand_over_proposals(true);
         }
     }
 
@@ -369,6 +380,7 @@ impl Node {
         }
         let parked_bytes = parked.iter().map(|parked| parked.entry.data.len()).sum();
         let pending = Pending { appended: self.uncommitted(), parked: parked.len(), parked_bytes };
+        self.batcher.set_alone(self.is_alone());
         self.batcher.holds(self.now.mono_ns, pending)
     }
 
@@ -380,8 +392,8 @@ impl Node {
             && self.proposals.own_parked.count + entries.len() <= OWN_PARKED_MAX
             && self.proposals.has_room(entries.iter().map(|entry| entry.data.len()).sum())
             && self.raft.raft.prs().get(self.id).is_some();
-        if !joins && self.batcher.deadline_ns().is_some() {
-            self.hand_over_proposals(true);
+        if !joins {
+            self.append_batch();
         }
         joins
     }

@@ -10,6 +10,7 @@ mod bugs;
 mod early;
 mod failover;
 mod full;
+mod group_commit;
 mod harness;
 mod install;
 mod late;

@@ -42,7 +42,7 @@ fn outcomes(sim: &Sim) -> Vec<bool> {
     sim.told.iter().filter_map(outcome).collect()
 }
 
-fn applied_puts(sim: &Sim) -> usize {
+pub(super) fn applied_puts(sim: &Sim) -> usize {
     let requests = sim.agreed.values().filter_map(|(data, _)| InternalRaftRequest::decode(data.clone()).ok());
     requests.filter(|request| request.put.is_some()).count()
 }
