@@ -1,7 +1,6 @@
 //! CPU time, memory and disk writes of processes, and CPU time of the machine, from /proc.
 
 use std::fs;
-use std::time::Instant;
 
 #[derive(Default, Clone, Copy, Debug)]
 pub(crate) struct Sample {
@@ -99,8 +98,6 @@ pub(crate) struct Ticks {
     busy: u64,
     /// See [`own_ticks`].
     own: u64,
-    cpus: usize,
-    at: Instant,
 }
 
 impl Ticks {
@@ -114,25 +111,15 @@ impl Ticks {
     fn parse(stat: &str) -> Option<Ticks> {
         let numbers = stat.strip_prefix("cpu ")?.split_whitespace().take(8);
         let times: Vec<u64> = numbers.map(|number| number.parse().ok()).collect::<Option<_>>()?;
-        Some(Ticks {
-            all: times.iter().sum(),
-            stolen: *times.get(7)?,
-            busy: times[..3].iter().sum(),
-            own: 0,
-            cpus: stat.matches("\ncpu").count(),
-            at: Instant::now(),
-        })
+        Some(Ticks { all: times.iter().sum(), stolen: *times.get(7)?, busy: times[..3].iter().sum(), own: 0 })
     }
 
     /// The share of the time since `earlier` that unrelated processes used. It is derived by subtraction, because
     /// processes in other containers are not visible.
     pub(crate) fn foreign_since(self, earlier: Ticks) -> f64 {
-        let all = self.all.saturating_sub(earlier.all);
-        // Busy time is sampled at the timer tick, which overcounts a load at a fixed rate that is in step with it. Idle
-        // time is exact, so the error is the amount by which their sum exceeds the elapsed time.
-        let elapsed = ((self.at - earlier.at).as_secs_f64() * hz() * self.cpus as f64).round() as u64;
-        let busy = self.busy.saturating_sub(earlier.busy).saturating_sub(all.saturating_sub(elapsed));
-        busy.saturating_sub(self.own.saturating_sub(earlier.own)) as f64 / all.min(elapsed).max(1) as f64
+        let foreign =
+            self.busy.saturating_sub(earlier.busy).saturating_sub(self.own.saturating_sub(earlier.own));
+        foreign as f64 / self.all.saturating_sub(earlier.all).max(1) as f64
     }
 
     /// The share of the time since `earlier` that was stolen.
@@ -163,12 +150,9 @@ mod tests {
     #[test]
     fn foreign_time_is_busy_time_that_is_not_our_own() {
         let earlier = Ticks { own: 5, ..Ticks::parse("cpu  10 0 10 80 0 0 0 0").unwrap() };
-        let at = earlier.at + std::time::Duration::from_secs_f64(100.0 / super::hz());
-        // In the second sample, the timer tick has overcounted the user time.
-        for later in ["cpu  50 0 30 110 0 0 10 0\ncpu0", "cpu  90 0 30 110 0 0 10 0\ncpu0"] {
-            let foreign = |own| Ticks { own, at, ..Ticks::parse(later).unwrap() }.foreign_since(earlier);
-            assert_eq!([foreign(40), foreign(70)], [0.25, 0.0]);
-        }
+        let later = Ticks::parse("cpu  50 0 30 110 0 0 10 0").unwrap();
+        let foreign = |own| Ticks { own, ..later }.foreign_since(earlier);
+        assert_eq!([foreign(40), foreign(70)], [0.25, 0.0]);
     }
 
     #[test]
