@@ -193,6 +193,10 @@ impl Node {
             }
             eraftpb::MessageType::MsgAppend => self.take_append(message),
             eraftpb::MessageType::MsgRequestPreVote => self.take_pre_vote(message),
+            eraftpb::MessageType::MsgTransferLeader => {
+                self.append_batch();
+                self.raft_step(message);
+            }
             _ => self.raft_step(message),
         }
         Ok(())
@@ -426,7 +430,7 @@ impl Node {
             && let Some(successor) =
                 self.best_successor_among(|id| successors.is_some_and(|known| known.contains(&id)))
         {
-            self.raft.transfer_leader(successor);
+            self.transfer_leader(successor);
         }
     }
 

@@ -1,5 +1,7 @@
 //! Proposals that wait for the leader's next batch.
 
+use api::raftpb::{Message, MessageType};
+
 use super::failover::{applied_puts, cluster};
 use super::harness::{Sim, put};
 use crate::config::{Batching, Config};
@@ -31,10 +33,24 @@ fn a_single_member_waits_half_as_long_as_a_cluster() {
 /// Upstream members do not repeat a write, so its client would wait for a timeout.
 #[test]
 fn a_waiting_write_survives_a_slow_leader_transfer() {
-    let (mut sim, leader, others) = cluster(config(), 3, &[1, 2, 3]);
-    hold_a_write(&mut sim, others[0]);
-    sim.step(leader, RaftInput::TransferLeader { to: others[1] });
-    sim.now = sim.now.plus(150 * MILLISECOND);
-    sim.tick(&sim.ids(), 3);
-    assert_eq!((sim.leader(), applied_puts(&sim)), (Some(others[1]), 17));
+    let transfers: [fn(Message) -> RaftInput; 3] = [
+        |request| RaftInput::TransferLeader { to: request.from() },
+        |request| RaftInput::Aside(Some(vec![request.from()])),
+        RaftInput::Message,
+    ];
+    for (case, transfer) in transfers.into_iter().enumerate() {
+        let (mut sim, leader, others) = cluster(config(), 3, &[1, 2, 3]);
+        hold_a_write(&mut sim, others[0]);
+        let request = Message {
+            r#type: Some(MessageType::MsgTransferLeader as i32),
+            from: Some(others[1]),
+            to: Some(leader),
+            term: Some(sim.node(leader).unwrap().status().term),
+            ..Message::default()
+        };
+        sim.step(leader, transfer(request));
+        sim.now = sim.now.plus(150 * MILLISECOND);
+        sim.tick(&sim.ids(), 3);
+        assert_eq!((sim.leader(), applied_puts(&sim)), (Some(others[1]), 17), "case {case}");
+    }
 }
