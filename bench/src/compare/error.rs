@@ -54,7 +54,7 @@ impl fmt::Display for Error {
                 write!(f, "--only {part} matches none of these rows: {}", names.join(", "))
             }
             Error::PartialReport(path) => {
-                write!(f, "--only would remove all other rows from {}: write to another file", path.display())
+                write!(f, "a partial run would remove figures from {}: write to another file", path.display())
             }
             Error::UpstreamMissing => write!(f, "upstream etcd is missing: run `cargo xtask peers`"),
             Error::BaselineNotEtcd(path) => {

@@ -91,6 +91,12 @@ impl Options {
         self.only.is_empty() || self.only.iter().any(|part| name.contains(part.as_str()))
     }
 
+    /// Whether the run omits figures from the part of the page that `--write` replaces.
+    pub(super) fn is_partial(&self) -> bool {
+        let omits_sections = self.no_store || self.no_bad_days || self.kills == 0;
+        !self.only.is_empty() || self.side.is_some() || (omits_sections && !self.access)
+    }
+
     #[cfg(test)]
     pub(super) fn from_flags(flags: &str) -> Options {
         use crate::opts::{Cli, Workload};

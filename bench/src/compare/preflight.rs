@@ -40,7 +40,7 @@ fn row_names(options: &Options) -> Vec<String> {
 
 fn check_output(options: &Options, path: &Path) -> Result<()> {
     let writable = match std::fs::read_to_string(path) {
-        Ok(page) if !options.only.is_empty() && !report::by_hand(&page).is_empty() => {
+        Ok(page) if options.is_partial() && !report::by_hand(&page).is_empty() => {
             return Err(Error::PartialReport(path.to_owned()));
         }
         Ok(_) => std::fs::File::options().append(true).open(path).map(drop),
@@ -81,7 +81,13 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         let (dir, page) = (scratch.path().display(), "# Benchmarks\n\n## Large stores\n");
         std::fs::write(scratch.path().join("page"), page).unwrap();
-        assert!(matches!(checked(&format!("--only store --write {dir}/page")), Err(Error::PartialReport(_))));
+        for flags in
+            ["--only store", "--side ours", "--no-store", "--no-bad-days", "--kills 0", "--access --side go"]
+        {
+            let result = checked(&format!("{flags} --write {dir}/page"));
+            assert!(matches!(result, Err(Error::PartialReport(_))), "{flags}");
+        }
+        checked(&format!("--access --no-store --write {dir}/page")).unwrap();
         assert!(matches!(checked(&format!("--write {dir}/missing/page")), Err(Error::Io { .. })));
         checked(&format!("--only store --write {dir}/new")).unwrap();
         checked(&format!("--write {dir}/page")).unwrap();

@@ -37,7 +37,7 @@ pub(super) fn page(options: &Options, upstream: &str, machine: &str, results: &R
          figures.\n\
          - A round is repeated if steal time exceeds {}% of CPU time or unrelated processes use more than {}%. \
          A dagger (†) marks a row that still includes such a round, and is therefore less reliable.\n\
-         - Values have 256 bytes unless a row gives another size.\n",
+         - Puts and gets at saturation use values of 256 bytes. Rounds with 16,000 clients last at least 3 s.\n",
         rounds(options.rounds),
         options.seconds,
         options.max_steal,

@@ -49,7 +49,7 @@ pub(super) static ROWS: &[Row] = &[
     // Upstream rejects some with `too many requests`, and takes about 2 s for the others.
     row(
         "put-each-16000",
-        "put, 16,000 clients with one connection each (rounds of at least 3 s)",
+        "put, 16,000 clients with one connection each",
         "put --clients 16000 --conns 16000 --allow-errors --prefix /kv/",
     )
     .at_least(3.0),
@@ -60,7 +60,7 @@ pub(super) static ROWS: &[Row] = &[
     row("list", "range of 10,000 keys with 1 KiB values", LIST).with_access("access-list"),
     row(
         "pages",
-        "range of 10,000 keys in pages of 500, 8 clients",
+        "range of 10,000 keys with 1 KiB values in pages of 500, 8 clients",
         "list --clients 8 --conns 4 --limit 500 --prefix /list/ --key-space-size 10000 --val-size 1024",
     ),
     row("txn-64", "compare-and-swap transaction, 64 clients", "txn --clients 64 --conns 8 --prefix /txn/"),
