@@ -9,7 +9,7 @@
 //! write the same entries, so a burst of zeros would slow down a quorum at once.
 //!
 //! While the log is written in large runs or large entries, no zeros are written. They would double what the disk has to
-//! write, and the journal is then a small part of a sync.
+//! write, and the journal is then a small part of a sync. Afterwards the window opens gradually, to avoid a burst.
 //!
 //! # Invariants
 //!
@@ -73,6 +73,8 @@ pub(crate) struct Ahead {
     /// A moving average of those bytes.
     average_run: AtomicU64,
     average_entry: AtomicU64,
+    /// The current size of the window, from `STRIDE` to `WINDOW`.
+    window: AtomicU64,
     failed: AtomicBool,
     job_is_out: AtomicBool,
     state: Mutex<State>,
@@ -135,6 +137,7 @@ impl Ahead {
             largest_run: AtomicU64::new(0),
             average_run: AtomicU64::new(0),
             average_entry: AtomicU64::new(0),
+            window: AtomicU64::new(WINDOW),
             failed: AtomicBool::new(false),
             job_is_out: AtomicBool::new(false),
             state: Mutex::new(state),
@@ -210,7 +213,8 @@ impl Ahead {
 
     /// Where the window ends in the current segment, and in the next one.
     fn window_ends(&self, state: &State) -> (u64, u64) {
-        let end = (self.offset.load(Ordering::Acquire) + WINDOW) / STRIDE * STRIDE;
+        let end =
+            (self.offset.load(Ordering::Acquire) + self.window.load(Ordering::Relaxed)) / STRIDE * STRIDE;
         (end.min(state.limit), end.saturating_sub(self.segment_bytes).min(self.segment_bytes))
     }
 
@@ -223,6 +227,8 @@ impl Ahead {
         // One very large run does not count for much.
         let average = (self.average_run.load(Ordering::Relaxed) * 15 + run.min(4 * LARGE_RUN)) / 16;
         self.average_run.store(average, Ordering::Relaxed);
+        let widened = WINDOW.min(self.window.load(Ordering::Relaxed) + run);
+        self.window.store(if self.wants_zeros() { widened } else { STRIDE }, Ordering::Relaxed);
         if self.has_failed() || self.job_is_out.load(Ordering::Acquire) {
             return None;
         }

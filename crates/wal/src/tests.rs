@@ -429,6 +429,23 @@ fn zeros_are_written_in_small_bursts_also_across_segments() {
     assert!(bursts.len() >= 20 && bursts.iter().all(|steps| *steps <= 7), "{bursts:?}");
 }
 
+/// Regression: the first small entries after large ones waited while every member filled the whole window.
+#[test]
+fn zeros_resume_gradually_after_large_entries() {
+    let options = Options { segment_bytes: 40 << 20, sync: true };
+    let mut wal = Wal::create_with(&handle(&MemDisk::new()), dir(), METADATA, options).unwrap();
+    wal.prepare_next().unwrap().run().unwrap();
+    let mut bursts = Vec::new();
+    for index in 1..=2_600 {
+        fill(&mut wal, index, index, if index <= 600 { 15_000 } else { 2_000 });
+        if let Some(mut job) = wal.prepare_next() {
+            bursts.push((0..100).take_while(|_| job.step().unwrap()).count());
+        }
+    }
+    // Seven moves cover the small entries and the reopened window. Each takes four writes and a sync.
+    assert!(bursts.len() >= 7 && bursts.iter().all(|steps| *steps <= 5), "{bursts:?}");
+}
+
 #[test]
 fn the_job_writes_zeros_ahead_of_the_log() {
     let disk = MemDisk::new();
