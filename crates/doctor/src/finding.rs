@@ -1,6 +1,6 @@
 //! Findings and their remedies.
 
-use super::facts::Member;
+use super::facts::{Member, MemberId};
 
 /// How much a finding matters. The worst one decides the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -161,6 +161,8 @@ pub struct Finding {
     pub kind: Kind,
     /// The member that it is about; empty for the whole cluster.
     pub member: String,
+    /// Its ID, because names need not be unique.
+    pub(crate) member_id: Option<MemberId>,
     /// What was observed.
     pub what: String,
     /// Sentences that help to explain it: who is responsible, and recent events.
@@ -223,6 +225,7 @@ impl Finding {
             severity,
             kind,
             member: String::new(),
+            member_id: None,
             what: what.into(),
             details: Vec::new(),
             remedies: Vec::new(),
@@ -235,7 +238,7 @@ impl Finding {
     }
 
     pub(crate) fn about(self, member: &Member) -> Finding {
-        Finding { member: member.name.clone(), ..self }
+        Finding { member: member.name.clone(), member_id: member.id, ..self }
     }
 
     pub(crate) fn remedy(self, steps: impl IntoIterator<Item = Step>) -> Finding {

@@ -35,6 +35,20 @@ pub(super) fn of(cluster: &Cluster, finding: &Finding) -> Vec<String> {
     }
 }
 
+/// Identifies a member whose name is ambiguous, so that a remedy is not applied to the wrong host.
+pub(super) fn identity(cluster: &Cluster, finding: &Finding) -> Option<String> {
+    let id = finding.member_id?;
+    let member = cluster.members.iter().find(|member| member.id == Some(id))?;
+    let is_shared = cluster.members.iter().any(|other| other.id != member.id && other.name == member.name);
+    (is_shared && !member.peer_urls.is_empty()).then(|| {
+        format!(
+            "Several members are named {}. This one has the peer URL {} and the ID {id}.",
+            member.name,
+            member.peer_urls.join(",")
+        )
+    })
+}
+
 /// What each member stores, from which a person can tell whose data to keep.
 fn contents(cluster: &Cluster) -> Vec<String> {
     let describe = |Responder { member, seen }: Responder<'_>| {

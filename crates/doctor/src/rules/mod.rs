@@ -47,6 +47,7 @@ pub(crate) fn diagnose(cluster: &Cluster) -> Vec<Finding> {
     findings.extend(clients::check_limits(cluster));
     findings.extend(coverage::check(cluster));
     for finding in &mut findings {
+        finding.details.extend(details::identity(cluster, finding));
         finding.details.extend(details::of(cluster, finding));
     }
     findings.sort_by(|one, other| {

@@ -425,6 +425,19 @@ fn a_joining_member_does_not_get_the_peer_url_of_a_member_with_the_same_name() {
     );
 }
 
+/// The advice to move a data directory aside could be taken to mean a healthy member.
+#[test]
+fn a_member_with_a_shared_name_is_identified_by_its_peer_url() {
+    let mut cluster = healthy(3);
+    fail(&mut cluster, 3, Failure::Refused);
+    assert!(diagnose(&cluster)[0].details.is_empty());
+    cluster.members[2].name = "m2".into();
+    assert_eq!(
+        diagnose(&cluster)[0].details,
+        ["Several members are named m2. This one has the peer URL http://10.0.0.3:2380 and the ID 3."]
+    );
+}
+
 /// The advice replaced the only intact member, and no other member could then send it a database.
 #[test]
 fn no_member_is_replaced_while_all_others_are_corrupt() {
