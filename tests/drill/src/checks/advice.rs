@@ -16,6 +16,17 @@ impl Finding {
     fn needs_action(&self) -> bool {
         self.severity == Severity::Error || (self.severity == Severity::Warning && self.kind == "learner")
     }
+
+    /// The peer URL of its member if several members have that name, and otherwise the name.
+    fn subject(&self) -> &str {
+        let identity = self.details.iter().find_map(|detail| detail.split_once("This one has the peer URL "));
+        identity.and_then(|(_, rest)| rest.split(' ').next()).unwrap_or(&self.member)
+    }
+
+    /// The member that one of its instructions means by a name.
+    fn resolve<'a>(&'a self, name: &'a str) -> &'a str {
+        if name == self.member { self.subject() } else { name }
+    }
 }
 
 impl Remedy {
@@ -30,15 +41,15 @@ struct Attempts(BTreeMap<(String, String), usize>);
 
 impl Attempts {
     /// The first remedy that has not been tried yet.
-    fn next<'a>(&mut self, errors: &'a [Finding]) -> Option<&'a Remedy> {
+    fn next<'a>(&mut self, errors: &'a [Finding]) -> Option<(&'a Finding, &'a Remedy)> {
         if self.0.values().sum::<usize>() >= REMEDIES_MAX {
             return None;
         }
         errors.iter().find_map(|finding| {
-            let tried = self.0.entry((finding.kind.clone(), finding.member.clone())).or_default();
+            let tried = self.0.entry((finding.kind.clone(), finding.subject().to_owned())).or_default();
             let remedy = finding.remedies.iter().filter(|remedy| remedy.is_executable()).nth(*tried)?;
             *tried += 1;
-            Some(remedy)
+            Some((finding, remedy))
         })
     }
 }
@@ -68,8 +79,12 @@ impl World<'_> {
                     .views
                     .iter()
                     .any(|view| view.write.is_ok() && self.is_quorum(&survey.agreeing_with(view)));
-            if let Some(remedy) = attempts.next(&errors) {
-                self.apply(remedy)?;
+            if let Some((finding, remedy)) = attempts.next(&errors) {
+                let corrupt = self.apply(finding, remedy)?;
+                let others: Vec<usize> = (0..MACHINES).filter(|i| !corrupt.contains(i)).collect();
+                if !must_keep_data && !corrupt.is_empty() && !self.is_quorum(&others) {
+                    return self.recover_from_quorum_loss();
+                }
                 last_action = Instant::now();
             } else if !has_quorum {
                 return self.recover_from_quorum_loss();
@@ -84,16 +99,30 @@ impl World<'_> {
         }
     }
 
-    fn apply(&mut self, remedy: &Remedy) -> Checked {
+    /// Returns the members that stay stopped because `etcdutl check` has found them corrupt.
+    fn apply(&mut self, finding: &Finding, remedy: &Remedy) -> Checked<Vec<usize>> {
+        let (mut corrupt, mut left_stopped) = (Vec::new(), Vec::new());
         for instruction in &remedy.steps {
             self.trace(&format!("{instruction:?}"));
             match instruction {
+                // Its exit code is a result, which the next instructions use.
+                Instruction::Run { command } if command.starts_with("etcdutl check") => {
+                    if !self.run_advised(command)? {
+                        corrupt.extend(self.select(|machine| command.contains(&machine.data_dir())));
+                    }
+                }
                 Instruction::Run { command } if !self.run_advised(command)? => break,
                 Instruction::Run { .. } => {}
-                Instruction::Stop { member } => self.stop(self.machine_named(member, &[])?)?,
+                Instruction::Stop { member } => {
+                    self.stop(self.machine_named(finding.resolve(member), &[])?)?;
+                }
                 Instruction::Start(Launch { member, text, flags })
                 | Instruction::Restart(Launch { member, text, flags }) => {
-                    let i = self.machine_named(member, flags)?;
+                    let i = self.machine_named(finding.resolve(member), flags)?;
+                    if text.contains("if its files are intact") && corrupt.contains(&i) {
+                        left_stopped.push(i);
+                        continue;
+                    }
                     if text.contains("on its existing data") && !self.machines[i].wal().exists() {
                         continue;
                     }
@@ -108,7 +137,8 @@ impl World<'_> {
                 }
                 Instruction::Manual { text } => {
                     if let Some((member, _)) = text.split_once(", move the data directory aside") {
-                        self.wipe(self.machine_named(member.trim_start_matches("On "), &[])?)?;
+                        let member = finding.resolve(member.trim_start_matches("On "));
+                        self.wipe(self.machine_named(member, &[])?)?;
                     }
                 }
             }
@@ -127,12 +157,12 @@ impl World<'_> {
                 self.machines[i].role = Role::Absent;
             }
         }
-        Ok(())
+        Ok(left_stopped)
     }
 
     fn machine_named(&self, name: &str, flags: &[String]) -> Checked<usize> {
         let found = self.select(|machine| {
-            [machine.name.clone(), machine.client_url()].iter().any(|own| own == name)
+            [machine.name.clone(), machine.client_url(), machine.peer_url()].iter().any(|own| own == name)
                 // Without a member list, `doctor` knows only the id.
 || machine.log().contains(&format!(r#""local-member-id":"{name}""#))
 || flags.contains(&format!("--initial-advertise-peer-urls={}", machine.peer_url()))
@@ -143,7 +173,7 @@ impl World<'_> {
             .map_or_else(|| Check::Advice.fail(format!("doctor names an unknown member: {name}")), Ok)
     }
 
-    /// Returns whether the operator can continue with the next instruction.
+    /// Returns whether the command has succeeded.
     fn run_advised(&mut self, command: &str) -> Checked<bool> {
         if command.contains("--new-cluster") || command.contains("snapshot restore") {
             self.fork("doctor advises a new cluster");
@@ -154,8 +184,7 @@ impl World<'_> {
             has_succeeded = output.code == 0;
             Ok(has_succeeded || !command.contains("etcdctl"))
         })?;
-        // Its exit code is a result, which the next instructions use.
-        Ok(has_succeeded || command.starts_with("etcdutl check"))
+        Ok(has_succeeded)
     }
 
     /// Without a quorum, the remaining advice needs a person's judgement. This follows `docs/recovery.md` instead: if

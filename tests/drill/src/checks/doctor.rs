@@ -22,6 +22,8 @@ pub(super) struct Finding {
     pub(super) kind: String,
     pub(super) member: String,
     pub(super) what: String,
+    #[serde(default)]
+    pub(super) details: Vec<String>,
     pub(super) remedies: Vec<Remedy>,
 }
 
