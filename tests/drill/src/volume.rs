@@ -70,6 +70,8 @@ impl Volume {
         let faults = Arc::<Mutex<Faults>>::default();
         let server = fuse::Server::new(device.clone(), File::open(&backing)?, faults.clone());
         std::thread::spawn(move || server.run().expect("the volume stays mounted"));
+        // The kernel rejects notifications until the FUSE handshake is complete. A request waits for that.
+        mount_point.metadata()?;
         Ok(Volume { mount_point, backing, device, faults })
     }
 
