@@ -86,8 +86,7 @@ fn is_own(line: &Value) -> bool {
 /// Starts and stops a member once. Returns the lines that both sides must have.
 fn life(binaries: &Binaries, dir: &Path) -> Vec<String> {
     let mut member = Member::start(binaries, dir, options(&[]));
-    // Go checks the storage version only every few seconds.
-    wait_for(&member, "\"new-storage-version\":\"3.7.0\"");
+    wait_for_startup(&member);
     member.stop();
     let log = member.log();
     log.lines()
@@ -101,6 +100,18 @@ fn wait_for(member: &Member, part: &str) {
     while !member.log().contains(part) {
         assert!(Instant::now() < deadline, "{part} is never said:\n{}", member.log());
         std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+/// Several goroutines log upstream's startup, and can do so after it has served a request. These are their last messages.
+fn wait_for_startup(member: &Member) {
+    for part in [
+        "serving client traffic insecurely",
+        "successfully notified init daemon",
+        "cluster version is updated",
+        "\"new-storage-version\":\"3.7.0\"",
+    ] {
+        wait_for(member, part);
     }
 }
 
@@ -190,7 +201,7 @@ fn at_level_debug_every_line_is_json_and_none_is_an_error() {
 /// Lines about work on the whole database.
 fn maintenance(binaries: &Binaries, ctl: &Path, scratch: &Path, name: &str) -> Vec<String> {
     let mut member = Member::start(binaries, &scratch.join(name), options(&["--snapshot-count=5"]));
-    wait_for(&member, "\"new-storage-version\":\"3.7.0\"");
+    wait_for_startup(&member);
     let before = member.log().len();
     // As if a leader had sent a database that was not needed any more.
     let unused = scratch.join(name).join("member/snap/0000000000000001.snap.db");
@@ -316,7 +327,7 @@ fn slow_requests_are_logged_in_gos_words() {
 /// The lines about changes of the members, with everything in them that is not a time or an id.
 fn member_changes(binaries: &Binaries, ctl: &Path, dir: &Path) -> Vec<String> {
     let mut member = Member::start(binaries, dir, options(&[]));
-    wait_for(&member, "\"new-storage-version\":\"3.7.0\"");
+    wait_for_startup(&member);
     let before = member.log().len();
     let ctl = Ctl::new(ctl, &member);
     // etcdctl fills the id up with blanks, so that there can be several of them before it.
@@ -376,7 +387,7 @@ fn changes_of_the_members_are_logged_in_gos_words() {
 /// What a leader logs about a downgrade for as long as it runs the newer release itself.
 fn downgrade(binaries: &Binaries, ctl: &Path, dir: &Path) -> Vec<String> {
     let mut member = Member::start(binaries, dir, options(&["--downgrade-check-time=100ms"]));
-    wait_for(&member, "\"new-storage-version\":\"3.7.0\"");
+    wait_for_startup(&member);
     Ctl::new(ctl, &member).ok("downgrade enable 3.6");
     wait_for(&member, "mismatching etcd version");
     wait_for(&member, "ready to downgrade");
