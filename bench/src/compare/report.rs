@@ -10,6 +10,7 @@ use super::disturbance::Disturbance;
 use super::error::{Error, Result};
 use super::probe::{DEADLINE, LEASE_TTL, RATE};
 use super::rounds::{MAINSTAY, Series, UPSTREAM, median, spread};
+use super::rows::MANY_CLIENTS_SECONDS;
 use super::server::Measured;
 use super::store::{Store, watcher_lag};
 use super::{Options, Pair, Results, steady};
@@ -37,7 +38,8 @@ pub(super) fn page(options: &Options, upstream: &str, machine: &str, results: &R
          figures.\n\
          - A round is repeated if steal time exceeds {}% of CPU time or unrelated processes use more than {}%. \
          A dagger (†) marks a row that still includes such a round, and is therefore less reliable.\n\
-         - Puts and gets at saturation use values of 256 bytes. Rounds with 16,000 clients last at least 3 s.\n",
+         - Puts and gets at saturation use values of 256 bytes. Rounds with 16,000 clients last at least \
+         {MANY_CLIENTS_SECONDS} s.\n",
         rounds(options.rounds),
         options.seconds,
         options.max_steal,

@@ -28,6 +28,9 @@ impl Row {
     }
 }
 
+/// The shortest round with 16,000 clients.
+pub(super) const MANY_CLIENTS_SECONDS: f64 = 3.0;
+
 const PUT: &str = "put --clients 64 --conns 8 --prefix /kv/";
 const PUT_256: &str = "put --clients 256 --conns 16 --prefix /kv/";
 const GET_SERIALIZABLE: &str = "range --consistency serializable --clients 64 --conns 8 --prefix /kv/";
@@ -52,7 +55,7 @@ pub(super) static ROWS: &[Row] = &[
         "put, 16,000 clients with one connection each",
         "put --clients 16000 --conns 16000 --allow-errors --prefix /kv/",
     )
-    .at_least(3.0),
+    .at_least(MANY_CLIENTS_SECONDS),
     row("get-serializable", "serializable get, 64 clients", GET_SERIALIZABLE)
         .with_access("access-serializable"),
     row("get-linearizable", "linearizable get, 64 clients", GET_LINEARIZABLE)
