@@ -32,6 +32,8 @@ impl fmt::Display for MemberId {
 pub(crate) struct Member {
     /// Its name; otherwise its ID or its endpoint.
     pub(crate) name: String,
+    /// Whether another member has the same name, which etcd allows.
+    pub(crate) has_shared_name: bool,
     /// Where it was queried.
     pub(crate) endpoint: String,
     /// `None` for an endpoint that leads to no member of this cluster.
@@ -242,6 +244,20 @@ impl Observation {
 }
 
 impl Member {
+    /// What to call it in a sentence, so that a remedy is not applied to the wrong host.
+    pub(crate) fn label(&self) -> String {
+        match self.peer_urls.first() {
+            _ if !self.has_shared_name => self.name.clone(),
+            Some(url) => format!("{} (peer URL {url})", self.name),
+            None => format!("{} (endpoint {})", self.name, self.endpoint),
+        }
+    }
+
+    /// What to call it in `--initial-cluster`, which merges the URLs that have the same name into one member.
+    pub(crate) fn unique_name(&self) -> String {
+        self.id.filter(|_| self.has_shared_name).map_or_else(|| self.name.clone(), |id| id.to_string())
+    }
+
     /// Whether it is a learner only because autopilot has not promoted it yet.
     pub(crate) fn awaits_promotion(&self) -> bool {
         self.is_learner && self.id.is_some_and(|id| api::autopilot_id::promotes_itself(id.0))

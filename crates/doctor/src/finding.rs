@@ -1,6 +1,6 @@
 //! Findings and their remedies.
 
-use super::facts::{Member, MemberId};
+use super::facts::Member;
 
 /// How much a finding matters. The worst one decides the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -152,6 +152,23 @@ impl Check {
     }
 }
 
+/// The member that a finding or a step is about.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Subject {
+    /// Its name, which need not be unique.
+    pub name: String,
+    /// For people: the name and, if that is ambiguous, an address.
+    pub label: String,
+    /// No other member has these. Empty if they are not known.
+    pub peer_urls: Vec<String>,
+}
+
+impl Subject {
+    pub(crate) fn of(member: &Member) -> Subject {
+        Subject { name: member.name.clone(), label: member.label(), peer_urls: member.peer_urls.clone() }
+    }
+}
+
 /// A problem or a remark, and what to do about it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
@@ -160,9 +177,7 @@ pub struct Finding {
     /// Its stable identifier.
     pub kind: Kind,
     /// The member that it is about; empty for the whole cluster.
-    pub member: String,
-    /// Its ID, because names need not be unique.
-    pub(crate) member_id: Option<MemberId>,
+    pub member: Subject,
     /// What was observed.
     pub what: String,
     /// Sentences that help to explain it: who is responsible, and recent events.
@@ -198,20 +213,20 @@ pub enum Action {
     Run(String),
     /// Stop a member.
     Stop {
-        /// Its name.
-        member: String,
+        /// The member.
+        member: Subject,
     },
     /// `flags` replace the member's settings of the same names.
     Start {
-        /// Its name.
-        member: String,
+        /// The member.
+        member: Subject,
         /// Server flags, as `--name=value`.
         flags: Vec<String>,
     },
     /// Stop a member, then start it as for [`Action::Start`].
     Restart {
-        /// Its name.
-        member: String,
+        /// The member.
+        member: Subject,
         /// Server flags, as `--name=value`.
         flags: Vec<String>,
     },
@@ -224,8 +239,7 @@ impl Finding {
         Finding {
             severity,
             kind,
-            member: String::new(),
-            member_id: None,
+            member: Subject::default(),
             what: what.into(),
             details: Vec::new(),
             remedies: Vec::new(),
@@ -238,7 +252,7 @@ impl Finding {
     }
 
     pub(crate) fn about(self, member: &Member) -> Finding {
-        Finding { member: member.name.clone(), member_id: member.id, ..self }
+        Finding { member: Subject::of(member), ..self }
     }
 
     pub(crate) fn remedy(self, steps: impl IntoIterator<Item = Step>) -> Finding {
@@ -270,15 +284,18 @@ impl Step {
     }
 
     pub(crate) fn stop(member: &Member) -> Step {
-        Step { text: format!("Stop {}.", member.name), action: Action::Stop { member: member.name.clone() } }
+        Step {
+            text: format!("Stop {}.", member.label()),
+            action: Action::Stop { member: Subject::of(member) },
+        }
     }
 
     pub(crate) fn start(member: &Member, text: impl Into<String>, flags: Vec<String>) -> Step {
-        Step { text: text.into(), action: Action::Start { member: member.name.clone(), flags } }
+        Step { text: text.into(), action: Action::Start { member: Subject::of(member), flags } }
     }
 
     pub(crate) fn restart(member: &Member, flags: Vec<String>) -> Step {
-        let text = format!("Restart {} with these settings, and wait until it is healthy:", member.name);
-        Step { text, action: Action::Restart { member: member.name.clone(), flags } }
+        let text = format!("Restart {} with these settings, and wait until it is healthy:", member.label());
+        Step { text, action: Action::Restart { member: Subject::of(member), flags } }
     }
 }

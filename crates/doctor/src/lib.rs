@@ -30,7 +30,7 @@ use std::time::Duration;
 pub use activity::Unavailable;
 pub use command_line::GlobalFlags;
 pub use facts::MemberId;
-pub use finding::{Action, Check, Finding, Kind, Remedy, Severity, Step};
+pub use finding::{Action, Check, Finding, Kind, Remedy, Severity, Step, Subject};
 pub use latency::Latency;
 pub use monitor::Monitor;
 pub use rules::health::{Health, State};

@@ -12,7 +12,7 @@ use super::finding::{Action, Finding, Remedy, Step};
 use super::rules::health::{Health, State, available};
 
 pub(crate) fn text(cluster: &Cluster, findings: &[Finding]) -> String {
-    let leader = cluster.leader().map(|id| cluster.member(id).map_or(id.to_string(), |one| one.name.clone()));
+    let leader = cluster.leader().map(|id| cluster.member(id).map_or(id.to_string(), Member::label));
     // Given endpoints are counted only if no member is known.
     let known = cluster.members.iter().filter(|member| member.id.is_some()).count();
     let members = count(if known > 0 { known } else { cluster.members.len() }, "member");
@@ -21,9 +21,9 @@ pub(crate) fn text(cluster: &Cluster, findings: &[Finding]) -> String {
     let mut previous_details: &[String] = &[];
     for finding in findings {
         // An endpoint without a member is already named in the text.
-        let is_named = finding.member.is_empty()
-            || finding.what.contains(&finding.member) && finding.member.contains(':');
-        let member = if is_named { String::new() } else { format!("{}: ", finding.member) };
+        let label = &finding.member.label;
+        let is_named = label.is_empty() || finding.what.contains(label) && label.contains(':');
+        let member = if is_named { String::new() } else { format!("{label}: ") };
         lines.push(format!("{}: {member}{} [{}]", finding.severity.name(), finding.what, finding.kind.id()));
         // The findings of several members often have one cause.
         let details = finding.details.iter().filter(|detail| !previous_details.contains(detail));
@@ -101,8 +101,13 @@ fn paragraph(finding: &Finding) -> String {
 
 pub(crate) fn table(findings: &[Finding]) -> String {
     let row = |finding: &Finding| {
-        let cells =
-            [finding.severity.name(), &finding.member, finding.kind.id(), &finding.what, &paragraph(finding)];
+        let cells = [
+            finding.severity.name(),
+            &finding.member.label,
+            finding.kind.id(),
+            &finding.what,
+            &paragraph(finding),
+        ];
         cells.map(printable).to_vec()
     };
     table::draw(
@@ -167,6 +172,7 @@ fn member_json(member: &Member, available: &BTreeSet<MemberId>) -> String {
         }
     }
     object.field("available", available.contains(&MemberId(id)));
+    object.items("peer_urls", member.peer_urls.iter().map(|url| quoted(url)));
     object.end()
 }
 
@@ -178,9 +184,10 @@ fn finding_json(finding: &Finding) -> String {
     };
     let mut object = Writer::object();
     object.field("severity", quoted(finding.severity.name())).field("kind", quoted(finding.kind.id()));
-    object.field("member", quoted(&finding.member)).field("what", quoted(&finding.what));
+    object.field("member", quoted(&finding.member.name)).field("what", quoted(&finding.what));
     object.field("remedy", quoted(&paragraph(finding))).field("remedies", list(&finding.remedies, remedy));
     object.items("details", finding.details.iter().map(|detail| quoted(detail)));
+    object.items("peer_urls", finding.member.peer_urls.iter().map(|url| quoted(url)));
     object.end()
 }
 
@@ -190,14 +197,18 @@ fn step_json(step: &Step) -> String {
     let (action, member, flags) = match &step.action {
         Action::Run(command) => {
             object.field("command", quoted(command));
-            ("run", "", &[][..])
+            ("run", None, &[][..])
         }
-        Action::Stop { member } => ("stop", member.as_str(), &[][..]),
-        Action::Start { member, flags } => ("start", member.as_str(), &flags[..]),
-        Action::Restart { member, flags } => ("restart", member.as_str(), &flags[..]),
-        Action::Manual => ("manual", "", &[][..]),
+        Action::Stop { member } => ("stop", Some(member), &[][..]),
+        Action::Start { member, flags } => ("start", Some(member), &flags[..]),
+        Action::Restart { member, flags } => ("restart", Some(member), &flags[..]),
+        Action::Manual => ("manual", None, &[][..]),
     };
-    object.field("action", quoted(action)).text("member", member);
+    object.field("action", quoted(action));
+    if let Some(member) = member {
+        object.text("member", &member.name);
+        object.items("peer_urls", member.peer_urls.iter().map(|url| quoted(url)));
+    }
     object.items("flags", flags.iter().map(|flag| quoted(flag)));
     object.end()
 }

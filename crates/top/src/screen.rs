@@ -229,8 +229,9 @@ impl Snapshot {
         }
         let is_unreachable =
             |name: &str| self.members.iter().any(|one| one.name == name && one.coverage.is_none());
-        for finding in self.findings.iter().filter(|one| one.is_problem && !is_unreachable(&one.member)) {
-            add(&format!("{}: {} [{}]", finding.severity, finding.what, finding.kind), &finding.member);
+        // The label of a member with a shared name matches no name, so its findings are always shown.
+        for finding in self.findings.iter().filter(|one| one.is_problem && !is_unreachable(&one.label)) {
+            add(&format!("{}: {} [{}]", finding.severity, finding.what, finding.kind), &finding.label);
         }
         for limit in self.limits.iter().filter(|limit| limit.row.exceeded > 0) {
             let name = escaped(&limit.row.name).replace("\\\"", "\"");

@@ -49,6 +49,10 @@ pub(crate) struct FindingRow {
     pub(crate) kind: &'static str,
     pub(crate) member: String,
     pub(crate) what: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) peer_urls: Vec<String>,
+    #[serde(skip)]
+    pub(crate) label: String,
     #[serde(skip)]
     pub(crate) is_problem: bool,
 }
@@ -206,8 +210,10 @@ impl From<&Overview> for Snapshot {
         let row = |finding: &Finding| FindingRow {
             severity: finding.severity.name(),
             kind: finding.kind.id(),
-            member: finding.member.clone(),
+            member: finding.member.name.clone(),
             what: finding.what.clone(),
+            peer_urls: finding.member.peer_urls.clone(),
+            label: finding.member.label.clone(),
             is_problem: finding.severity > Severity::Note,
         };
         Snapshot {

@@ -37,11 +37,11 @@ fn finding(finding: &Finding) -> Markup {
         Severity::Error => badge(Tone::Bad, "Error"),
     };
     html! {
-        details.finding data-key={ (finding.kind.id()) " " (finding.member) } {
+        details.finding data-key={ (finding.kind.id()) " " (finding.member.label) } {
             summary {
                 span { (severity) }
                 span {
-                    @if !finding.member.is_empty() { strong { (text::inline(finding.member.as_bytes())) ": " } }
+                    @if !finding.member.label.is_empty() { strong { (text::inline(finding.member.label.as_bytes())) ": " } }
                     (text::inline(finding.what.as_bytes()))
                 }
                 code.muted { (finding.kind.id()) }

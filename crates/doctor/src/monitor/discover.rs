@@ -168,8 +168,10 @@ struct Search<'a, Open> {
 impl<Open: AsyncFn(&str, Option<&Client>) -> Opened> Search<'_, Open> {
     async fn locate(&self, listed: &pb::Member) -> Located {
         let id = MemberId(listed.id);
+        let is_namesake = |other: &pb::Member| other.id != listed.id && other.name == listed.name;
         let mut member = Member {
             name: if listed.name.is_empty() { id.to_string() } else { listed.name.clone() },
+            has_shared_name: !listed.name.is_empty() && self.roster.members.iter().any(is_namesake),
             endpoint: String::new(),
             id: Some(id),
             is_learner: listed.is_learner,

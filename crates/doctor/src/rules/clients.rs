@@ -57,7 +57,7 @@ fn audit(Responder { member, seen }: Responder<'_>) -> Option<Finding> {
         format!("its audit log has dropped {} since the member started", count(dropped as usize, "record"));
     let repair = "Find the reason in the member's log message \"audit log dropped records\", and fix it. Usually the disk \
                   of --audit-log-path is full or too slow.";
-    let text = format!("To reset the count, restart {}, and wait until it is healthy.", member.name);
+    let text = format!("To reset the count, restart {}, and wait until it is healthy.", member.label());
     let steps = [Step::manual(repair), Step { text, ..Step::restart(member, Vec::new()) }];
     Some(Finding::new(Severity::Warning, Kind::AuditDropped, what).remedy(steps))
 }

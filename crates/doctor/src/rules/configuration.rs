@@ -52,7 +52,7 @@ fn change_version(responder: Responder<'_>, version: Version) -> Step {
     if can_emulate && emulated.is_some_and(|emulated| *emulated != minor.to_string()) {
         return Step::restart(responder.member, vec![format!("--emulated-version={minor}")]);
     }
-    let name = &responder.member.name;
+    let name = responder.member.label();
     Step::manual(format!(
         "Install the latest etcd {minor} on {name}, restart it, and wait until it is healthy."
     ))

@@ -92,7 +92,7 @@ fn investigate(finding: Finding, cluster: &Cluster) -> Finding {
     let starts = cluster.responders().map(|one| {
         Step::start(
             one.member,
-            format!("Start {} again if its files are intact.", one.member.name),
+            format!("Start {} again if its files are intact.", one.member.label()),
             Vec::new(),
         )
     });
@@ -129,7 +129,7 @@ fn alarm(cluster: &Cluster, accused: &[MemberId], verdict: Verdict<'_>) -> Findi
     if suspects.is_empty() {
         return error("the data no longer differs, so only the alarm is left").remedy([disarm]);
     }
-    let names: Vec<&str> = suspects.iter().map(|member| member.name.as_str()).collect();
+    let names: Vec<String> = suspects.iter().map(|member| member.label()).collect();
     let finding = error(&format!("the data of {} differs from the majority's", names.join(", ")));
     let mut steps: Vec<Step> = suspects.iter().flat_map(|member| keep_majority(cluster, member)).collect();
     if steps.is_empty() {

@@ -19,12 +19,12 @@ const SHARE_MIN: f64 = 0.1;
 
 pub(super) fn of(cluster: &Cluster, finding: &Finding) -> Vec<String> {
     let of_kinds =
-        |kinds: &[EventKind]| events(cluster, &finding.member, |event| kinds.contains(&event.kind));
+        |kinds: &[EventKind]| events(cluster, &finding.member.label, |event| kinds.contains(&event.kind));
     match finding.kind {
         Kind::NoSpace => [largest_prefixes(cluster), of_kinds(&[EventKind::Alarm])].concat(),
         Kind::Quota | Kind::History | Kind::Growth | Kind::DiskFull => largest_prefixes(cluster),
         Kind::Elections | Kind::NoLeader => of_kinds(&[EventKind::Election, EventKind::Stall]),
-        Kind::NoQuorum => of_kinds(&[EventKind::Election, EventKind::Peer]),
+        Kind::NoQuorum => [survivors(cluster), of_kinds(&[EventKind::Election, EventKind::Peer])].concat(),
         Kind::Slow | Kind::SlowDisk | Kind::DiskHung | Kind::Lag | Kind::Read | Kind::Write => {
             of_kinds(&[EventKind::Stall])
         }
@@ -35,18 +35,12 @@ pub(super) fn of(cluster: &Cluster, finding: &Finding) -> Vec<String> {
     }
 }
 
-/// Identifies a member whose name is ambiguous, so that a remedy is not applied to the wrong host.
-pub(super) fn identity(cluster: &Cluster, finding: &Finding) -> Option<String> {
-    let id = finding.member_id?;
-    let member = cluster.members.iter().find(|member| member.id == Some(id))?;
-    let is_shared = cluster.members.iter().any(|other| other.id != member.id && other.name == member.name);
-    (is_shared && !member.peer_urls.is_empty()).then(|| {
-        format!(
-            "Several members are named {}. This one has the peer URL {} and the ID {id}.",
-            member.name,
-            member.peer_urls.join(",")
-        )
-    })
+/// Without the member list, it is not known whether a missing member has the same name as a survivor.
+fn survivors(cluster: &Cluster) -> Vec<String> {
+    let locate = |Responder { member, .. }: Responder<'_>| {
+        format!("{} is the member that responded at {}.", member.label(), member.endpoint)
+    };
+    cluster.responders().filter(|_| !cluster.has_member_list).map(locate).collect()
 }
 
 /// What each member stores, from which a person can tell whose data to keep.
@@ -57,21 +51,21 @@ fn contents(cluster: &Cluster) -> Vec<String> {
             .keys
             .map_or("an unknown number of keys".to_owned(), |keys| count(keys as usize, "key"));
         let (revision, index) = (seen.revision(), seen.status.raft_applied_index);
-        format!("{} has revision {revision} and {keys} at raft index {index}.", member.name)
+        format!("{} has revision {revision} and {keys} at raft index {index}.", member.label())
     };
     cluster.responders().map(describe).collect()
 }
 
-/// The latest events of the member with this name or, for the whole cluster, of the first member that has any.
+/// The latest events of the member with this label or, for the whole cluster, of the first member that has any.
 fn events(cluster: &Cluster, member: &str, is_relevant: impl Fn(&Event) -> bool) -> Vec<String> {
     let latest = |Responder { member, seen }: Responder<'_>| {
         let relevant: Vec<&Event> = seen.activity.events.iter().filter(|event| is_relevant(event)).collect();
         let describe = |event: &&Event| {
-            format!("{}Z on {}: {}", date_and_time(event.unix_ms / 1000), member.name, event.text)
+            format!("{}Z on {}: {}", date_and_time(event.unix_ms / 1000), member.label(), event.text)
         };
         relevant[relevant.len().saturating_sub(NAMED_MAX)..].iter().map(describe).collect::<Vec<String>>()
     };
-    let witnesses = cluster.responders().filter(|one| member.is_empty() || one.member.name == member);
+    let witnesses = cluster.responders().filter(|one| member.is_empty() || one.member.label() == member);
     witnesses.map(latest).find(|events| !events.is_empty()).unwrap_or_default()
 }
 

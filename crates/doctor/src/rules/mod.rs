@@ -47,7 +47,6 @@ pub(crate) fn diagnose(cluster: &Cluster) -> Vec<Finding> {
     findings.extend(clients::check_limits(cluster));
     findings.extend(coverage::check(cluster));
     for finding in &mut findings {
-        finding.details.extend(details::identity(cluster, finding));
         finding.details.extend(details::of(cluster, finding));
     }
     findings.sort_by(|one, other| {
@@ -57,7 +56,7 @@ pub(crate) fn diagnose(cluster: &Cluster) -> Vec<Finding> {
 }
 
 fn names<'a>(responders: impl IntoIterator<Item = Responder<'a>>) -> String {
-    let mut names: Vec<&str> = responders.into_iter().map(|one| one.member.name.as_str()).collect();
+    let mut names: Vec<String> = responders.into_iter().map(|one| one.member.label()).collect();
     names.sort_unstable();
     names.join(", ")
 }

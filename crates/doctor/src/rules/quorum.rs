@@ -29,11 +29,11 @@ pub(super) fn check(cluster: &Cluster) -> Option<Finding> {
     };
     let logs: Vec<String> = survivors.iter().map(|one| describe_log(*one)).collect();
     let verdict = if is_ranking_certain(&survivors) {
-        format!("{} has the most complete log of the responding members", best.member.name)
+        format!("{} has the most complete log of the responding members", best.member.label())
     } else {
         format!(
             "None has committed more than {}, but only etcdutl check shows which log is the most complete",
-            best.member.name
+            best.member.label()
         )
     };
     let what = format!("quorum is lost, so no write can succeed: {count}. {}. {verdict}", logs.join(". "));
@@ -52,7 +52,7 @@ pub(super) fn check(cluster: &Cluster) -> Option<Finding> {
     }
     let condition = format!(
         "{only_if}, rebuild the cluster from {0}. Writes that never reached {0} are lost, even if they were acknowledged:",
-        best.member.name
+        best.member.label()
     );
     Some(finding.remedy_if(&condition, rebuild(cluster, &survivors)))
 }
@@ -72,7 +72,7 @@ fn scope(cluster: &Cluster) -> &'static str {
 fn unchecked_survivors(cluster: &Cluster) -> Vec<String> {
     let connected = cluster.responders().flat_map(|one| &one.seen.metrics().active_peers);
     let unchecked = connected.filter(|id| !cluster.responders().any(|one| one.member.id == Some(**id)));
-    let names = unchecked.map(|id| cluster.member(*id).map_or(id.to_string(), |member| member.name.clone()));
+    let names = unchecked.map(|id| cluster.member(*id).map_or(id.to_string(), Member::label));
     names.collect::<BTreeSet<String>>().into_iter().collect()
 }
 
@@ -97,7 +97,12 @@ fn describe_log(Responder { member, seen }: Responder<'_>) -> String {
         Some(last) => format!("last term {}, last index {}", last.term, last.index),
         None => "last term and index not reported".to_owned(),
     };
-    format!("{}: {last}, commit index {}, revision {}", member.name, seen.status.raft_index, seen.revision())
+    format!(
+        "{}: {last}, commit index {}, revision {}",
+        member.label(),
+        seen.status.raft_index,
+        seen.revision()
+    )
 }
 
 fn missing(cluster: &Cluster) -> impl Iterator<Item = &Member> {
@@ -116,11 +121,11 @@ fn bring_back(cluster: &Cluster) -> Vec<Step> {
         Contact::NeverStarted => super::reach::first_start(cluster, member),
         Contact::Failed(Problem::Waiting(_)) => Step::manual(format!(
             "{} has no usable data. If its volume is merely not mounted, mount it and restart the member.",
-            member.name
+            member.label()
         )),
         _ => {
             let text =
-                format!("Start {} on its existing data, or restore its network connection.", member.name);
+                format!("Start {} on its existing data, or restore its network connection.", member.label());
             Step::start(member, text, Vec::new())
         }
     };
@@ -131,7 +136,7 @@ fn bring_back(cluster: &Cluster) -> Vec<Step> {
         Step::manual(format!(
             "{} is already running. After a start, it serves clients only once quorum is back. If quorum does not \
              return, check the peer network, and whether its process is paused or stuck on its disk.",
-            member.name
+            member.label()
         ))
     }));
     if steps.is_empty() {
@@ -178,12 +183,12 @@ fn rebuild(cluster: &Cluster, survivors: &[Responder<'_>]) -> Vec<Step> {
     steps.push(Step::manual(format!(
         "{caution} Continue with {} only if no other member has a higher last term, or the same term and a higher \
          last index. Otherwise use that member in its place.",
-        best.name
+        best.label()
     )));
     steps.push(repair(best));
     let text = format!(
         "Start {} with its usual settings, and wait until it responds. It is now a single-member cluster.",
-        best.name
+        best.label()
     );
     steps.push(Step::start(best, text, Vec::new()));
     let command_line = cluster.command_line.at(std::slice::from_ref(&best.endpoint));
@@ -201,12 +206,12 @@ fn rebuild(cluster: &Cluster, survivors: &[Responder<'_>]) -> Vec<Step> {
         steps.push(Step::manual(format!(
             "The cluster has a new id, so keep those two flags. Add them to the settings of {} as well, with another \
              member's peer URL, so that it can rejoin if it ever loses its data.",
-            best.name
+            best.label()
         )));
     }
     steps.push(Step::manual(
-        "If members are still missing, replace them by new ones with empty data directories. Restart clients that \
-         cache data, such as kube-apiserver.",
+        "If members are still missing, replace them by new ones with unique names and empty data directories. Restart \
+         clients that cache data, such as kube-apiserver.",
     ));
     steps
 }
@@ -222,7 +227,7 @@ fn repair(member: &Member) -> Step {
         ),
         None => Step::manual(format!(
             "On {}, run etcdutl repair on the data directory with {flags} to {purpose}.",
-            member.name
+            member.label()
         )),
     }
 }

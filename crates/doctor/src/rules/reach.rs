@@ -104,7 +104,7 @@ fn down(cluster: &Cluster, member: &Member, what: String) -> Finding {
     let finding = if member.id.is_none() {
         finding.advice("Start the member, or correct the address in --endpoints.")
     } else {
-        let text = format!("Start {}. If it exits again, check its log for the reason.", member.name);
+        let text = format!("Start {}. If it exits again, check its log for the reason.", member.label());
         finding
             .remedy([Step::start(member, text, Vec::new())])
             .remedy_if(IF_DATA_IS_LOST, replace(cluster, member))
@@ -130,7 +130,7 @@ fn start_majority_first(cluster: &Cluster, member: &Member) -> Vec<Step> {
     let starts = stopped
         .iter()
         .chain(&running)
-        .map(|one| Step::start(one, format!("Start {}.", one.name), Vec::new()));
+        .map(|one| Step::start(one, format!("Start {}.", one.label()), Vec::new()));
     running.iter().map(|one| Step::stop(one)).chain(starts).collect()
 }
 

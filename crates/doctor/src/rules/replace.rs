@@ -44,7 +44,7 @@ pub(super) fn remove(cluster: &Cluster, member: &Member) -> Option<Step> {
         return None;
     }
     let command = cluster.etcdctl(Some(member), &format!("member remove {}", member.id?));
-    Some(Step::run(format!("Remove {} from the cluster ({RETRY_HINT}):", member.name), command))
+    Some(Step::run(format!("Remove {} from the cluster ({RETRY_HINT}):", member.label()), command))
 }
 
 /// Adds a stopped member that is no longer part of the cluster. `members` is the membership including it.
@@ -54,11 +54,11 @@ pub(super) fn rejoin(
     members: &[&Member],
     etcdctl: impl Fn(&str) -> String,
 ) -> Vec<Step> {
-    let name = &member.name;
+    let (name, label) = (&member.name, member.label());
     let mut steps = vec![set_data_aside(member, &cluster.set_aside_suffix)];
     if members.iter().any(|member| member.peer_urls.is_empty()) {
         let text =
-            format!("Add {name} as a new member, and start it with the settings that etcdctl then prints.");
+            format!("Add {label} as a new member, and start it with the settings that etcdctl then prints.");
         steps.push(Step::manual(text));
         return steps;
     }
@@ -69,30 +69,33 @@ pub(super) fn rejoin(
     let learner = if member.is_learner && !becomes_voter { " --learner" } else { "" };
     let urls = for_shell(&member.peer_urls.join(","));
     let add = etcdctl(&format!("member add --peer-urls={urls}{learner} -- {}", for_shell(name)));
-    steps.push(Step::run(format!("Add {name} as a new member ({RETRY_HINT}):"), add));
-    let text = format!("Start {name} with these settings, and wait until it is healthy:");
+    let merges_members = members.iter().any(|one| one.has_shared_name);
+    let caution = if merges_members { ", and ignore the settings that the command prints" } else { "" };
+    steps.push(Step::run(format!("Add {label} as a new member{caution} ({RETRY_HINT}):"), add));
+    // A server that runs on a copy of this member's directory publishes its own name in place of this member's.
+    let hint = if member.has_shared_name {
+        format!(". If its --name is not {name}, use its own name in --initial-cluster")
+    } else {
+        String::new()
+    };
+    let text = format!("Start {label} with these settings, and wait until it is healthy{hint}:");
     steps.push(Step::start(member, text, join_flags(member, members)));
     steps
 }
 
 /// The flags with which a member joins. `members` is the membership including it.
 pub(super) fn join_flags(joining: &Member, members: &[&Member]) -> Vec<String> {
-    // Names need not be unique, but the flag merges URLs that have the same name. Only the member's own name matters.
-    let label = |member: &Member| {
-        let is_shared = members.iter().any(|other| other.id != member.id && other.name == member.name);
-        let id = member.id.filter(|_| is_shared && member.id != joining.id);
-        id.map_or_else(|| member.name.clone(), |id| id.to_string())
-    };
-    let pairs =
-        members.iter().flat_map(|one| one.peer_urls.iter().map(|url| format!("{}={url}", label(one))));
+    // Of the names in the flag, only the member's own matters.
+    let name =
+        |member: &Member| if member.id == joining.id { member.name.clone() } else { member.unique_name() };
     vec![
-        format!("--initial-cluster={}", pairs.collect::<Vec<_>>().join(",")),
+        format!("--initial-cluster={}", initial_cluster(members, name)),
         "--initial-cluster-state=existing".to_owned(),
     ]
 }
 
-pub(super) fn initial_cluster(members: &[&Member]) -> String {
-    let pairs = members.iter().flat_map(|one| one.peer_urls.iter().map(|url| format!("{}={url}", one.name)));
+pub(super) fn initial_cluster(members: &[&Member], name: impl Fn(&Member) -> String) -> String {
+    let pairs = members.iter().flat_map(|one| one.peer_urls.iter().map(|url| format!("{}={url}", name(one))));
     pairs.collect::<Vec<_>>().join(",")
 }
 
@@ -100,7 +103,7 @@ pub(super) fn set_data_aside(member: &Member, suffix: &str) -> Step {
     let Some(directories) = directories(member) else {
         return Step::manual(format!(
             "On {}, move the data directory aside, if there still is one.",
-            member.name
+            member.label()
         ));
     };
     // With -T, mv fails if the new name is taken, as it is when the command is run a second time.
@@ -121,7 +124,7 @@ pub(super) fn directories(member: &Member) -> Option<Directories> {
 pub(super) fn location(member: &Member, directories: &Directories) -> String {
     let is_absolute = directories.wal.iter().chain([&directories.data]).all(|path| path.starts_with('/'));
     let directory = if is_absolute { "" } else { ", in etcd's working directory" };
-    format!("On the machine of {}{directory}", member.name)
+    format!("On the machine of {}{directory}", member.label())
 }
 
 /// The arguments that name a member's files to `etcdutl`.
@@ -137,8 +140,9 @@ pub(super) fn check_files(member: &Member, purpose: &str) -> Step {
             format!("{}, {purpose}:", location(member, &directories)),
             format!("etcdutl check {}", etcdutl_arguments(&directories)),
         ),
-        None => {
-            Step::manual(format!("On {}, run etcdutl check on the data directory to {purpose}.", member.name))
-        }
+        None => Step::manual(format!(
+            "On {}, run etcdutl check on the data directory to {purpose}.",
+            member.label()
+        )),
     }
 }

@@ -30,7 +30,7 @@ pub(super) fn offer_restore(
     let condition = format!(
         "To keep the data of {}, restore it on all members. Stop the clients first. Keys that only other members have \
          are then lost to clients, and remain in their old files:",
-        source.name
+        source.label()
     );
     let members = cluster.members.iter().filter(|member| member.id.is_some());
     let (mut joined, learners): (Vec<&Member>, Vec<&Member>) =
@@ -44,7 +44,7 @@ pub(super) fn offer_restore(
     }
     steps.extend(members.map(|member| match member.observation() {
         Some(_) => Step::stop(member),
-        None => Step::manual(format!("Make sure that {} is stopped.", member.name)),
+        None => Step::manual(format!("Make sure that {} is stopped.", member.label())),
     }));
     for member in &joined {
         steps.extend([
@@ -56,7 +56,7 @@ pub(super) fn offer_restore(
         let wait = if started == joined.len() { ", and wait until the cluster has a leader" } else { "" };
         steps.push(Step::start(
             member,
-            format!("Start {} with its usual settings{wait}.", member.name),
+            format!("Start {} with its usual settings{wait}.", member.label()),
             Vec::new(),
         ));
     }
@@ -78,7 +78,7 @@ fn save_snapshot(cluster: &Cluster, member: &Member) -> Option<Step> {
     member.observation().filter(|seen| member.is_voter() && !seen.is_corrupt())?;
     let line = cluster.command_line.at(std::slice::from_ref(&member.endpoint));
     let command = line.command(&format!("snapshot save {}", snapshot_file(cluster, member)));
-    Some(Step::run(format!("Save the data of {}:", member.name), command))
+    Some(Step::run(format!("Save the data of {}:", member.label()), command))
 }
 
 fn restore(cluster: &Cluster, source: &Member, member: &Member, voters: &[&Member]) -> Step {
@@ -92,14 +92,14 @@ fn restore(cluster: &Cluster, source: &Member, member: &Member, voters: &[&Membe
         "etcdutl snapshot restore {} --name={} --initial-advertise-peer-urls={} --initial-cluster={} \
          --initial-cluster-token=restored{suffix} --bump-revision={bump} --mark-compacted",
         snapshot_file(cluster, source),
-        for_shell(&member.name),
+        for_shell(&member.unique_name()),
         for_shell(&member.peer_urls.join(",")),
-        for_shell(&initial_cluster(voters)),
+        for_shell(&initial_cluster(voters, Member::unique_name)),
     );
     let Some(directories) = directories(member) else {
         return Step::manual(format!(
             "On {}, add its --data-dir and --wal-dir to this command: {command}",
-            member.name
+            member.label()
         ));
     };
     // A restore needs an empty directory, and the data directory now holds the old files.

@@ -193,7 +193,8 @@ fn raise_quota(cluster: &Cluster) -> Vec<Step> {
     let flag = format!("--quota-backend-bytes={}", needs.max().unwrap_or(DEFAULT_QUOTA).saturating_mul(2));
     let restart = |one: Responder<'_>| {
         // A member does not report healthy while the alarm is active.
-        let text = format!("Restart {} with this setting, and wait until it has rejoined:", one.member.name);
+        let text =
+            format!("Restart {} with this setting, and wait until it has rejoined:", one.member.label());
         Step { text, ..Step::restart(one.member, vec![flag.clone()]) }
     };
     restart_order(cluster).into_iter().map(restart).collect()

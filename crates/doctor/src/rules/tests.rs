@@ -11,7 +11,7 @@ use super::diagnose;
 use super::health::{Health, State};
 use crate::activity::{Activity, Unavailable};
 use crate::facts::{Cluster, Contact, HashError, KvHash, Member, MemberId, Observation, Problem, WriteError};
-use crate::finding::{Action, Check, Finding, Kind, Severity};
+use crate::finding::{Action, Check, Finding, Kind, Severity, Subject};
 use crate::pages::{Divergence, DivergenceKind, MainstayStatus, Pages};
 use crate::report;
 
@@ -73,6 +73,7 @@ fn healthy(size: u64) -> Cluster {
         });
         Member {
             name: format!("m{id}"),
+            has_shared_name: false,
             endpoint: format!("http://10.0.0.{id}:2379"),
             id: Some(MemberId(id)),
             is_learner: false,
@@ -98,6 +99,13 @@ fn seen(cluster: &mut Cluster, id: usize) -> &mut Observation {
 
 fn fail(cluster: &mut Cluster, id: usize, failure: Failure) {
     cluster.members[id - 1].contact = Contact::Failed(Problem::Connection(failure));
+}
+
+fn share_name(cluster: &mut Cluster, name: &str, ids: [usize; 2]) {
+    for id in ids {
+        let member = &mut cluster.members[id - 1];
+        (member.name, member.has_shared_name) = (name.into(), true);
+    }
 }
 
 fn kinds(cluster: &Cluster) -> Vec<Kind> {
@@ -171,9 +179,10 @@ fn a_restarted_survivor_that_waits_for_quorum_is_not_started_again() {
     fail(&mut cluster, 1, Failure::Silent);
     let findings = diagnose(&cluster);
     let steps = &findings[0].remedies[0].steps;
-    let start = |member: &str| Action::Start { member: member.into(), flags: Vec::new() };
+    let start =
+        |id: usize| Action::Start { member: Subject::of(&cluster.members[id - 1]), flags: Vec::new() };
     let actions: Vec<Action> = steps.iter().map(|step| step.action.clone()).collect();
-    assert_eq!(actions, [start("m3"), start("m4"), start("m5"), Action::Manual]);
+    assert_eq!(actions, [start(3), start(4), start(5), Action::Manual]);
     assert!(steps[3].text.starts_with("m1 is already running"), "{}", steps[3].text);
 }
 
@@ -366,7 +375,11 @@ fn another_history_is_found_under_load_and_without_hashes() {
             sample_twice(seen(&mut cluster, id), 20);
         }
         let first = &diagnose(&cluster)[0];
-        assert_eq!(first.member == "m1" && first.what.contains("different history"), differs, "{first:#?}");
+        assert_eq!(
+            first.member.name == "m1" && first.what.contains("different history"),
+            differs,
+            "{first:#?}"
+        );
     }
 }
 
@@ -409,7 +422,10 @@ fn a_member_that_never_serves_is_stopped_and_replaced_as_a_last_resort() {
     let mut cluster = healthy(3);
     fail(&mut cluster, 2, Failure::Silent);
     let findings = diagnose(&cluster);
-    assert_eq!(findings[0].remedies[1].steps[0].action, Action::Stop { member: "m2".into() });
+    assert_eq!(
+        findings[0].remedies[1].steps[0].action,
+        Action::Stop { member: Subject::of(&cluster.members[1]) }
+    );
     assert!(commands(&findings)[0].ends_with("member remove 2"));
 }
 
@@ -417,7 +433,7 @@ fn a_member_that_never_serves_is_stopped_and_replaced_as_a_last_resort() {
 #[test]
 fn a_joining_member_does_not_get_the_peer_url_of_a_member_with_the_same_name() {
     let mut cluster = healthy(3);
-    cluster.members[0].name = "m3".into();
+    share_name(&mut cluster, "m3", [1, 3]);
     let flags = super::replace::join_flags(&cluster.members[2], &Vec::from_iter(&cluster.members));
     assert_eq!(
         flags[0],
@@ -428,14 +444,27 @@ fn a_joining_member_does_not_get_the_peer_url_of_a_member_with_the_same_name() {
 /// The advice to move a data directory aside could be taken to mean a healthy member.
 #[test]
 fn a_member_with_a_shared_name_is_identified_by_its_peer_url() {
-    let mut cluster = healthy(3);
-    fail(&mut cluster, 3, Failure::Refused);
+    let mut down = healthy(3);
+    fail(&mut down, 2, Failure::Refused);
+    let mut split = healthy(2);
+    seen(&mut split, 2).hash = Some(Ok(KvHash { revision: 5, compact_revision: 0, hash: 2 }));
+    for mut cluster in [down, split, two_survivors([[3, 20, 20], [3, 30, 19]])] {
+        share_name(&mut cluster, "twin", [1, 2]);
+        let text = report::text(&cluster, &diagnose(&cluster));
+        assert!(text.contains("twin (peer URL http://10.0.0.2:2380)"), "{text}");
+        // Commands and flags use the name itself.
+        for line in text.lines().filter(|line| !line.contains(" --")) {
+            assert_eq!(line.matches("twin").count(), line.matches("twin (peer URL").count(), "{line}");
+        }
+    }
+}
+
+#[test]
+fn survivors_are_identified_by_their_endpoints_without_a_member_list() {
+    let mut cluster = two_survivors([[3, 20, 20], [3, 30, 19]]);
     assert!(diagnose(&cluster)[0].details.is_empty());
-    cluster.members[2].name = "m2".into();
-    assert_eq!(
-        diagnose(&cluster)[0].details,
-        ["Several members are named m2. This one has the peer URL http://10.0.0.3:2380 and the ID 3."]
-    );
+    cluster.has_member_list = false;
+    assert_eq!(diagnose(&cluster)[0].details[1], "m2 is the member that responded at http://10.0.0.2:2379.");
 }
 
 /// The advice replaced the only intact member, and no other member could then send it a database.

@@ -80,6 +80,26 @@ pub(crate) fn partial_restore_is_completed() {
     fixture.assert_clean();
 }
 
+/// The restore merged the two members of the same name into one.
+pub(crate) fn differing_data_under_a_shared_name() {
+    let mut fixture = Fixture::start(3, &[]);
+    fixture.add_flags(2, &["--name=m1"]);
+    let label = format!("m1 (peer URL {})", fixture.members[2].peer_url());
+    corrupt(&mut fixture, 2);
+    let finding = fixture.only(&["data-differs"]).about("m1").says(&format!("Stop {label}."));
+    let finding = finding.says("ignore the settings that the command prints");
+    fixture.resolve(&finding, 0);
+
+    fixture.ctl(2, "put unchecked value-that-will-differ");
+    fixture.members[2].stop();
+    fixture.members[2].alter_stored("value-that-will-differ");
+    fixture.restart(2, NO_FLAGS);
+    let finding = fixture.only(&["data-differs"]).says(&format!("To keep the data of {label}"));
+    fixture.resolve(&finding, 1);
+    assert_eq!(fixture.ctl(0, "member list").lines().count(), 3);
+    fixture.assert_clean();
+}
+
 pub(crate) fn corrupt_database() {
     let mut fixture = Fixture::start(3, &[]);
     fixture.members[2].stop();

@@ -328,9 +328,10 @@ impl Fixture {
     fn control(&mut self, action: &str, step: &Value) {
         let flags: Vec<String> =
             list(step, "flags").iter().filter_map(Value::as_str).map(str::to_owned).collect();
-        let name = text(step, "member");
+        let urls = list(step, "peer_urls");
+        let i = self.members.iter().position(|member| urls.contains(&member.peer_url().into()));
+        let i = i.or_else(|| text(step, "member").strip_prefix('m')?.parse().ok());
         // A member whose name is not known goes by its ID. That is the first one that is not running.
-        let i = name.strip_prefix('m').and_then(|number| number.parse().ok());
         let i = i.or_else(|| self.members.iter().position(|member| !member.is_running())).expect("a member");
         match action {
             "stop" => drop(self.members[i].stop()),

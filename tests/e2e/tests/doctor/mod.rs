@@ -44,6 +44,7 @@ const SCENARIOS: &[(&str, fn())] = scenarios![
     data::partial_restore_is_completed,
     data::differing_settings,
     data::differing_data,
+    data::differing_data_under_a_shared_name,
     data::corrupt_alarm,
     data::corrupt_database,
     data::unfinished_upgrade_and_downgrade,
