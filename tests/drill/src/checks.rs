@@ -2,6 +2,7 @@
 
 mod advice;
 mod doctor;
+mod offline;
 mod rules;
 mod survey;
 

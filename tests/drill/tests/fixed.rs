@@ -1,4 +1,4 @@
-//! A few fixed drills, and one that must fail. None of them needs the previous release.
+//! A few fixed drills, and some that must fail. None of them needs the previous release.
 
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
@@ -22,6 +22,21 @@ fn drill(arguments: &[&str]) -> Option<(i32, String)> {
     Some((done.status.code().unwrap(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap()))
 }
 
+/// Our binaries, of which one is replaced by a shell script. `$real` is the original.
+fn binaries_with(replaced: &str, script: &str) -> tempfile::TempDir {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    for name in ["etcd", "etcdctl", "etcdutl"] {
+        let (real, path) = (ours().etcd.with_file_name(name), dir.path().join(name));
+        if name == replaced {
+            std::fs::write(&path, format!("#!/bin/sh\nreal='{}'\n{script}\n", real.display())).unwrap();
+            std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
+        } else {
+            symlink(real, path).unwrap();
+        }
+    }
+    dir
+}
+
 #[test]
 fn fixed_seeds_are_clean() {
     let Some((code, text)) = drill(&["--seed", SEEDS, "--shrink=0"]) else { return };
@@ -30,13 +45,7 @@ fn fixed_seeds_are_clean() {
 
 #[test]
 fn a_server_that_forgets_its_data_is_caught_and_the_sequence_is_shrunk() {
-    let (dir, real) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), ours());
-    let server = dir.path().join("etcd");
-    let script = format!("#!/bin/sh\nexec '{}' \"$@\" --data-dir=/dev/shm/$$\n", real.etcd.display());
-    std::fs::write(&server, script).unwrap();
-    std::fs::set_permissions(&server, std::fs::Permissions::from_mode(0o755)).unwrap();
-    symlink(real.etcdctl, dir.path().join("etcdctl")).unwrap();
-    symlink(real.etcdutl.unwrap(), dir.path().join("etcdutl")).unwrap();
+    let dir = binaries_with("etcd", r#"exec "$real" "$@" --data-dir=/dev/shm/$$"#);
     let dir = dir.path().to_str().unwrap();
     let Some((code, text)) = drill(&["--binaries", dir, "--replay=voters=1 compact restart"]) else { return };
     assert_eq!(code, 1, "{text}");
@@ -44,6 +53,17 @@ fn a_server_that_forgets_its_data_is_caught_and_the_sequence_is_shrunk() {
         text.contains("FAILED [data]") && text.contains("shrunk to --replay 'voters=1 restart'"),
         "{text}"
     );
+}
+
+#[test]
+fn the_repair_that_etcdutl_check_advises_must_succeed() {
+    let plan = "--replay=voters=2 +no-auto-repair change-unchecked:0";
+    let Some((code, text)) = drill(&[plan, "--shrink=0"]) else { return };
+    assert_eq!(code, 0, "{text}");
+    let broken = binaries_with("etcdutl", r#"[ "$1" != repair ] && exec "$real" "$@""#);
+    let (code, text) = drill(&[plan, "--shrink=0", "--binaries", broken.path().to_str().unwrap()]).unwrap();
+    assert_eq!(code, 1, "{text}");
+    assert!(text.contains("FAILED [advice]") && text.contains("--keep-identity"), "{text}");
 }
 
 /// A new member with a lower `--max-learners` rejected a learner while it replayed the history, and counted too few voters.

@@ -20,11 +20,25 @@ struct Report {
 pub(super) struct Finding {
     pub(super) severity: Severity,
     pub(super) kind: String,
-    pub(super) member: String,
+    #[serde(flatten)]
+    pub(super) member: Member,
     pub(super) what: String,
-    #[serde(default)]
-    pub(super) details: Vec<String>,
     pub(super) remedies: Vec<Remedy>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Member {
+    #[serde(rename = "member")]
+    pub(super) name: String,
+    #[serde(default)]
+    peer_urls: Vec<String>,
+}
+
+impl Member {
+    /// Its peer URL if that is known, because names need not be unique.
+    pub(super) fn key(&self) -> &str {
+        self.peer_urls.first().unwrap_or(&self.name)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -44,7 +58,7 @@ pub(super) struct Remedy {
 #[serde(tag = "action", rename_all = "lowercase")]
 pub(super) enum Instruction {
     Run { command: String },
-    Stop { member: String },
+    Stop(Member),
     Start(Launch),
     Restart(Launch),
     Manual { text: String },
@@ -52,7 +66,8 @@ pub(super) enum Instruction {
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Launch {
-    pub(super) member: String,
+    #[serde(flatten)]
+    pub(super) member: Member,
     pub(super) text: String,
     #[serde(default)]
     pub(super) flags: Vec<String>,
@@ -67,7 +82,7 @@ impl World<'_> {
             Check::Doctor.fail(format!("doctor prints no report ({error}): {}", output.stderr))
         })?;
         for Finding { severity, kind, member, what, .. } in &findings {
-            self.trace(&format!("  {severity:?} [{kind}] {member}: {what}"));
+            self.trace(&format!("  {severity:?} [{kind}] {}: {what}", member.name));
         }
         Ok(findings)
     }
