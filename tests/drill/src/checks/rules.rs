@@ -1,11 +1,18 @@
 //! What must hold for the members under test once the cluster has settled.
 
+use api::ErrorCode;
+
 use super::survey::{Survey, View};
 use crate::ledger::Doubt;
 use crate::machine::{Harm, Machine, Outage, Release, Role};
 use crate::plan::Setting;
 use crate::verdict::{Check, Checked};
 use crate::world::World;
+
+/// Whether autopilot may replace the member, which is then a learner until its promotion commits.
+fn may_rejoin(machine: &Machine) -> bool {
+    machine.has(Setting::Autopilot) && machine.harm != Harm::Intact && machine.role != Role::Absent
+}
 
 impl World<'_> {
     pub(super) fn check_rules(&self, survey: &Survey) -> Checked {
@@ -31,9 +38,7 @@ impl World<'_> {
         let can_finish = self.select(Machine::is_up) == self.members() && !self.plan.uses_upstream();
         for machine in &self.machines {
             let (listed, asked) = (machine.role_in(list), machine.role);
-            let may_rejoin =
-                machine.has(Setting::Autopilot) && machine.harm != Harm::Intact && asked != Role::Absent;
-            if listed != asked && !(may_rejoin && listed != Role::Voter && !can_finish) {
+            if listed != asked && !(may_rejoin(machine) && listed != Role::Voter && !can_finish) {
                 let name = &machine.name;
                 return Check::Membership
                     .fail(format!("m{i} lists {name} as {listed:?}, but the operator made it {asked:?}"));
@@ -71,8 +76,11 @@ impl World<'_> {
         let is_hung = machine.volume.hung_for().is_some();
         let is_out = is_hung || (view.data.is_err() && !self.serves(i));
         let is_well = self.works(view) && machine.is_sound() && !self.is_forked();
-        for path in ["/readyz", "/health"] {
-            if is_out && self.probe(i, path) {
+        let error = view.data.as_ref().err().and_then(|status| ErrorCode::of_message(status.message()));
+        let is_rejoining = may_rejoin(machine) && error == Some(ErrorCode::NotSupportedForLearner);
+        // As in upstream etcd, a working learner fails only /readyz.
+        for (path, must_fail) in [("/readyz", is_out), ("/health", is_out && (is_hung || !is_rejoining))] {
+            if must_fail && self.probe(i, path) {
                 let why = if is_hung { "its disk hangs" } else { "it serves no reads" };
                 return Check::Probes.fail(format!("m{i} passes {path}, although {why}"));
             }
