@@ -23,14 +23,18 @@ use crate::db::{Db, SyncMode};
 use crate::directory::Directory;
 use crate::error::{Error, Result};
 use crate::meta::{META_PAGE_USED, Meta, NO_FREELIST};
-use crate::new_pages::{Built, Finished, NewPages};
+use crate::new_pages::{Finished, NewPages};
 use crate::page::{BUCKET_HEADER, BucketValue, HEADER, Header, Page, Pages, RawPage, Root};
 use crate::read::Bucket;
 use crate::rebuild::{NewRoot, Rebuild};
 use crate::view::{Sizes, State};
+use crate::writeback::Pacing;
 
-/// A buffer that has grown beyond this is freed after the commit.
+/// A buffer that has grown beyond this is kept only while commits are large. To fault its pages in again for each would
+/// slow down a database that is already behind.
 const BUFFER_KEPT: usize = 32 << 20;
+/// A commit that needs less than this fraction of the buffer shows that the database is catching up.
+const BUFFER_USED_ONE_IN: usize = 8;
 
 /// An empty bucket's leaf, as the starting point of a new bucket.
 static EMPTY_LEAF: [u8; HEADER] = [0, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0];
@@ -119,6 +123,18 @@ impl Db {
         self.durable = self.state.meta.txid;
         self.record_checksums(Durability::Unsynced);
         Ok(())
+    }
+
+    /// Whether the memory of a large commit is being kept for the next one.
+    pub fn has_large_buffer(&self) -> bool {
+        self.buffer.capacity() > BUFFER_KEPT
+    }
+
+    /// Frees that memory. A small commit does so too.
+    pub fn release_large_buffer(&mut self) {
+        if self.has_large_buffer() {
+            self.buffer = Vec::new();
+        }
     }
 
     pub(crate) fn check_writable(&self) -> Result<()> {
@@ -220,7 +236,9 @@ impl Db {
             Meta { root: plan.root, freelist: NO_FREELIST, high_water, txid: self.next_txid(), ..state.meta };
         assert!((2..high_water).contains(&meta.root), "root {} of {high_water} pages", meta.root);
         self.free = free;
-        self.write_pages(&buffer, &mut built).inspect_err(|_| self.broken = true)?;
+        let pacing =
+            Pacing { page_size: state.pages.page_size, slice_bytes_min: self.options.pace_bytes as usize };
+        pacing.write(&*self.shared.file, &buffer, &mut built).inspect_err(|_| self.broken = true)?;
         if !Fault::SkipDataSync.is_on() {
             self.sync()?;
         }
@@ -240,8 +258,8 @@ impl Db {
         self.previous_high_water = state.meta.high_water;
         self.slot = meta.slot();
         self.buffer = buffer;
-        if self.buffer.capacity() > BUFFER_KEPT {
-            self.buffer = Vec::new();
+        if self.buffer.len() < self.buffer.capacity() / BUFFER_USED_ONE_IN {
+            self.release_large_buffer();
         }
         self.publish(meta, plan.directory)
     }
@@ -271,37 +289,6 @@ impl Db {
         let page: [u8; META_PAGE_USED] = meta.encode(meta.slot());
         let offset = meta.slot() * u64::from(meta.page_size);
         self.shared.file.write_all_at(&page, offset).inspect_err(|_| self.broken = true)?;
-        Ok(())
-    }
-
-    /// Writes pages in file order, neighbours together. It waits for each slice, because a long queue at the
-    /// device would delay the syncs of the write-ahead log.
-    fn write_pages(&self, buffer: &[u8], built: &mut [Built]) -> Result<()> {
-        let page_size = self.state.pages.page_size;
-        let pace = self.options.pace_bytes as usize;
-        let slice = if pace == 0 { usize::MAX } else { pace.next_multiple_of(page_size) };
-        built.sort_unstable_by_key(|page| page.extent.start);
-        let mut rest = &*built;
-        while let Some((first, mut tail)) = rest.split_first() {
-            let (mut next, mut end) =
-                (first.extent.end(), first.at + first.extent.pages as usize * page_size);
-            while let Some((page, after)) = tail.split_first()
-                && page.extent.start == next
-                && page.at == end
-            {
-                (next, end) = (page.extent.end(), end + page.extent.pages as usize * page_size);
-                tail = after;
-            }
-            rest = tail;
-            let mut offset = first.extent.start * page_size as u64;
-            for piece in buffer[first.at..end].chunks(slice) {
-                self.shared.file.write_all_at(piece, offset)?;
-                if pace != 0 {
-                    self.shared.file.start_write_back(offset, piece.len() as u64)?;
-                }
-                offset += piece.len() as u64;
-            }
-        }
         Ok(())
     }
 }

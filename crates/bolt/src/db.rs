@@ -50,7 +50,7 @@ pub struct Options {
     pub leaf_pages: u32,
     /// When commits become durable.
     pub sync: SyncMode,
-    /// Pages are written in slices of this many bytes, each waited for; 0 writes all at once.
+    /// Pages are written in slices of at least this many bytes, each waited for; 0 writes all at once.
     pub pace_bytes: u64,
     /// The file grows by up to this much at once; small files by less.
     pub grow_bytes: u64,

@@ -536,3 +536,13 @@ fn large_values_leave_next_to_nothing_unused() {
         assert!(unused < 5.0, "{unused} % unused with values of {value_bytes} bytes: {sizes:?}");
     }
 }
+
+/// Regression: a database that was behind allocated the buffer again for every commit, and fell further behind.
+#[test]
+fn the_buffer_of_a_large_commit_is_kept_until_a_small_one() {
+    let mut db = open(&MemDisk::new(), &small()).unwrap();
+    for (bucket, bytes, is_kept) in [(b"a", 33 << 20, true), (b"b", 16 << 20, true), (b"c", 1 << 20, false)] {
+        db.commit(&puts(bucket, &[(b"key", &vec![1; bytes])])).unwrap();
+        assert_eq!(db.has_large_buffer(), is_kept, "{bytes} bytes");
+    }
+}

@@ -65,7 +65,7 @@ fn every_operation_fails(options: &Options, kind: ErrorKind) {
 
 #[test]
 fn any_operation_may_fail_once() {
-    every_operation_fails(&Options { pace_bytes: 64 << 10, ..small() }, ErrorKind::Other);
+    every_operation_fails(&Options { pace_bytes: 16 << 10, ..small() }, ErrorKind::Other);
     every_operation_fails(&Options { sync: SyncMode::Lazy, pace_bytes: 0, ..checked() }, ErrorKind::Other);
     every_operation_fails(&Options { pace_bytes: 0, ..checked() }, ErrorKind::StorageFull);
 }

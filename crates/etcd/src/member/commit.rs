@@ -50,6 +50,8 @@ const HAND_OVERS_IN_VAIN: u32 = 4;
 const HAND_OVER_SHORT: Duration = Duration::from_millis(20);
 /// How often to look whether a view that has kept a defragmentation from its work is still held.
 const REST_POLL: Duration = Duration::from_secs(1);
+/// How long the memory of a large commit is kept for the next one.
+const BUFFER_IDLE: Duration = Duration::from_millis(500);
 /// How often a file that another process has locked is tried again, as in bbolt.
 const LOCK_POLL: Duration = Duration::from_millis(50);
 
@@ -123,13 +125,15 @@ pub(crate) fn run(shared: &Arc<Shared>, db: bolt::Db) {
     let mut jobs = Vec::new();
     loop {
         if committer.is_unfinished {
-            shared.commit.take_until(Instant::now() + REST_POLL, &mut jobs);
+            committer.wait_for_jobs(REST_POLL, &mut jobs);
             // Before the next commit, because readers need a moment to move on to the view after it.
             committer.defragment_rest();
-        } else if !committer.is_defragmenting() {
-            shared.commit.take_any(&mut jobs);
-        } else {
+        } else if committer.is_defragmenting() {
             shared.commit.take(&mut jobs);
+        } else if committer.db.has_large_buffer() {
+            committer.wait_for_jobs(BUFFER_IDLE, &mut jobs);
+        } else {
+            shared.commit.take_any(&mut jobs);
         }
         for job in jobs.drain(..) {
             match job {
@@ -146,6 +150,14 @@ pub(crate) fn run(shared: &Arc<Shared>, db: bolt::Db) {
 }
 
 impl Committer {
+    /// If no job arrives within the timeout, the memory of a large commit is no longer needed.
+    fn wait_for_jobs(&mut self, timeout: Duration, jobs: &mut Vec<Job>) {
+        self.shared.commit.take_until(Instant::now() + timeout, jobs);
+        if jobs.is_empty() {
+            self.db.release_large_buffer();
+        }
+    }
+
     /// Does one job on the file.
     fn run_job(&mut self, job: Job) {
         match job {
