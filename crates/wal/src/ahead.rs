@@ -53,8 +53,9 @@ const RUNS_BEFORE_ALARM: u64 = 4;
 /// Zeros written by one step.
 const STEP: u64 = 256 << 10;
 
-/// No zeros are written while the runs are larger than this on average.
-const LARGE_RUN: u64 = 256 << 10;
+/// No zeros are written while the runs are larger than this on average. A disk that writes 125 MiB/s needs about as long
+/// for so many zeros as they save in a sync.
+const LARGE_RUN: u64 = 64 << 10;
 /// The same for entries. The zeros for one of this size are more than the metadata that its sync would write.
 const LARGE_ENTRY: u64 = 8 << 10;
 

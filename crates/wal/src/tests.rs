@@ -398,6 +398,21 @@ fn no_zeros_are_written_ahead_of_large_runs() {
     assert!((13..40).any(has_job), "small runs need the zeros again");
 }
 
+/// Regression: tens of thousands of small updates per second were written to the WAL's device twice.
+#[test]
+fn no_zeros_are_written_ahead_of_long_runs_of_small_entries() {
+    for (entries, has_jobs) in [(40, true), (200, false)] {
+        let options = Options { segment_bytes: 40 << 20, sync: true };
+        let mut wal = Wal::create_with(&handle(&MemDisk::new()), dir(), METADATA, options).unwrap();
+        let mut runs = (0..120).map(|run| {
+            fill(&mut wal, entries * run + 1, entries * (run + 1), 700);
+            wal.prepare_next().map(|job| job.run().unwrap()).is_some()
+        });
+        runs.nth(20);
+        assert_eq!(runs.any(|has_job| has_job), has_jobs, "{entries} entries per sync");
+    }
+}
+
 /// Values of the size of a Pod were written to the WAL's device twice.
 #[test]
 fn no_zeros_are_written_ahead_of_large_entries() {
@@ -418,8 +433,8 @@ fn zeros_are_written_in_small_bursts_also_across_segments() {
     let mut wal = Wal::create_with(&handle(&disk), dir(), METADATA, options).unwrap();
     wal.prepare_next().unwrap().run().unwrap();
     let mut bursts = Vec::new();
-    for run in 0..240 {
-        fill(&mut wal, 20 * run + 1, 20 * run + 20, 5_000);
+    for run in 0..480 {
+        fill(&mut wal, 10 * run + 1, 10 * run + 10, 5_000);
         if let Some(mut job) = wal.prepare_next() {
             bursts.push((0..100).take_while(|_| job.step().unwrap()).count());
         }

@@ -34,8 +34,8 @@ use crate::segment::{self, DIR_MODE, FILE_MODE, SegmentName};
 use crate::{Error, Result};
 use planted::Fault;
 
-/// The write buffer shrinks back to this after a large batch.
-const BUFFER_KEPT: usize = 1 << 20;
+/// The write buffer shrinks back to this after a large batch. Batches of a few mebibytes are usual under a heavy load.
+const BUFFER_KEPT: usize = 4 << 20;
 /// Step in which room is reserved when a segment grows beyond its length.
 const GROW: u64 = 64 << 10;
 /// Upper bound of what a frame adds to its content: length field, tags, checksum, length, padding.
