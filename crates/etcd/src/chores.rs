@@ -3,12 +3,12 @@
 
 mod by_age;
 pub(crate) mod checkpoint;
+pub(crate) mod purge;
 pub(crate) mod recorder;
 mod recorder_inputs;
 pub(crate) mod scrub;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use api::error::ErrorCode;
@@ -17,7 +17,6 @@ use config::AutoCompaction;
 use etcdserver::apply::policy::field;
 use etcdserver::effect::Proposal;
 use etcdserver::member::Standing;
-use etcdserver::snapshot;
 use prost::Message;
 use telemetry::logging::Field;
 use telemetry::system::memory;
@@ -26,8 +25,6 @@ use crate::mail::{Mail, MemberInput};
 use crate::member::handle::Shared;
 use by_age::ByAge;
 
-/// Time between two searches for old files, as in etcd.
-pub(crate) const PURGE_INTERVAL: Duration = Duration::from_secs(30);
 /// Time between two compactions by number of revisions, as in etcd.
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 /// Time between two checks of how many files are open, as in etcd.
@@ -37,41 +34,6 @@ const MEMORY_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a proposed compaction may take to be applied, and how often that is checked.
 const COMPACTION_WAIT: Duration = Duration::from_secs(5);
 const COMPACTION_POLL: Duration = Duration::from_millis(5);
-
-/// Removes log segments and snapshots beyond the numbers to keep, for as long as the process runs.
-pub(crate) async fn purge(shared: Arc<Shared>) {
-    loop {
-        tokio::time::sleep(PURGE_INTERVAL).await;
-        let shared = shared.clone();
-        let work = move || {
-            let keep = |max: u64| usize::try_from(max).unwrap_or(usize::MAX);
-            let disk = &*shared.disk;
-            let (wal_dir, snap_dir) = (shared.core.wal_path(), shared.core.snap_dir());
-            let wals = wal::purge(disk, &wal_dir, keep(shared.config.max_wals));
-            let applied = shared.published.load().store.applied;
-            let recorded = shared.snapshot_recorded.load(Ordering::Acquire);
-            let max = keep(shared.config.max_snapshots);
-            let snaps = snapshot::purge(disk, &snap_dir, max, (applied, recorded));
-            for (dir, removed) in [(&wal_dir, wals), (&snap_dir, snaps)] {
-                match removed {
-                    Ok(names) => {
-                        for name in names {
-                            let path = dir.join(name).display().to_string();
-                            shared.logger.info("purged", &[("path", path.into())]);
-                        }
-                    }
-                    Err(error) => {
-                        let fields = [("error", error.to_string().into())];
-                        shared.logger.warn("failed to purge files", &fields);
-                    }
-                }
-            }
-        };
-        if tokio::task::spawn_blocking(work).await.is_err() {
-            return;
-        }
-    }
-}
 
 /// Returns memory that a burst of requests no longer needs to the system, for as long as the process runs.
 pub(crate) async fn give_back_memory() {

@@ -480,7 +480,7 @@ async fn serve(
 }
 
 fn spawn_background_tasks(shared: &Arc<Shared>) {
-    tokio::task::spawn_local(chores::purge(shared.clone()));
+    tokio::task::spawn_local(chores::purge::run(shared.clone()));
     tokio::task::spawn_local(chores::compact(shared.clone()));
     tokio::task::spawn_local(chores::watch_files(shared.clone()));
     tokio::task::spawn_local(chores::recorder::run(shared.clone()));

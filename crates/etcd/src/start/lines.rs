@@ -337,7 +337,7 @@ fn say_purge(shared: &Shared) {
                 ("dir", dir.into()),
                 ("suffix", suffix.into()),
                 ("max", max.into()),
-                ("interval", crate::chores::PURGE_INTERVAL.into()),
+                ("interval", crate::chores::purge::INTERVAL.into()),
             ],
         );
     }
