@@ -1,4 +1,4 @@
-//! Writes the new pages of a commit without delaying a WAL on the same device.
+//! Writes the new pages of a commit so that they delay a WAL on the same device only briefly.
 //!
 //! A long queue at the device would delay the syncs of the WAL, so pages are written in slices, and each is waited for.
 //! Every wait costs a round trip to the device behind whatever the WAL has queued. A slice therefore spans as many
@@ -115,7 +115,7 @@ mod tests {
         assert_eq!(slices(&steps(PACING, 130, 7)), [64; 8]);
     }
 
-    /// Regression: beside a busy WAL, a commit of 100 MB waited 400 times, and the next one was larger still.
+    /// Regression: beside a busy WAL, a large commit waited for every 256 KiB, and the next one was larger still.
     #[test]
     fn slices_grow_with_the_commit_up_to_a_limit() {
         assert_eq!(slices(&steps(PACING, 1024, 1)), [256; 16]);
