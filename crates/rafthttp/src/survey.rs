@@ -12,6 +12,7 @@ use etcdserver::repair::quarantine::Health;
 use futures_util::future::{LocalBoxFuture, join_all};
 use mvcc::HashKv;
 use telemetry::logging::Logger;
+use tokio::runtime::Runtime;
 
 use super::call::{self, HashError, PeerHash};
 use super::repair::{self, Report};
@@ -31,6 +32,8 @@ pub trait LocalMember {
     fn own_report(&self) -> LocalBoxFuture<'_, Report>;
     /// Its current keys.
     fn view(&self) -> mvcc::View;
+    /// Where it computes its own hash.
+    fn workers(&self) -> &Runtime;
     /// Where it logs.
     fn logger(&self) -> &Logger;
 }
@@ -207,7 +210,7 @@ impl Surveyor<'_> {
 async fn local_hash(local: &dyn LocalMember, requested: i64) -> Result<PeerHash, HashError> {
     let view = local.view();
     let current = view.revision();
-    let error = match tokio::task::spawn_blocking(move || view.hash_kv(requested)).await {
+    let error = match local.workers().spawn_blocking(move || view.hash_kv(requested)).await {
         Ok(Ok(HashKv { hash, compact_revision, revision })) => {
             return Ok(PeerHash { current, hash, compact_revision, revision });
         }

@@ -33,6 +33,7 @@ use super::{
 };
 use crate::member::change;
 use crate::member::handle::Shared;
+use crate::member::workers::hashers;
 
 /// The version of peers that send none: etcd 2.0 did not have these headers.
 const VERSION_UNSAID: &str = "2.0.0";
@@ -354,7 +355,7 @@ async fn hash_kv(shared: &Arc<Shared>, request: Request) -> Response {
     let state = shared.published.load_full();
     let view = state.store.view.clone();
     let (reader, for_hash) = (shared.clone(), revision);
-    let hash = tokio::task::spawn_blocking(move || {
+    let hash = hashers().spawn_blocking(move || {
         let start = std::time::Instant::now();
         let hash = view.hash_kv(for_hash);
         reader.metrics.hash_revision.observe(start.elapsed());

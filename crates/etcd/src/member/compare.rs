@@ -40,9 +40,10 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     }
     // The number of comparisons since the findings last changed.
     let mut repeats = 0;
+    let mut advance = advance_of_first(pause(&consistency.findings(), 0).min(interval), shared.core.seed);
     loop {
         let due_after = |repeats| Instant::now() + pause(&consistency.findings(), repeats).min(interval);
-        let mut due = due_after(repeats);
+        let mut due = due_after(repeats) - std::mem::take(&mut advance);
         while timeout_at(due, consistency.outdated.notified()).await.is_ok() {
             (repeats, due) = (0, due.min(due_after(0)));
         }
@@ -63,6 +64,12 @@ fn pause(findings: &Findings, repeats: u32) -> Duration {
     } else {
         Duration::MAX
     }
+}
+
+/// How much earlier than after `pause` the first comparison begins. Each comparison makes every member read all its keys,
+/// so members that start together must not compare together.
+fn advance_of_first(pause: Duration, seed: u64) -> Duration {
+    pause / 1024 * u32::from(seed as u8)
 }
 
 async fn compare(shared: &Arc<Shared>) {
@@ -127,4 +134,16 @@ fn log(shared: &Shared, comparison: &Comparison, judgment: &Judgment, before: &F
         false => "members have different hashes, and no majority; run etcdctl doctor",
     };
     shared.logger.error(message, &[("reason", reason.into()), members(), ("remedy", REMEDY.into())]);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_comparisons_are_spread_over_the_last_quarter_of_the_pause() {
+        let seconds = |seed| advance_of_first(UNCONFIRMED_PAUSE, seed).as_secs();
+        assert_eq!([0, 128, u64::MAX].map(seconds), [0, 7, 14]);
+        assert!(advance_of_first(Duration::MAX, u64::MAX) < Duration::MAX / 4);
+    }
 }

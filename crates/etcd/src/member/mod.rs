@@ -43,3 +43,4 @@ mod space;
 pub(crate) mod usage;
 pub(crate) mod versions;
 pub(crate) mod waiting;
+pub(crate) mod workers;

@@ -388,6 +388,10 @@ impl LocalMember for Shared {
         self.published.load().store.view.clone()
     }
 
+    fn workers(&self) -> &tokio::runtime::Runtime {
+        super::workers::hashers()
+    }
+
     fn logger(&self) -> &Logger {
         &self.logger
     }

@@ -8,8 +8,8 @@
 //! their reads, and then waits for them.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use api::Status;
@@ -21,7 +21,6 @@ use etcdserver::fair::FairQueue;
 use etcdserver::limits::{INLINE_READ_WORK, READS_MAX};
 use etcdserver::read::RangeStream;
 use mvcc::{Budget, DiskAccess, Interruption, Revision};
-use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
@@ -32,9 +31,8 @@ use super::thread::{Connections, Thread};
 use super::{Clients, Read, Services, Waiting, range_stream, unread};
 use crate::mail::Door;
 use crate::member::handle::Shared;
+use crate::member::workers::readers;
 
-/// How long a worker without work stays.
-const WORKER_IDLE_MAX: Duration = Duration::from_secs(5);
 /// The budget of a read once its iteration of the event loop has done enough. Reads of a few keys still fit.
 const CROWDED_READ_WORK: u64 = 256;
 /// A read within that budget that takes longer has probably waited for the disk.
@@ -404,25 +402,6 @@ impl Services {
     }
 }
 
-/// The workers of all network threads, which limit their number. A runtime of their own lets them have a name and a
-/// priority; it runs no tasks.
-fn workers() -> &'static Runtime {
-    static WORKERS: OnceLock<Runtime> = OnceLock::new();
-    WORKERS.get_or_init(|| pool("reader", telemetry::system::lower_thread_priority))
-}
-
-/// The workers for watchers, at most three for each network thread. Live events wait for them, so they keep their priority.
-pub(super) fn prefetchers() -> &'static Runtime {
-    static WORKERS: OnceLock<Runtime> = OnceLock::new();
-    WORKERS.get_or_init(|| pool("prefetch", || ()))
-}
-
-fn pool(name: &str, on_start: fn()) -> Runtime {
-    let mut builder = Builder::new_current_thread();
-    builder.thread_name(name).thread_keep_alive(WORKER_IDLE_MAX).on_thread_start(on_start);
-    builder.build().expect("a runtime without sockets and timers needs nothing from the system")
-}
-
 impl Thread {
     /// Starts workers, and sends their results.
     pub(super) async fn offload_worker(self: Rc<Thread>) {
@@ -435,7 +414,7 @@ impl Thread {
                     while let Some(jobs) = services.next_batch(class, clients) {
                         let shared = services.shared.clone();
                         running
-                            .spawn_blocking_on(move || (class, run_batch(&shared, jobs)), workers().handle());
+                            .spawn_blocking_on(move || (class, run_batch(&shared, jobs)), readers().handle());
                     }
                 }
                 services.offload.has_bulk()

@@ -10,7 +10,7 @@ use watchstream::{Outlook, Response};
 
 use super::{WatchService, place_of};
 use crate::member::handle::State;
-use crate::v3rpc::offload::prefetchers;
+use crate::member::workers::prefetchers;
 use crate::v3rpc::{Clients, Services, Waiting};
 
 /// The longest sleep of the watch task, which is woken when there is something to send.
