@@ -152,16 +152,9 @@ pub(crate) fn open_again(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn File>> 
 /// The directory cannot be listed, or a file cannot be removed.
 pub fn purge(disk: &dyn Disk, dir: &Path, max: usize) -> Result<Vec<String>> {
     let mut removed = Vec::new();
-    let names = list(disk, dir)?;
-    if max == 0 {
-        return Ok(removed);
-    }
-    for name in &names[..names.len().saturating_sub(max)] {
-        let path = dir.join(name.to_string());
-        match open_locked(disk, &path, OpenMode::ReadWrite) {
-            Ok(_lock) => disk.remove_file(&path)?,
-            Err(Error::Locked(_)) => break,
-            Err(error) => return Err(error),
+    for name in surplus(disk, dir, max, u64::MAX)? {
+        if !remove_unless_locked(disk, dir, name)? {
+            break;
         }
         removed.push(name.to_string());
     }
@@ -169,6 +162,33 @@ pub fn purge(disk: &dyn Disk, dir: &Path, max: usize) -> Result<Vec<String>> {
         disk.sync_dir(dir)?;
     }
     Ok(removed)
+}
+
+/// The segments before the newest `max` (0 keeps all) that a start at this snapshot index does not need, oldest first.
+/// Unlike the locks, this protects needed segments also after the log has been closed.
+///
+/// # Errors
+/// The directory cannot be listed.
+pub fn surplus(disk: &dyn Disk, dir: &Path, max: usize, index: u64) -> Result<Vec<SegmentName>> {
+    let names = list(disk, dir)?;
+    let beyond_max = if max == 0 { 0 } else { names.len().saturating_sub(max) };
+    // The last segment that begins below the index may still hold the entry after it.
+    let unneeded = names.windows(2).take_while(|pair| pair[1].index < index);
+    Ok(unneeded.take(beyond_max).map(|pair| pair[0]).collect())
+}
+
+/// Returns whether it has removed the segment, which must be the oldest. The caller syncs the directory.
+///
+/// # Errors
+/// The file cannot be opened or removed.
+pub fn remove_unless_locked(disk: &dyn Disk, dir: &Path, name: SegmentName) -> Result<bool> {
+    let path = dir.join(name.to_string());
+    match open_locked(disk, &path, OpenMode::ReadWrite) {
+        Ok(_lock) => disk.remove_file(&path)?,
+        Err(Error::Locked(_)) => return Ok(false),
+        Err(error) => return Err(error),
+    }
+    Ok(true)
 }
 
 #[cfg(test)]

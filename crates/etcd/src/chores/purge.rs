@@ -12,7 +12,7 @@ use std::time::Duration;
 use disk::Disk;
 use etcdserver::snapshot;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
-use wal::segment::SegmentName;
+use wal::segment::{self, SegmentName};
 
 use crate::member::handle::Shared;
 
@@ -22,6 +22,8 @@ pub(crate) const INTERVAL: Duration = Duration::from_secs(30);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Limits the sum of the pauses, so that segments are removed faster than they were written.
 const PAUSES_MAX: Duration = Duration::from_secs(20);
+/// With less free space, there are no pauses.
+const FREE_BYTES_MIN: u64 = 8 * wal::SEGMENT_BYTES;
 
 /// Runs for as long as the process does.
 pub(crate) async fn run(shared: Arc<Shared>) {
@@ -48,8 +50,8 @@ fn purge(shared: &Shared) {
     let recorded = shared.snapshot_recorded.load(Ordering::Acquire);
     let snapshots = snapshot::purge(disk, &snap_dir, keep(shared.config.max_snapshots), (applied, recorded))
         .map(|names| names.iter().for_each(|name| log_purged(&snap_dir, name)));
-    let segments = purge_segments(disk, &wal_dir, keep(shared.config.max_wals), |names, pause| {
-        names.iter().for_each(|name| log_purged(&wal_dir, name));
+    let segments = purge_segments(disk, &wal_dir, keep(shared.config.max_wals), recorded, |name, pause| {
+        log_purged(&wal_dir, &name.to_string());
         std::thread::sleep(pause);
     });
     for error in [snapshots, segments].into_iter().filter_map(Result::err) {
@@ -57,28 +59,26 @@ fn purge(shared: &Shared) {
     }
 }
 
-/// Like [`wal::purge`], but calls `after_removal` with each removed name and the time to wait before the next one.
-/// Segments that become surplus meanwhile are left for the next search.
+/// Removes the surplus segments, and calls `after_removal` with each and the time to wait before the next one.
+///
+/// This may outlast the log and its locks, so only what the snapshot at `snapshot_index` covers is considered.
 fn purge_segments(
     disk: &dyn Disk,
     dir: &Path,
     max: usize,
-    mut after_removal: impl FnMut(&[String], Duration),
+    snapshot_index: u64,
+    mut after_removal: impl FnMut(SegmentName, Duration),
 ) -> wal::Result<()> {
-    if max == 0 {
-        return Ok(());
-    }
-    let count = || -> wal::Result<usize> {
-        Ok(disk.read_dir(dir)?.iter().filter_map(|name| SegmentName::parse(name)).count())
-    };
-    let surplus = count()?.saturating_sub(max);
-    let pause = (PAUSES_MAX / u32::try_from(surplus.max(1)).unwrap_or(u32::MAX)).min(PAUSE_MAX);
-    for _ in 0..surplus {
-        let removed = wal::purge(disk, dir, count()?.saturating_sub(1).max(max))?;
-        if removed.is_empty() {
+    let surplus = segment::surplus(disk, dir, max, snapshot_index)?;
+    let pause = (PAUSES_MAX / u32::try_from(surplus.len().max(1)).unwrap_or(u32::MAX)).min(PAUSE_MAX);
+    for name in surplus {
+        if !segment::remove_unless_locked(disk, dir, name)? {
             break;
         }
-        after_removal(&removed, pause);
+        disk.sync_dir(dir)?;
+        // A WAL that is running out of space needs it more than it needs fast syncs.
+        let is_short_of_space = disk.free_bytes(dir)? < FREE_BYTES_MIN;
+        after_removal(name, if is_short_of_space { Duration::ZERO } else { pause });
     }
     Ok(())
 }
@@ -92,60 +92,69 @@ mod tests {
 
     const DIR: &str = "/wal";
 
-    fn name(sequence: u64) -> String {
-        SegmentName { sequence, index: sequence }.to_string()
+    /// Segment N begins at index 10 N.
+    fn name(sequence: u64) -> SegmentName {
+        SegmentName { sequence, index: 10 * sequence }
     }
 
-    fn create(disk: &MemDisk, name: &str) -> Box<dyn File> {
-        disk.open(&Path::new(DIR).join(name), OpenMode::Create, 0o600).unwrap()
+    fn open(disk: &MemDisk, sequence: u64) -> Box<dyn File> {
+        disk.open(&Path::new(DIR).join(name(sequence).to_string()), OpenMode::Create, 0o600).unwrap()
     }
 
     fn disk_with(segments: u64) -> MemDisk {
         let disk = MemDisk::new();
         disk.create_dir_all(Path::new(DIR), 0o700).unwrap();
-        (0..segments).map(name).chain(["0.tmp".into()]).for_each(|name| drop(create(&disk, &name)));
+        (0..segments).for_each(|sequence| drop(open(&disk, sequence)));
         disk
     }
 
-    fn removals(disk: &MemDisk, max: usize) -> Vec<(Vec<String>, Duration)> {
-        let mut removals = Vec::new();
-        purge_segments(disk, Path::new(DIR), max, |names, pause| removals.push((names.to_vec(), pause)))
-            .unwrap();
+    /// The sequence number of each removed segment, and the pause after it.
+    fn removals(disk: &MemDisk, max: usize, snapshot_index: u64) -> Vec<(u64, Duration)> {
+        let (dir, mut removals) = (Path::new(DIR), Vec::new());
+        let before = disk.read_dir(dir).unwrap();
+        purge_segments(disk, dir, max, snapshot_index, |name, pause| {
+            removals.push((name.sequence, pause));
+            assert_eq!(disk.read_dir(dir).unwrap(), before[removals.len()..]);
+        })
+        .unwrap();
+        assert_eq!(disk.read_dir(dir).unwrap(), before[removals.len()..]);
         removals
     }
 
     /// Regression: removing all at once stalled the syncs on a file system with `discard` for seconds.
     #[test]
     fn segments_are_removed_one_at_a_time() {
-        let disk = disk_with(5);
-        assert_eq!(removals(&disk, 2), [0, 1, 2].map(|sequence| (vec![name(sequence)], PAUSE_MAX)));
-        assert_eq!(disk.read_dir(Path::new(DIR)).unwrap(), ["0.tmp".into(), name(3), name(4)]);
+        assert_eq!(removals(&disk_with(5), 2, 1000), [(0, PAUSE_MAX), (1, PAUSE_MAX), (2, PAUSE_MAX)]);
     }
 
     #[test]
     fn any_number_of_segments_is_removed_before_the_next_search() {
-        let removals = removals(&disk_with(205), 5);
+        let removals = removals(&disk_with(205), 5, 10_000);
         assert_eq!(removals.len(), 200);
         assert!(removals.iter().map(|(_, pause)| *pause).sum::<Duration>() < INTERVAL);
     }
 
     #[test]
-    fn segments_that_are_needed_or_wanted_stay() {
-        let disk = disk_with(5);
-        assert_eq!((removals(&disk, 0), removals(&disk, 5)), (vec![], vec![]));
-        let needed = create(&disk, &name(1));
-        assert!(needed.try_lock(LockKind::OpenFileDescription).unwrap());
-        assert_eq!(removals(&disk, 1), [(vec![name(0)], PAUSE_MAX)]);
+    fn a_full_disk_gets_its_space_without_pauses() {
+        let disk = disk_with(4);
+        disk.set_capacity(Some(wal::SEGMENT_BYTES));
+        assert_eq!(removals(&disk, 2, 1000), [(0, Duration::ZERO), (1, Duration::ZERO)]);
     }
 
     #[test]
-    fn a_growing_wal_does_not_prolong_the_removal() {
-        let (disk, mut removed) = (disk_with(4), Vec::new());
-        purge_segments(&disk, Path::new(DIR), 2, |names, _| {
-            removed.push(names.to_vec());
-            create(&disk, &name(3 + removed.len() as u64));
-        })
-        .unwrap();
-        assert_eq!(removed, [[name(0)], [name(1)]]);
+    fn segments_that_are_locked_or_wanted_stay() {
+        let disk = disk_with(5);
+        assert_eq!((removals(&disk, 0, 1000), removals(&disk, 5, 1000)), (vec![], vec![]));
+        let locked = open(&disk, 1);
+        assert!(locked.try_lock(LockKind::OpenFileDescription).unwrap());
+        assert_eq!(removals(&disk, 1, 1000), [(0, PAUSE_MAX)]);
+    }
+
+    /// Regression: a purge that ran while the member stopped found no locks, and removed what the next start needed.
+    #[test]
+    fn segments_that_a_start_needs_stay_without_a_lock() {
+        for (snapshot_index, removed) in [(0, 0), (10, 0), (11, 1), (25, 2), (30, 2), (1000, 4)] {
+            assert_eq!(removals(&disk_with(5), 1, snapshot_index).len(), removed, "at {snapshot_index}");
+        }
     }
 }
