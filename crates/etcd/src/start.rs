@@ -370,7 +370,7 @@ fn spawn_lanes(shared: &Arc<Shared>, lanes: Lanes) -> Vec<thread::JoinHandle<()>
         let builder = thread::Builder::new().name(name.into()).stack_size(lane::STACK_BYTES);
         builder.spawn(run).expect("failed to start a thread")
     };
-    let log = log::Lane::new(lanes.wal);
+    let log = log::Lane::new(shared, lanes.wal);
     let sizes = lanes.db.sizes();
     let lane =
         Lane::new(shared.clone(), log.clone(), lanes.node, lanes.applier, (sizes, lanes.snapshot_index));

@@ -8,13 +8,15 @@
 //! What it must not know: what an entry means, the database, peers, what time it is.
 //!
 //! Reading order: `record.rs`, `encoder.rs`, `decoder.rs` (bytes only, the rules for torn writes), `reader.rs`,
-//! `segment.rs`, `ahead.rs`, `wal.rs`, `open.rs`, `repair.rs`; then `snap.rs`, `verify.rs`, `scrub.rs`, `salvage.rs`.
+//! `segment.rs`, `ahead.rs`, `wal.rs`, `open.rs`, `repair.rs`; then `purge.rs`, `snap.rs`, `verify.rs`, `scrub.rs`,
+//! `salvage.rs`.
 
 mod ahead;
 pub mod decoder;
 pub mod encoder;
 mod error;
 mod open;
+mod purge;
 mod reader;
 pub mod record;
 mod repair;
@@ -28,8 +30,9 @@ mod wal;
 pub use ahead::PrepareJob;
 pub use error::{Error, Result};
 pub use open::{Replay, Survey, is_zero, read, recorded_snapshots, snapshot_records, survey};
+pub use purge::{Purge, purge};
 pub use repair::{Repair, copies};
-pub use segment::{exists, purge};
+pub use segment::exists;
 pub use verify::{Problem, Report, SegmentReport, verify};
 pub use wal::{EncodedEntry, Options, SEGMENT_BYTES, Wal, Written};
 

@@ -145,50 +145,10 @@ pub(crate) fn open_again(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn File>> 
     Ok(Arc::from(disk.open(path, OpenMode::ReadWrite, FILE_MODE)?))
 }
 
-/// Removes the oldest segments until `max` are left (0 keeps all), but stops at the first one that is locked:
-/// [`crate::Wal::release_to`] unlocks those that are not needed any more. Returns the names removed.
-///
-/// # Errors
-/// The directory cannot be listed, or a file cannot be removed.
-pub fn purge(disk: &dyn Disk, dir: &Path, max: usize) -> Result<Vec<String>> {
-    let mut removed = Vec::new();
-    for name in surplus(disk, dir, max, u64::MAX)? {
-        if !remove_unless_locked(disk, dir, name)? {
-            break;
-        }
-        removed.push(name.to_string());
-    }
-    if !removed.is_empty() {
-        disk.sync_dir(dir)?;
-    }
-    Ok(removed)
-}
-
-/// The segments before the newest `max` (0 keeps all) that a start at this snapshot index does not need, oldest first.
-/// Unlike the locks, this protects needed segments also after the log has been closed.
-///
-/// # Errors
-/// The directory cannot be listed.
-pub fn surplus(disk: &dyn Disk, dir: &Path, max: usize, index: u64) -> Result<Vec<SegmentName>> {
-    let names = list(disk, dir)?;
-    let beyond_max = if max == 0 { 0 } else { names.len().saturating_sub(max) };
-    // The last segment that begins below the index may still hold the entry after it.
-    let unneeded = names.windows(2).take_while(|pair| pair[1].index < index);
-    Ok(unneeded.take(beyond_max).map(|pair| pair[0]).collect())
-}
-
-/// Returns whether it has removed the segment, which must be the oldest. The caller syncs the directory.
-///
-/// # Errors
-/// The file cannot be opened or removed.
-pub fn remove_unless_locked(disk: &dyn Disk, dir: &Path, name: SegmentName) -> Result<bool> {
-    let path = dir.join(name.to_string());
-    match open_locked(disk, &path, OpenMode::ReadWrite) {
-        Ok(_lock) => disk.remove_file(&path)?,
-        Err(Error::Locked(_)) => return Ok(false),
-        Err(error) => return Err(error),
-    }
-    Ok(true)
+/// How many of the oldest segments a snapshot at this index allows to be unlocked and removed. As in etcd's
+/// `ReleaseLockTo`, the last one that begins below the index stays, which can be one more than [`needed`] returns.
+pub(crate) fn count_covered(names: impl Iterator<Item = SegmentName>, index: u64) -> usize {
+    names.take_while(|name| name.index < index).count().saturating_sub(1)
 }
 
 #[cfg(test)]

@@ -164,7 +164,7 @@ fn a_log_is_created_in_a_directory_that_is_not_empty() {
     let (mut wal, replay) = open(&disk.snapshot_after_crash(0), &beginning()).unwrap();
     assert_eq!(replay.entries.len(), 40);
     wal.release_to(39);
-    assert!(!crate::purge(&disk, dir(), 1).unwrap().is_empty());
+    assert!(!crate::purge(&disk, dir(), 1, 39).unwrap().is_empty());
     let strangers: Vec<String> = names(&disk).into_iter().filter(|name| !name.ends_with(".wal")).collect();
     assert_eq!(strangers, ["lost+found", "thesis.tmp"]);
 }
@@ -351,16 +351,16 @@ fn released_segments_are_purged_oldest_first() {
     fill(&mut wal, 1, 40, 500);
     let starts: Vec<u64> = wal.segments().map(|name| name.index).collect();
     assert_eq!(starts, [0, 9, 17, 25, 33, 41]);
-    assert_eq!(crate::purge(&disk, dir(), 2).unwrap(), [""; 0], "all are locked");
+    assert_eq!(crate::purge(&disk, dir(), 2, 1000).unwrap(), [""; 0], "all are locked");
 
     wal.release_to(22);
     assert_eq!(wal.segments().map(|name| name.index).collect::<Vec<_>>(), [17, 25, 33, 41]);
-    assert_eq!(crate::purge(&disk, dir(), 0).unwrap(), [""; 0], "0 keeps all");
-    assert_eq!(crate::purge(&disk, dir(), 5).unwrap(), ["0000000000000000-0000000000000000.wal"]);
-    assert_eq!(crate::purge(&disk, dir(), 1).unwrap(), ["0000000000000001-0000000000000009.wal"]);
+    assert_eq!(crate::purge(&disk, dir(), 0, 1000).unwrap(), [""; 0], "0 keeps all");
+    assert_eq!(crate::purge(&disk, dir(), 5, 1000).unwrap(), ["0000000000000000-0000000000000000.wal"]);
+    assert_eq!(crate::purge(&disk, dir(), 1, 1000).unwrap(), ["0000000000000001-0000000000000009.wal"]);
     wal.release_to(1000);
     assert_eq!(wal.segments().map(|name| name.index).collect::<Vec<_>>(), [41]);
-    assert_eq!(crate::purge(&disk, dir(), 1).unwrap().len(), 3);
+    assert_eq!(crate::purge(&disk, dir(), 1, 1000).unwrap().len(), 3);
     fill(&mut wal, 41, 43, 10);
     drop(wal);
     let (_, replay) = open(&disk, &snapshot(41, 1)).unwrap();

@@ -513,15 +513,11 @@ impl Wal {
         self.sync()
     }
 
-    /// Releases the locks of segments that a start at this index does not need, so that [`segment::purge`]
+    /// Releases the locks of segments that a start at this index does not need, so that a [`crate::Purge`]
     /// may remove them.
     pub fn release_to(&mut self, index: u64) {
-        // The last segment that begins below the index may still hold the entry after it.
-        let kept = match self.segments.iter().position(|segment| segment.name.index >= index) {
-            Some(at) => at.saturating_sub(1),
-            None => self.segments.len() - 1,
-        };
-        self.segments.drain(..kept);
+        let covered = segment::count_covered(self.segments(), index);
+        self.segments.drain(..covered);
     }
 
     /// A job for another thread that zero-fills ahead of the log. `None` if there is nothing to do or a job

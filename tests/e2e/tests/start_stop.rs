@@ -68,6 +68,34 @@ fn a_start_that_overlaps_waits_and_takes_over() {
     assert_eq!(get(&second_url, "k"), "v\n");
 }
 
+/// Regression: the first purge came after 30 s, so a member that kept restarting sooner never removed old files.
+#[test]
+fn old_files_are_purged_at_startup() {
+    let (dir, client) = (scratch(), url());
+    let flags = lone_member(&dir.path().join("data"), &client, &url());
+    let start = |max: &str| {
+        let retention = ["--snapshot-count=1".to_owned(), format!("--max-snapshots={max}")];
+        let mut member =
+            Process::start(&ours().etcd, &[&flags[..], &retention].concat(), &dir.path().join(max));
+        member.wait_for(READY, LIMIT);
+        member
+    };
+    let mut first = start("0");
+    let deadline = Instant::now() + LIMIT;
+    put(&client, "k");
+    while first.log().matches("saved snapshot").count() < 2 {
+        assert!(Instant::now() < deadline, "{}", first.log());
+        put(&client, "k");
+    }
+    signal("TERM", first.pid());
+    assert_eq!(first.wait(LIMIT), 0);
+
+    let mut second = start("1");
+    let before_periodic_purge = Duration::from_secs(20);
+    second.wait_for("\"msg\":\"purged\"", before_periodic_purge);
+    assert_eq!(get(&client, "k"), "v\n");
+}
+
 /// With too few descriptors a server must end before it reports that it is ready.
 #[test]
 fn descriptors_are_counted_before_anything_is_touched() {

@@ -12,7 +12,8 @@ use std::time::Duration;
 use disk::Disk;
 use etcdserver::snapshot;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
-use wal::segment::{self, SegmentName};
+use wal::Purge;
+use wal::segment::SegmentName;
 
 use crate::member::handle::Shared;
 
@@ -25,18 +26,18 @@ const PAUSES_MAX: Duration = Duration::from_secs(20);
 /// With less free space, there are no pauses.
 const FREE_BYTES_MIN: u64 = 8 * wal::SEGMENT_BYTES;
 
-/// Runs for as long as the process does.
+/// Purges at once, as etcd does, and then at every interval.
 pub(crate) async fn run(shared: Arc<Shared>) {
     // A quorum hides the pauses of one disk only if members that started together do not keep in step.
     let offset = Duration::from_millis(shared.core.seed % PAUSE_MAX.as_millis() as u64);
     let mut ticks = interval_at(Instant::now() + INTERVAL - offset, INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        ticks.tick().await;
         let shared = shared.clone();
         if tokio::task::spawn_blocking(move || purge(&shared)).await.is_err() {
             return;
         }
+        ticks.tick().await;
     }
 }
 
@@ -60,8 +61,6 @@ fn purge(shared: &Shared) {
 }
 
 /// Removes the surplus segments, and calls `after_removal` with each and the time to wait before the next one.
-///
-/// This may outlast the log and its locks, so only what the snapshot at `snapshot_index` covers is considered.
 fn purge_segments(
     disk: &dyn Disk,
     dir: &Path,
@@ -69,18 +68,19 @@ fn purge_segments(
     snapshot_index: u64,
     mut after_removal: impl FnMut(SegmentName, Duration),
 ) -> wal::Result<()> {
-    let surplus = segment::surplus(disk, dir, max, snapshot_index)?;
-    let pause = (PAUSES_MAX / u32::try_from(surplus.len().max(1)).unwrap_or(u32::MAX)).min(PAUSE_MAX);
-    for name in surplus {
-        if !segment::remove_unless_locked(disk, dir, name)? {
-            break;
-        }
-        disk.sync_dir(dir)?;
-        // A WAL that is running out of space needs it more than it needs fast syncs.
-        let is_short_of_space = disk.free_bytes(dir)? < FREE_BYTES_MIN;
-        after_removal(name, if is_short_of_space { Duration::ZERO } else { pause });
+    let mut purge = Purge::plan(disk, dir, max, snapshot_index)?;
+    let pause = (PAUSES_MAX / u32::try_from(purge.remaining().max(1)).unwrap_or(u32::MAX)).min(PAUSE_MAX);
+    let mut outcome = Ok(());
+    while let Some(name) = purge.remove_next()? {
+        // A WAL that may be running out of space needs it more than it needs fast syncs.
+        let free_bytes = disk.free_bytes(dir).unwrap_or_else(|error| {
+            outcome = Err(error.into());
+            0
+        });
+        let should_pause = purge.remaining() > 0 && free_bytes >= FREE_BYTES_MIN;
+        after_removal(name, if should_pause { pause } else { Duration::ZERO });
     }
-    Ok(())
+    outcome
 }
 
 #[cfg(test)]
@@ -124,7 +124,7 @@ mod tests {
     /// Regression: removing all at once stalled the syncs on a file system with `discard` for seconds.
     #[test]
     fn segments_are_removed_one_at_a_time() {
-        assert_eq!(removals(&disk_with(5), 2, 1000), [(0, PAUSE_MAX), (1, PAUSE_MAX), (2, PAUSE_MAX)]);
+        assert_eq!(removals(&disk_with(5), 2, 1000), [(0, PAUSE_MAX), (1, PAUSE_MAX), (2, Duration::ZERO)]);
     }
 
     #[test]
@@ -139,6 +139,19 @@ mod tests {
         let disk = disk_with(4);
         disk.set_capacity(Some(wal::SEGMENT_BYTES));
         assert_eq!(removals(&disk, 2, 1000), [(0, Duration::ZERO), (1, Duration::ZERO)]);
+    }
+
+    /// Regression: a failed `statvfs` ended the purge, and the segment before it was removed without a log message.
+    #[test]
+    fn unknown_free_space_is_reported_but_does_not_stop_the_purge() {
+        let (disk, dir, mut pauses) = (disk_with(5), Path::new(DIR), Vec::new());
+        let before = disk.operations();
+        Purge::plan(&disk, dir, 1, 1000).unwrap().remove_next().unwrap();
+        disk.fail_after(disk.operations() - before + 1, std::io::ErrorKind::Other);
+        let error = purge_segments(&disk, dir, 1, 1000, |_, pause| pauses.push(pause)).unwrap_err();
+        assert!(error.to_string().contains("statvfs"), "{error}");
+        assert_eq!(pauses, [Duration::ZERO, PAUSE_MAX, Duration::ZERO]);
+        assert_eq!(disk.read_dir(dir).unwrap(), [name(4).to_string()]);
     }
 
     #[test]

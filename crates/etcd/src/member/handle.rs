@@ -84,7 +84,7 @@ pub(crate) struct Shared {
     pub(crate) commit: ThreadMailbox<crate::member::commit::Job>,
     /// The last revision whose compaction is physically done.
     pub(crate) compaction_finished: AtomicI64,
-    /// Index of the newest snapshot whose record in the log counts; 0 until the log thread has begun.
+    /// Index of the newest snapshot whose record in the log counts; 0 until the log lane exists.
     pub(crate) snapshot_recorded: AtomicU64,
     /// Notified when the member has published itself and may serve clients.
     pub(crate) ready: Notify,

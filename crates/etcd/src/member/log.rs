@@ -106,7 +106,9 @@ impl Drop for Claim<'_> {
 }
 
 impl Lane {
-    pub(crate) fn new(wal: wal::Wal) -> Arc<Lane> {
+    pub(crate) fn new(shared: &Shared, wal: wal::Wal) -> Arc<Lane> {
+        // The first purge may run before the log thread does.
+        note_snapshot(shared, &wal);
         Arc::new(Lane {
             wal: Mutex::new(wal),
             jobs: ThreadMailbox::default(),
@@ -210,7 +212,6 @@ impl Lane {
         let mut jobs = Vec::new();
         let mut run = Vec::new();
         let mut postponed: Option<Postponed> = None;
-        note_snapshot(shared, &self.wal.lock());
         loop {
             match &postponed {
                 Some(snapshot) => self.jobs.take_until(snapshot.due, &mut jobs),

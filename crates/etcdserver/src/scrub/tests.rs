@@ -140,7 +140,7 @@ fn writes_cuts_purges_and_defragmentation_between_steps_cause_no_finding() {
             (0..3).for_each(|_| fixture.write());
             fixture.snapshot();
             fixture.member.db.defragment_step().unwrap();
-            wal::purge(&*fixture.disk, &fixture.config.wal_path(), 2).unwrap();
+            wal::purge(&*fixture.disk, &fixture.config.wal_path(), 2, u64::MAX).unwrap();
             wal::snap::purge(&*fixture.disk, &fixture.config.snap_dir(), 2, u64::MAX).unwrap();
         });
         assert_eq!(findings, []);

@@ -28,7 +28,7 @@ fn life(disk: &MemDisk, outcome: &mut Outcome) -> crate::Result<()> {
         if index == 12 {
             wal.save_snapshot(&snapshot(12, 1))?;
             wal.release_to(12);
-            crate::purge(disk, dir(), 2)?;
+            crate::purge(disk, dir(), 2, 12)?;
         }
     }
     Ok(())

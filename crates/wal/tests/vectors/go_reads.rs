@@ -166,7 +166,7 @@ fn copy_log(disk: &Arc<dyn Disk>, dir: &Path, bytes: &[u8]) {
     // A process that another test is starting shares the locks of the segments until it executes its binary.
     while segments - removed > 2 {
         assert!(std::time::Instant::now() < deadline, "the segments stay locked");
-        removed += wal::purge(&**disk, dir, 2).unwrap().len();
+        removed += wal::purge(&**disk, dir, 2, u64::MAX).unwrap().len();
     }
 }
 

@@ -156,7 +156,7 @@ impl Running {
             Err(error) => return Err(error.into()),
         }
         super::boot::check_snap_files(disk, &self.config, model);
-        wal::purge(disk, &self.config.wal_path(), FILES_KEPT)?;
+        wal::purge(disk, &self.config.wal_path(), FILES_KEPT, local.index)?;
         wal::snap::purge(disk, &self.config.snap_dir(), FILES_KEPT, local.index)?;
         wal::snap::release_dbs(disk, &self.config.snap_dir(), local.index)?;
         out.push(Out::Count(Counted::SnapshotSaved));
