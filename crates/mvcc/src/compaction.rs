@@ -111,12 +111,15 @@ impl Store {
         self.compactor.is_busy()
     }
 
-    /// The record from which the next step of the compaction will read the file; `None` when it will not read
-    /// it.
+    /// The record from which the next step of the compaction needs the file; `None` when it does not. A step that
+    /// computes no hash reads nothing itself, but the commit of its deletions does.
     pub fn compaction_reads_from(&self) -> Option<Revision> {
         let job = self.compactor.running.as_ref()?;
-        let hashing = job.hashing.as_ref()?;
-        matches!(job.stage, Stage::Sweeping(_)).then_some(hashing.next)
+        let Stage::Sweeping(merge) = &job.stage else { return None };
+        match &job.hashing {
+            Some(hashing) => Some(hashing.next),
+            None => merge.peek().map(|dead| dead.revision()),
+        }
     }
 
     /// The revision of the last compaction that was finished; -1 for none. It is durable once a commit after
@@ -128,9 +131,19 @@ impl Store {
 
     /// Continues the compaction: looks at about `budget` keys or records.
     pub fn compaction_step(&mut self, budget: usize) -> Result<CompactionProgress> {
+        self.compaction_step_before(budget, None)
+    }
+
+    /// [`Store::compaction_step`] for a caller that has read ahead up to `end`. A step that computes no hash stops
+    /// there, because it does not know how many bytes its records span.
+    pub fn compaction_step_before(
+        &mut self,
+        budget: usize,
+        end: Option<Revision>,
+    ) -> Result<CompactionProgress> {
         let budget = budget.max(1);
         let Some(mut job) = self.compactor.running.take() else { return Ok(CompactionProgress::Idle) };
-        let done = match self.step(&mut job, budget) {
+        let done = match self.step(&mut job, budget, end) {
             Ok(done) => done,
             Err(error) => {
                 // Nothing has been lost: the step can be tried again, and a restart starts the job anew.
@@ -148,7 +161,7 @@ impl Store {
         Ok(CompactionProgress::Finished(revision))
     }
 
-    fn step(&mut self, job: &mut Job, budget: usize) -> Result<bool> {
+    fn step(&mut self, job: &mut Job, budget: usize, end: Option<Revision>) -> Result<bool> {
         let merge = match &mut job.stage {
             Stage::Planning(cursor) => {
                 let mut run = Vec::new();
@@ -179,7 +192,11 @@ impl Store {
                 }
                 swept => swept?,
             },
-            None => Swept { dead: merge.by_ref().take(budget).collect(), done: merge.is_empty() },
+            None => {
+                let is_read_ahead = |dead: &DeadRecord| end.is_none_or(|end| dead.revision() < end);
+                let dead = std::iter::from_fn(|| merge.next_if(is_read_ahead)).take(budget).collect();
+                Swept { dead, done: merge.peek().is_none() }
+            }
         };
         self.counts.compacted += swept.dead.len() as u64;
         for dead in swept.dead {
@@ -313,13 +330,12 @@ impl Merge {
         Merge { runs, heads }
     }
 
-    fn is_empty(&self) -> bool {
-        self.heads.is_empty()
+    fn peek(&self) -> Option<&DeadRecord> {
+        self.heads.peek().map(|Reverse((first, _))| first)
     }
 
     fn next_if(&mut self, wanted: impl FnOnce(&DeadRecord) -> bool) -> Option<DeadRecord> {
-        let Reverse((first, _)) = self.heads.peek()?;
-        if wanted(first) { self.next() } else { None }
+        if wanted(self.peek()?) { self.next() } else { None }
     }
 }
 

@@ -139,10 +139,11 @@ pub struct ReadAhead {
 const PIECE_BYTES: usize = 8 << 20;
 
 impl ReadAhead {
-    /// Reads the records. This is only a hint: the compaction step that reads them again will meet and report
-    /// any error.
+    /// Reads the records. This is only a hint: the step or commit that needs a page reports any error in it.
     pub fn run(&self) -> Input {
-        Input::ReadAhead(self.view.read_ahead(self.from, PIECE_BYTES).unwrap_or(None))
+        let end = self.view.read_ahead(self.from, PIECE_BYTES).unwrap_or(None);
+        // A corrupt key could be out of order, and the same piece would then be requested forever.
+        Input::ReadAhead(end.filter(|end| *end > self.from))
     }
 }
 

@@ -93,6 +93,7 @@ pub(super) struct Compaction {
 /// A compaction that computes a hash reads all old records. Those written long ago may no longer be in
 /// memory, and reading them page by page would make the member wait for the disk and take no requests
 /// meanwhile. So another thread touches each piece first, and the compaction steps wait for that.
+/// Without a hash, the commit of the deletions would wait for the disk instead, and writes would queue behind it.
 #[derive(Clone, Copy, Debug)]
 enum Ahead {
     Nothing,
@@ -288,7 +289,8 @@ impl Member {
             return Ok(None);
         }
         let step = self.settings.compaction_step;
-        let progress = self.applier.store_mut().compaction_step(step).map_err(Error::Compact)?;
+        let end = if let Ahead::To(end) = self.compaction.ahead { Some(end) } else { None };
+        let progress = self.applier.store_mut().compaction_step_before(step, end).map_err(Error::Compact)?;
         if let CompactionProgress::Finished(revision) = progress {
             self.compaction.ended = Some(revision);
         }

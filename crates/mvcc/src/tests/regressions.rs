@@ -233,3 +233,35 @@ fn data_and_consistent_index_are_never_apart() {
         }
     }
 }
+
+/// A compaction that was queued or resumed computes no hash, and so requested no read-ahead. The commit of its
+/// deletions read uncached leaves one at a time, and writes timed out behind it.
+#[test]
+fn a_compaction_without_a_hash_deletes_only_what_was_read_ahead() {
+    for is_resumed in [false, true] {
+        let mut member = Member::fresh();
+        for _ in 2..=10 {
+            member.put("key", "value");
+        }
+        member.store.schedule_compaction(2).unwrap();
+        member.store.schedule_compaction(10).unwrap();
+        member.flush();
+        if is_resumed {
+            member = member.reopen();
+        } else {
+            while member.store.finished_compaction() < 2 {
+                member.store.compaction_step(100).unwrap();
+            }
+        }
+        let mut pieces = Vec::new();
+        while member.store.is_compacting() {
+            let from = member.store.compaction_reads_from();
+            let end = from.and_then(|from| member.store.view().read_ahead(from, 1).unwrap());
+            member.store.compaction_step_before(100, end).unwrap();
+            member.flush();
+            pieces.extend(from.map(|from| from.main));
+            assert_eq!(member.file_keys().len(), 9 - pieces.len(), "resumed: {is_resumed}");
+        }
+        assert_eq!(pieces, [2, 3, 4, 5, 6, 7, 8, 9], "resumed: {is_resumed}");
+    }
+}
