@@ -118,7 +118,7 @@ impl Store {
         let Stage::Sweeping(merge) = &job.stage else { return None };
         match &job.hashing {
             Some(hashing) => Some(hashing.next),
-            None => merge.peek().map(|dead| dead.revision()),
+            None => merge.peek().map(DeadRecord::revision),
         }
     }
 
