@@ -620,6 +620,10 @@ fn a_member_joins_by_a_snapshot_through_tls() {
     }
     let url = format!("--peer-urls=https://127.0.0.1:{}", peers.ports[2].1);
     peers.retry(&trusted, &[0, 1], &["member", "add", "m2", &url]);
+    // The new member may get its member list from either one, and a linearizable read waits for the addition.
+    for i in 0..2 {
+        peers.retry(&trusted, &[i], &["get", "key149"]);
+    }
     let mut joined = peers.start(2, 3, &["--initial-cluster-state=existing"]);
     joined.wait_for(READY, START_LIMIT);
     joined.wait_for("received and saved database snapshot", START_LIMIT);

@@ -125,12 +125,31 @@ impl Cluster {
         let added = self.retry(&arguments);
         assert!(added.contains(&format!("ETCD_NAME=\"{name}\"")), "{added}");
         assert!(added.contains("ETCD_INITIAL_CLUSTER_STATE=\"existing\""), "{added}");
+        self.await_addition(&added);
         between(&member);
         self.members.push(member);
         let flags = self.flags_of(i, "existing");
         self.members[i].set_flags(flags);
         self.members[i].launch();
         i
+    }
+
+    /// Waits until every running member has applied the `etcdctl member add` that printed `output`.
+    ///
+    /// The command returns once one member has. A new member that gets its member list from another one exits with
+    /// `member count is unequal`.
+    pub fn await_addition(&self, output: &str) {
+        let id = output
+            .lines()
+            .find_map(|line| line.strip_prefix("Member ")?.split_once(" added "))
+            .and_then(|(id, _)| u64::from_str_radix(id.trim(), 16).ok())
+            .unwrap_or_else(|| panic!("no member was added: {output}"));
+        let entry = format!("\"id\":{id},");
+        for member in self.members.iter().filter(|member| member.is_running()) {
+            self.until("every member lists the new one", |_| {
+                member.peer_http("/members").is_some_and(|(_, list)| list.contains(&entry))
+            });
+        }
     }
 
     /// Runs `etcdctl` until it works, for up to a minute.

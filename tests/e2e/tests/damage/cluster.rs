@@ -35,6 +35,7 @@ fn replace(cluster: &mut Cluster, i: usize, verdict: &Verdict) {
     // A cluster accepts membership changes only after its members have been connected for five seconds.
     std::thread::sleep(Duration::from_secs(6));
     let output: String = verdict.remedy.as_ref().unwrap().commands.iter().map(|line| execute(line)).collect();
+    cluster.await_addition(&output);
     let settings = output.lines().filter_map(|line| line.strip_prefix("ETCD_")?.split_once('='));
     let flag = |(name, value): (&str, &str)| {
         format!("--{}={}", name.to_lowercase().replace('_', "-"), value.trim_matches('"'))
