@@ -5,6 +5,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use api::ErrorCode;
 use harness::{Binaries, Cluster, Member, Options, go_release, ours};
 use parity::Ctl;
 use parity::http::{port_of, request};
@@ -294,8 +295,16 @@ fn root_promotes(leader: &Binaries, follower: &Binaries, minor: &str) {
 
     let refused = cluster.ctl_on(1, &["--user=u:u", "member", "promote", &format!("{id:x}")]);
     assert!(refused.stderr.contains("etcdserver: permission denied"), "{refused:?}");
-    let promoted = cluster.ctl_on(1, &["--user=root:r", "member", "promote", &format!("{id:x}")]).ok();
-    assert!(promoted.contains("promoted in cluster"), "{promoted}");
+    // Every login is a raft entry. In so short a log, a learner that lags by two has less than the required 90%.
+    cluster.until("the learner has caught up", |cluster| {
+        let output = cluster.ctl_on(1, &["--user=root:r", "member", "promote", &format!("{id:x}")]);
+        if output.stderr.contains(ErrorCode::LearnerNotReady.message()) {
+            return false;
+        }
+        let promoted = output.ok();
+        assert!(promoted.contains("promoted in cluster"), "{promoted}");
+        true
+    });
     assert!(!cluster.ctl_on(0, &list).ok().contains(", true"), "it votes");
 }
 

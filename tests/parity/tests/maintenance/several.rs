@@ -8,6 +8,7 @@ use api::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MoveLeaderRequest,
     MoveLeaderResponse, StatusRequest, TxnRequest, WatchRequest,
 };
+use client::Rpc;
 use harness::{Binaries, Cluster, go_release, ours};
 use parity::semantics::answer::{holds, rev};
 use parity::semantics::request::{Op, RangeOptions, create, put, range, then, watch};
@@ -35,6 +36,24 @@ fn refused<T: std::fmt::Debug>(what: &str, got: Result<T, Status>, why: ErrorCod
 
 pub(super) fn works<T>(what: &str, got: Result<T, Status>) -> Result<T, Difference> {
     got.map_err(|status| Difference(format!("{what}: expected OK, got {status}")))
+}
+
+/// Repeats a request while it is rejected with `transient`. Members count as healthy only once they have been connected
+/// for five seconds, and a learner can apply entries before the leader has its acknowledgement.
+async fn retry_while<R: Rpc + Clone>(
+    transient: ErrorCode,
+    channel: &Channel,
+    request: R,
+) -> Result<R::Response, Status> {
+    let deadline = Instant::now() + Duration::from_secs(30);
+    loop {
+        match ask_on(channel, request.clone()).await {
+            Err(status) if status == Status::from(transient) && Instant::now() < deadline => {
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+            result => return result,
+        }
+    }
 }
 
 fn add(url: &str, is_learner: bool) -> MemberAddRequest {
@@ -76,16 +95,8 @@ async fn learner(cluster: &mut Cluster, binaries: &Binaries) -> Outcome {
     let follower = (leader + 1) % 3;
     let (at_leader, at_follower) = (to(cluster, leader).await, to(cluster, follower).await);
     // Added through a follower, and not started yet.
-    let (unhealthy, start) = (Status::from(ErrorCode::Unhealthy), Instant::now());
-    let added = loop {
-        match ask_on(&at_follower, add(NOWHERE, true)).await {
-            // Members count as healthy once they have been connected for five seconds.
-            Err(status) if status == unhealthy && start.elapsed() < Duration::from_secs(30) => {
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
-            other => break works("CM-045", other)?.member.unwrap_or_default(),
-        }
-    };
+    let added = retry_while(ErrorCode::Unhealthy, &at_follower, add(NOWHERE, true)).await;
+    let added = works("CM-045", added)?.member.unwrap_or_default();
     same("CM-045", added.is_learner, true)?;
     let promote = MemberPromoteRequest { id: added.id };
     refused("CM-046", ask_on(&at_follower, promote).await, ErrorCode::LearnerNotReady)?;
@@ -126,7 +137,8 @@ async fn learner(cluster: &mut Cluster, binaries: &Binaries) -> Outcome {
     same("CM-086, /livez and /health", (http("/livez").0, http("/health").0), (200, 200))?;
 
     let id = cluster.id(new);
-    let promoted = works("CM-051", ask_on(&at_follower, MemberPromoteRequest { id }).await)?;
+    let promoted = retry_while(ErrorCode::LearnerNotReady, &at_follower, MemberPromoteRequest { id }).await;
+    let promoted = works("CM-051", promoted)?;
     same("CM-051", promoted.members.iter().any(|member| member.is_learner), false)?;
     same("CM-051", rev(&promoted.header), 0)?;
     refused("CM-052", ask_on(&at_follower, MemberPromoteRequest { id }).await, ErrorCode::MemberNotLearner)?;
@@ -135,7 +147,7 @@ async fn learner(cluster: &mut Cluster, binaries: &Binaries) -> Outcome {
     });
     let (leader, follower_id) = (cluster.leader(), cluster.id(follower));
     let at = to(cluster, leader).await;
-    works("CM-054", ask_on(&at, MemberRemoveRequest { id: follower_id }).await)?;
+    works("CM-054", retry_while(ErrorCode::Unhealthy, &at, MemberRemoveRequest { id: follower_id }).await)?;
     same("CM-054", cluster.member_mut(follower).wait(Duration::from_secs(30)), Some(0))
 }
 
@@ -197,8 +209,9 @@ async fn one_of_five(cluster: &mut Cluster) -> Outcome {
 async fn all(binaries: &Binaries) -> Result<(), Difference> {
     let scratch = tempfile::tempdir().expect("scratch is writable");
     let three = [binaries, binaries, binaries];
+    // This cluster is not used again: the resumed member may still receive the transfer and start an election.
+    leadership(&Cluster::start(&three, &scratch.path().join("transfer"), &[])).await?;
     let mut cluster = Cluster::start(&three, &scratch.path().join("a"), &[]);
-    leadership(&cluster).await?;
     learner(&mut cluster, binaries).await?;
     drop(cluster);
     let mut cluster = Cluster::start(&three, &scratch.path().join("b"), &[]);
