@@ -9,6 +9,10 @@ use std::time::Duration;
 use super::catalog::Suite;
 use crate::shell::Finished;
 
+/// How much of a panic the summary repeats.
+const PANIC_LINES_MAX: usize = 4;
+const PANIC_LINE_CHARS_MAX: usize = 300;
+
 /// What one process did.
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
@@ -78,6 +82,24 @@ fn skips(successes: &str) -> BTreeMap<String, BTreeSet<String>> {
     skipped
 }
 
+/// The location and first lines of a failed test's first panic, each on a new, indented line. The summary repeats them
+/// because CI systems truncate long logs.
+fn panic_excerpt(output: &str, test: &str) -> String {
+    let header = format!("---- {test} stdout ----");
+    let section = output.lines().skip_while(|line| *line != header).skip(1);
+    section
+        .take_while(|line| !line.starts_with("---- "))
+        .skip_while(|line| !line.contains(" panicked at "))
+        .take_while(|line| {
+            !["stack backtrace:", "note: run with", "failures:"].iter().any(|end| line.starts_with(end))
+        })
+        .filter(|line| !line.is_empty())
+        .take(PANIC_LINES_MAX)
+        .map(|line| line.split_once(" panicked at ").map_or(line, |(_thread, location)| location))
+        .flat_map(|line| "\n        ".chars().chain(line.chars().take(PANIC_LINE_CHARS_MAX)))
+        .collect()
+}
+
 fn format_time(time: Duration) -> String {
     match time.as_secs() {
         seconds @ 0..120 => format!("{seconds} s"),
@@ -98,7 +120,8 @@ impl Summary {
         let module = format!("{}::", suite.name);
         let name = |test: &str| format!("{suite}::{}", test.strip_prefix(&module).unwrap_or(test));
         self.passed += outcome.passed;
-        self.failed.extend(outcome.failed.iter().map(|test| name(test)));
+        self.failed
+            .extend(outcome.failed.iter().map(|test| name(test) + &panic_excerpt(&outcome.output, test)));
         self.failed.extend(outcome.aborted.map(|why| format!("{suite}: {why}")));
         for (test, reasons) in outcome.skipped {
             self.skipped.push(format!("{}: {}", name(&test), Vec::from_iter(reasons).join("; ")));
@@ -164,6 +187,23 @@ mod tests {
         let (is_success, text) = report(&[PROGRESS, SUCCESSES, FAILURES], Some("exit status: 101"), 3);
         assert!(!is_success && text.contains(FAILURES.trim()) && !text.contains("noise"), "{text}");
         assert!(text.contains("FAILED  e2e/docs::c\nsummary: 1 passed, 1 failed, 1 skipped"), "{text}");
+    }
+
+    #[test]
+    fn the_summary_repeats_the_beginning_of_each_panic() {
+        let (long, cut) = ("é".repeat(400), "é".repeat(PANIC_LINE_CHARS_MAX));
+        let failures = format!(
+            "\nfailures:\n\n---- docs::c stdout ----\nno panic\n\n\
+             ---- docs::d stdout ----\nnoise\nthread 'docs::d' (7) panicked at d.rs:1:2:\nwhy\nstack backtrace:\n   0: f\n\n\
+             ---- docs::e stdout ----\nthread 'docs::e' (8) panicked at e.rs:3:4:\n{long}\n\n2\n3\n4\n\n\
+             \nfailures:\n    docs::c\n    docs::d\n    docs::e\n\ntest result: FAILED. 2 passed; 3 failed\n"
+        );
+        let (_, text) = report(&[PROGRESS, SUCCESSES, &failures], Some("exit status: 101"), 5);
+        let expected = format!(
+            "FAILED  e2e/docs::c\nFAILED  e2e/docs::d\n        d.rs:1:2:\n        why\n\
+             FAILED  e2e/docs::e\n        e.rs:3:4:\n        {cut}\n        2\n        3\nsummary: "
+        );
+        assert!(text.contains(&expected), "{text}");
     }
 
     #[test]
