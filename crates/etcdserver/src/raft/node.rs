@@ -491,6 +491,9 @@ impl Node {
         if role.leader != before.leader {
             self.lines.leader_changed(before.leader, role.leader, role.term);
         }
+        if !role.is_leader {
+            self.reads.cancel_confirmation();
+        }
         let new_leader = role.leader != 0 && (role.leader != before.leader || role.term != before.term);
         if new_leader {
             self.leader_since_ns = self.now.mono_ns;

@@ -65,6 +65,12 @@ impl Reads {
         self.confirm = true;
     }
 
+    /// Drops a round that only confirms leadership. A former leader has no use for it, and reads would queue behind it.
+    pub(crate) fn cancel_confirmation(&mut self) {
+        self.confirm = false;
+        self.round.take_if(|round| round.reads.is_empty());
+    }
+
     /// Starts a round if one is wanted and none is in progress. `context` is called only then.
     pub(crate) fn start(&mut self, now_ns: u64, context: impl FnOnce() -> u64) -> Option<u64> {
         if self.round.is_some() || (self.waiting.is_empty() && !self.confirm) {

@@ -96,6 +96,22 @@ fn a_former_leader_drops_a_fenced_write_even_if_it_leads_again() {
     assert_eq!((sim.leader(), outcomes(&sim), applied_puts(&sim)), (Some(former), vec![true], 1));
 }
 
+/// Regression: the round with which a paused leader confirms its leadership outlived that leadership. Reads queued
+/// behind it, and took up to twice the request timeout to fail.
+#[test]
+fn a_read_on_a_former_leader_times_out_on_time() {
+    let (mut sim, former, _) = three();
+    isolate(&mut sim, former);
+    sim.tick(&[], 5);
+    sim.tick(&[former], 25);
+    assert_eq!(sim.leader(), None);
+    sim.step(former, RaftInput::ReadIndex(vec![reply_to(former, 1)]));
+    sim.tick(&[former], 69);
+    assert!(outcomes(&sim).is_empty());
+    sim.tick(&[former], 2);
+    assert_eq!(outcomes(&sim), [false]);
+}
+
 #[test]
 fn a_write_that_the_next_leader_has_is_not_repeated() {
     let (mut sim, leader, others) = three();
