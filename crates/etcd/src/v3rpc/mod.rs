@@ -7,12 +7,13 @@
 //! Reading order: this file, `sink.rs`, `waiting.rs`, `dispatch.rs`, `thread.rs`, `background.rs`,
 //! `client.rs`, `http1.rs`, `memory.rs`, `unread.rs` and `stop.rs`
 //! (connections), `deliver.rs` (answers of other threads), `kv.rs`, `reads.rs`, `offload.rs`,
-//! `quota.rs`, `lease.rs`, `renewals.rs`,
+//! `quota.rs`, `alarm_barrier.rs`, `lease.rs`, `renewals.rs`,
 //! `watch.rs`, `cluster.rs`, `maintenance.rs`, `snapshot.rs`, `downgrade.rs`, `health.rs`; `rights.rs` (callers
 //! and their permissions), `auth.rs`; `inside.rs` (calls of this process), `lock_queue.rs`, `lock.rs`,
 //! `election.rs`; `stats.rs`, `traces.rs`, `usage.rs` (metrics, log lines, spans and accounting); `limits.rs`,
 //! `throttle.rs`, `audit.rs`.
 
+mod alarm_barrier;
 mod audit;
 mod auth;
 mod background;
@@ -140,6 +141,7 @@ pub(crate) struct Services {
     /// Requests that have arrived only in part.
     incomplete: Arc<Account>,
     throttle: throttle::Throttle,
+    alarm_barrier: alarm_barrier::AlarmBarrier,
     memory: MemoryBudget,
     refusals: unread::Refusals,
     batch: Vec<MemberInput>,
@@ -199,6 +201,7 @@ impl Services {
             audit: shared.audit.clone().map(|log| Box::new(audit::CallAudit::new(log))),
             incomplete: memory.requests.account(shared.networks.len(), Arc::default()),
             throttle: throttle::Throttle::new(),
+            alarm_barrier: alarm_barrier::AlarmBarrier::new(),
             thread,
             shared,
             turn: Turn::default(),
@@ -379,6 +382,19 @@ impl Handler<'_> {
     }
 
     fn unary(
+        &mut self,
+        replies: &mut Replies,
+        call: u32,
+        method: Method,
+        message: &[u8],
+    ) -> Result<(), Status> {
+        if self.waits_at_alarm_barrier(call, method, message) {
+            return Ok(());
+        }
+        self.limit_and_dispatch(replies, call, method, message)
+    }
+
+    fn limit_and_dispatch(
         &mut self,
         replies: &mut Replies,
         call: u32,

@@ -212,7 +212,7 @@ impl Handler<'_> {
         }
     }
 
-    fn act_for(&mut self, who: Credentials) {
+    pub(super) fn act_for(&mut self, who: Credentials) {
         self.who = who;
         self.attribute();
     }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use etcdserver::apply::reply::Reply;
 use etcdserver::effect::{Identity, Proposal};
 
+use super::alarm_barrier::PendingWrite;
 use super::offload::{CancelOnDrop, Work};
 use super::renewals::Renewals;
 use super::throttle::Delayed;
@@ -27,6 +28,8 @@ pub(crate) enum Waiting {
     Doubtful(Proposal),
     /// A write that found no space. It is refused once the NOSPACE alarm is applied.
     Alarm,
+    /// A write that waits for a read index, in case the NOSPACE alarm has been disarmed.
+    AlarmBarrier(Box<PendingWrite>),
     /// A compaction with `physical`: its answer waits until everything up to this revision is compacted.
     Compaction(Result<Reply, Status>, i64),
     /// A compaction with `physical` that is not applied yet.

@@ -5,14 +5,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use api::ErrorCode;
+use api::etcdserverpb::alarm_request::AlarmAction;
 use api::etcdserverpb::{
-    LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest,
-    LeaseTimeToLiveResponse, MoveLeaderRequest, TxnRequest, WatchRequest,
+    AlarmRequest, AlarmType, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
+    LeaseRevokeRequest, LeaseTimeToLiveResponse, MoveLeaderRequest, TxnRequest, WatchRequest,
 };
 use client::Rpc;
 use harness::{Binaries, Cluster, go_release, ours};
 use parity::semantics::answer::holds;
-use parity::semantics::request::{PutOptions, RangeOptions, create, grant, put, range, time_to_live, watch};
+use parity::semantics::request::{
+    Op, PutOptions, RangeOptions, create, grant, put, range, then, time_to_live, watch,
+};
 use parity::semantics::target::{Metadata, ask_on, ask_on_with};
 use parity::semantics::{Difference, Outcome, Received, Status, Stream, same};
 use tonic::transport::Channel;
@@ -218,6 +221,47 @@ async fn snapshot(cluster: &Cluster) -> Outcome {
     }
     watched.silent(Duration::from_millis(500)).await?;
     holds("WA-069, a snapshot", cluster.member(asleep).log().contains("applied snapshot"), asleep)
+}
+
+/// Regression: a follower that had not yet applied an `alarm disarm` rejected writes that were sent after it.
+async fn writes_after_a_disarm(cluster: &Cluster) -> Outcome {
+    let leader = cluster.leader();
+    let follower = (leader + 1) % 3;
+    let (at_leader, at_follower) = (to(cluster, leader).await, to(cluster, follower).await);
+    let member_id = cluster.id(leader);
+    let alarm = |action: AlarmAction| AlarmRequest {
+        action: action.into(),
+        member_id,
+        alarm: AlarmType::Nospace.into(),
+    };
+    let write = async || {
+        let (put, txn, grant) = tokio::join!(
+            ask_on(&at_follower, put("a", "1")),
+            ask_on(&at_follower, then([put("a", "2").op()])),
+            ask_on(&at_follower, grant(0, 600))
+        );
+        [put.err(), txn.err(), grant.err()]
+    };
+    works("the alarm", ask_on(&at_follower, alarm(AlarmAction::Activate)).await)?;
+    same("during the alarm", write().await, [ErrorCode::NoSpace; 3].map(|code| Some(code.into())))?;
+
+    cluster.member(follower).signal(STOP);
+    works("the disarm", ask_on(&at_leader, alarm(AlarmAction::Deactivate)).await)?;
+    let resume = async {
+        // The follower finds the writes together with the disarm. If they come later, they must succeed too.
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        cluster.member(follower).signal(CONTINUE);
+    };
+    same("after the disarm", tokio::join!(write(), resume).0, [None, None, None])
+}
+
+#[test]
+fn a_lagging_follower_accepts_writes_after_a_disarm() {
+    for binaries in go_release("3.7").into_iter().chain([ours()]) {
+        let scratch = tempfile::tempdir().expect("scratch is writable");
+        let cluster = Cluster::start(&[&binaries; 3], scratch.path(), &[]);
+        run(&binaries, writes_after_a_disarm(&cluster));
+    }
 }
 
 async fn all(binaries: &Binaries) -> Result<(), Difference> {
