@@ -10,7 +10,7 @@
 //! Reading order: `effect.rs` (every input and effect of every lane), `now.rs`, `limits.rs`, `config.rs`;
 //! `raft/` (the raft lane, the only place that uses the raft crate), `membership/` (members, versions,
 //! downgrade), `bootstrap.rs`, `snapshot.rs` and `install.rs` (from a directory to lanes and back), `member/`
-//! (joins the lanes), `version.rs`; `apply/` (what a committed entry does), `lease.rs`, `auth/`, `side.rs`,
+//! (joins the lanes), `version.rs`; `apply/` (what a committed entry does), `lease.rs`, `renewals.rs`, `auth/`, `side.rs`,
 //! `read.rs` (what a network thread reads), `fair.rs` (queues that clients share); `space/` (staying below the quota).
 
 pub mod apply;
@@ -29,6 +29,7 @@ pub mod now;
 pub mod raft;
 pub mod read;
 pub mod remedy;
+pub mod renewals;
 pub mod repair;
 pub mod scrub;
 pub mod side;

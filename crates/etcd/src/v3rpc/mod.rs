@@ -7,7 +7,7 @@
 //! Reading order: this file, `sink.rs`, `waiting.rs`, `dispatch.rs`, `thread.rs`, `background.rs`,
 //! `client.rs`, `http1.rs`, `memory.rs`, `unread.rs` and `stop.rs`
 //! (connections), `deliver.rs` (answers of other threads), `kv.rs`, `reads.rs`, `offload.rs`,
-//! `quota.rs`, `alarm_barrier.rs`, `lease.rs`, `renewals.rs`,
+//! `quota.rs`, `alarm_barrier.rs`, `lease.rs`,
 //! `watch.rs`, `cluster.rs`, `maintenance.rs`, `snapshot.rs`, `downgrade.rs`, `health.rs`; `rights.rs` (callers
 //! and their permissions), `auth.rs`; `inside.rs` (calls of this process), `lock_queue.rs`, `lock.rs`,
 //! `election.rs`; `stats.rs`, `traces.rs`, `usage.rs` (metrics, log lines, spans and accounting); `limits.rs`,
@@ -37,7 +37,6 @@ mod offload;
 mod quota;
 mod range_stream;
 mod reads;
-mod renewals;
 mod rights;
 mod sink;
 mod snapshot;

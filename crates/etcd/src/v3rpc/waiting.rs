@@ -9,10 +9,10 @@ use authn::Credentials;
 use bytes::Bytes;
 use etcdserver::apply::reply::Reply;
 use etcdserver::effect::{Identity, Proposal};
+use etcdserver::renewals::Renewals;
 
 use super::alarm_barrier::PendingWrite;
 use super::offload::{CancelOnDrop, Work};
-use super::renewals::Renewals;
 use super::throttle::Delayed;
 use super::{lock_queue, maintenance, rights};
 

@@ -10,7 +10,8 @@ use std::collections::VecDeque;
 
 use api::Status;
 use api::error::ErrorCode;
-use etcdserver::apply::reply::HeaderIds;
+
+use crate::apply::reply::HeaderIds;
 
 /// Keepalives of one stream that are under way. A client with thousands of leases sends all its keepalives at
 /// once, and must not take up all the places that a member has for those of all clients.
@@ -20,11 +21,11 @@ const WAITING_MAX: usize = 1 << 18;
 
 /// The header of an answer. As in etcd, it is made before the lease is renewed: otherwise a client could see
 /// a lease as alive at a revision at which it had already been revoked.
-pub(super) type Header = (HeaderIds, i64);
+pub type Header = (HeaderIds, i64);
 
 /// The keepalives of one stream that are not answered yet.
 #[derive(Default)]
-pub(crate) struct Renewals {
+pub struct Renewals {
     /// In the order of arrival, each with its answer once that is known.
     under_way: VecDeque<(i64, Header, Option<i64>)>,
     waiting: VecDeque<i64>,
@@ -34,7 +35,7 @@ pub(crate) struct Renewals {
 
 impl Renewals {
     /// Another keepalive has arrived.
-    pub(super) fn push(&mut self, lease: i64) {
+    pub fn push(&mut self, lease: i64) {
         if self.end.is_none() && self.waiting.len() < WAITING_MAX {
             self.waiting.push_back(lease);
         } else {
@@ -43,17 +44,17 @@ impl Renewals {
     }
 
     /// Nothing more is accepted: the client has closed its side, or there was an error.
-    pub(super) fn end_with(&mut self, end: Result<(), Status>) {
+    pub fn end_with(&mut self, end: Result<(), Status>) {
         self.end.get_or_insert(end);
     }
 
     /// The next one to begin, if there is room for it.
-    pub(super) fn next(&self) -> Option<i64> {
+    pub fn next(&self) -> Option<i64> {
         self.waiting.front().copied().filter(|_| self.under_way.len() < UNDER_WAY_MAX)
     }
 
     /// Begins the next one, or ends the stream because of it.
-    pub(super) fn begin(&mut self, header: Result<Header, Status>) {
+    pub fn begin(&mut self, header: Result<Header, Status>) {
         match (self.waiting.pop_front(), header) {
             (Some(lease), Ok(header)) => {
                 self.under_way.push_back((lease, header, None));
@@ -71,7 +72,7 @@ impl Renewals {
     }
 
     /// Notes the answer to the oldest unanswered keepalive of this lease.
-    pub(super) fn answered(&mut self, lease: i64, ttl: i64) {
+    pub fn answered(&mut self, lease: i64, ttl: i64) {
         let mut unanswered = self.under_way.iter_mut().filter(|(_, _, answer)| answer.is_none());
         if let Some((_, _, answer)) = unanswered.find(|(id, _, _)| *id == lease) {
             *answer = Some(ttl);
@@ -79,7 +80,7 @@ impl Renewals {
     }
 
     /// Takes the next answer to send: lease, header and time to live.
-    pub(super) fn take_answer(&mut self) -> Option<(i64, Header, i64)> {
+    pub fn take_answer(&mut self) -> Option<(i64, Header, i64)> {
         let (lease, header, answer) = *self.under_way.front()?;
         let ttl = answer?;
         self.under_way.pop_front();
@@ -87,12 +88,12 @@ impl Renewals {
     }
 
     /// Whether any wait for their turn.
-    pub(super) fn has_waiting(&self) -> bool {
+    pub fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
     /// How the stream ends, once everything is answered.
-    pub(super) fn take_end(&mut self) -> Option<Result<(), Status>> {
+    pub fn take_end(&mut self) -> Option<Result<(), Status>> {
         if self.under_way.is_empty() && self.waiting.is_empty() { self.end.take() } else { None }
     }
 }
