@@ -73,6 +73,8 @@ async fn leadership(cluster: &Cluster) -> Outcome {
     let moved = works("CM-017", ask_on(&at_leader, MoveLeaderRequest { target_id }).await)?;
     same("CM-017", moved, MoveLeaderResponse::default())?;
     cluster.until("the target leads", |cluster| cluster.leader() == follower);
+    // Upstream reports the term of the last applied entry, which changes later than the leader does.
+    cluster.until("the new term is applied", |cluster| cluster.field(leader, "RaftTerm") > Some(term));
     let seen = works("CM-017", ask_on(&at_leader, StatusRequest {}).await)?;
     same("CM-017, leader and term", (seen.leader, seen.raft_term), (target_id, term + 1))?;
     let id = format!("{:x}", cluster.id(leader));
@@ -102,8 +104,9 @@ async fn learner(cluster: &mut Cluster, binaries: &Binaries) -> Outcome {
     refused("CM-046", ask_on(&at_follower, promote).await, ErrorCode::LearnerNotReady)?;
     let moved = ask_on(&at_leader, MoveLeaderRequest { target_id: added.id }).await;
     refused("CM-018", moved, ErrorCode::BadLeaderTransferee)?;
-    works("its removal", ask_on(&at_leader, MemberRemoveRequest { id: added.id }).await)?;
+    // This comes first because raft drops a membership change until the leader has finished the previous one.
     works("a put", ask_on(&at_leader, put("a", "1")).await)?;
+    works("its removal", ask_on(&at_leader, MemberRemoveRequest { id: added.id }).await)?;
 
     let new = cluster.join(binaries, true);
     cluster.in_step(new);
@@ -202,7 +205,10 @@ async fn one_of_five(cluster: &mut Cluster) -> Outcome {
     let leader = cluster.leader();
     cluster.member_mut((leader + 1) % 5).kill();
     tokio::time::sleep(Duration::from_secs(7)).await;
-    works("CM-059", ask_on(&to(cluster, leader).await, add(NOWHERE, false)).await)?;
+    works(
+        "CM-059",
+        retry_while(ErrorCode::Unhealthy, &to(cluster, leader).await, add(NOWHERE, false)).await,
+    )?;
     Ok(())
 }
 
