@@ -42,7 +42,7 @@ pub(crate) enum Mail {
     Done(ReplyTo, Done),
     /// The entry that issued the token of a call has been applied here.
     TokenKnown(ReplyTo),
-    /// A request that a limit has delayed may proceed.
+    /// A request that a limit or the NOSPACE alarm has delayed may proceed.
     Admitted(ReplyTo),
     /// For the audit log: a call fails, although its client is going to see a success.
     HiddenError(ReplyTo, Status),

@@ -5,25 +5,28 @@
 
 use std::sync::Arc;
 
+use api::Status;
 use api::methods::Method;
 use authn::Credentials;
 use bytes::Bytes;
 use etcdserver::apply::alarm::NOSPACE;
 use etcdserver::apply::quota;
 use etcdserver::apply::request::{Put, Txn};
-use etcdserver::effect::ReplyTo;
 use etcdserver::member::Standing;
+use grpc::Replies;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::client::Client;
-use super::{Handler, Services, Waiting};
+use super::rights::Task;
+use super::{Handler, Waiting};
+use crate::mail::Mail;
 
-/// The memory of the writes that wait on one network thread. Further ones are rejected without waiting.
+/// The memory of all waiting writes. Further ones are rejected without waiting.
 const BYTES_MAX: usize = 16 << 20;
-/// Each write counts at least this much, so that small ones do not fill the queue of linearizable reads.
-const WRITE_BYTES_MIN: usize = 8 << 10;
+/// Each write counts at least this much, so that small ones leave most of `Shared::tasks` to other requests.
+const WRITE_BYTES_MIN: usize = 16 << 10;
 
-/// The memory budget of a network thread's waiting writes.
+/// The memory budget of the waiting writes. Its clones share it.
+#[derive(Clone)]
 pub(super) struct AlarmBarrier(Arc<Semaphore>);
 
 /// A write that waits for its read index.
@@ -32,6 +35,7 @@ pub(crate) struct PendingWrite {
     who: Credentials,
     message: Bytes,
     _memory: OwnedSemaphorePermit,
+    _wait: Task,
 }
 
 impl AlarmBarrier {
@@ -56,36 +60,36 @@ fn cost_of(method: Method, message: &[u8]) -> u64 {
 
 impl Handler<'_> {
     /// Whether only the alarm stands in the way of a request, and it may have been disarmed. If so, the call is kept
-    /// until [`Services::pass_alarm_barrier`].
+    /// until [`Handler::pass_alarm_barrier`].
     pub(super) fn waits_at_alarm_barrier(&mut self, call: u32, method: Method, message: &[u8]) -> bool {
         let state = self.services.shared.published.load();
         if !state.store.alarms.any(NOSPACE) || state.store.reads_are_local {
             return false;
         }
-        // A member that cannot catch up would only turn a clear error into a timeout.
-        let can_catch_up = state.role.leader != 0 && state.standing == Standing::Room;
         let cost = cost_of(method, message);
-        if !can_catch_up || cost == 0 || self.exceeds_quota(cost) {
+        if cost == 0 || self.exceeds_quota(cost) || state.standing != Standing::Room {
             return false;
         }
-        let Some(memory) = self.services.alarm_barrier.reserve(message.len()) else { return false };
-        let (to, message) = (self.reply_to(call), Bytes::copy_from_slice(message));
-        let write = PendingWrite { method, who: self.who.clone(), message, _memory: memory };
+        let Some(memory) = self.services.memory.alarm_barrier.reserve(message.len()) else { return false };
+        let (shared, to) = (self.services.shared.clone(), self.reply_to(call));
+        let wait = Task::start(async move {
+            // Without a read index, local state decides. The raft lane logs the failure.
+            let _or_failed = tokio::time::timeout(shared.request_timeout(), shared.read_index()).await;
+            shared.tell_call(to, Mail::Admitted(to));
+        });
+        let message = Bytes::copy_from_slice(message);
+        let write = PendingWrite { method, who: self.who.clone(), message, _memory: memory, _wait: wait };
         self.calls.insert(call, Waiting::AlarmBarrier(Box::new(write)));
-        self.services.turn.reads.push(to);
         true
     }
-}
 
-impl Services {
-    /// Handles a write whose read index has been applied.
-    pub(super) fn pass_alarm_barrier(&mut self, to: ReplyTo, write: PendingWrite, client: &mut Client) {
-        let (mut handler, replies) = client.handler_for(to, self);
-        handler.act_for(write.who);
-        if let Err(status) = handler.limit_and_dispatch(replies, to.stream, write.method, &write.message) {
-            replies.reply_status(to.stream, status.code, &status.message);
-        }
-        self.touch(to.connection, client);
+    /// Handles a write whose wait is over.
+    pub(super) fn pass_alarm_barrier(&mut self, replies: &mut Replies, call: u32) -> Result<(), Status> {
+        let Some(Waiting::AlarmBarrier(write)) = self.calls.remove(&call) else { return Ok(()) };
+        self.act_for(write.who);
+        self.audit_user(call);
+        self.admit(write.method.row(), &grpc::Metadata::default(), &write.message)?;
+        self.limit_and_dispatch(replies, call, write.method, &write.message)
     }
 }
 
@@ -97,6 +101,6 @@ mod tests {
     fn waiting_writes_are_limited_in_number_and_size() {
         let barrier = AlarmBarrier::new();
         let admitted = |bytes| Vec::from_iter(std::iter::from_fn(|| barrier.reserve(bytes))).len();
-        assert_eq!([0, 1 << 20, usize::MAX].map(admitted), [2048, 16, 1]);
+        assert_eq!([0, 1 << 20, usize::MAX].map(admitted), [1024, 16, 1]);
     }
 }

@@ -82,7 +82,7 @@ impl Services {
         for (to, status) in refused {
             self.with_call(to, clients, |_, waiting, replies, call| {
                 let status = match waiting {
-                    Some(Waiting::Alarm | Waiting::AlarmBarrier(_)) => ErrorCode::NoSpace.into(),
+                    Some(Waiting::Alarm) => ErrorCode::NoSpace.into(),
                     _ => status,
                 };
                 replies.reply_status(call, status.code, &status.message);
@@ -194,7 +194,6 @@ impl Services {
         let Some(client) = clients.get_mut(&to.connection) else { return };
         let read = match client.calls.remove(&to.stream) {
             Some(Waiting::Read(read)) => read,
-            Some(Waiting::AlarmBarrier(write)) => return self.pass_alarm_barrier(to, *write, client),
             Some(Waiting::Doubtful(proposal)) => {
                 let tried = super::kv::try_proposal(&self.shared.published.load(), &proposal);
                 match tried {

@@ -10,6 +10,8 @@ use telemetry::system::memory;
 use transport::http::unread::{Account, Pool};
 use watchstream::WatchMemory;
 
+use super::alarm_barrier::AlarmBarrier;
+
 /// Beyond this fraction of memory in unread responses, further lists wait. A single response may be larger.
 const UNREAD_SHARE: usize = 8;
 const UNREAD_BYTES_MIN: usize = 32 << 20;
@@ -42,6 +44,7 @@ pub(crate) struct MemoryBudget {
     /// The same over HTTP/1. They are separate, because a gRPC connection cannot have them rejected.
     pub(super) uploads: Arc<Account>,
     pub(super) watches: Arc<WatchMemory>,
+    pub(super) alarm_barrier: AlarmBarrier,
 }
 
 impl MemoryBudget {
@@ -51,7 +54,14 @@ impl MemoryBudget {
         let responses = Pool::new((bytes / UNREAD_SHARE).clamp(UNREAD_BYTES_MIN, UNREAD_BYTES_MAX));
         let incomplete = (bytes / INCOMPLETE_SHARE).max(UNREAD_BYTES_MIN);
         let (requests, uploads) = (Pool::new(incomplete), Account::new(incomplete, Arc::default()));
-        MemoryBudget { limit, responses, requests, uploads, watches: WatchMemory::within(bytes) }
+        MemoryBudget {
+            limit,
+            responses,
+            requests,
+            uploads,
+            watches: WatchMemory::within(bytes),
+            alarm_barrier: AlarmBarrier::new(),
+        }
     }
 
     /// Whether the process uses three quarters of its memory. This asks the kernel.

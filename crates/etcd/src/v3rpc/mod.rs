@@ -140,7 +140,6 @@ pub(crate) struct Services {
     /// Requests that have arrived only in part.
     incomplete: Arc<Account>,
     throttle: throttle::Throttle,
-    alarm_barrier: alarm_barrier::AlarmBarrier,
     memory: MemoryBudget,
     refusals: unread::Refusals,
     batch: Vec<MemberInput>,
@@ -200,7 +199,6 @@ impl Services {
             audit: shared.audit.clone().map(|log| Box::new(audit::CallAudit::new(log))),
             incomplete: memory.requests.account(shared.networks.len(), Arc::default()),
             throttle: throttle::Throttle::new(),
-            alarm_barrier: alarm_barrier::AlarmBarrier::new(),
             thread,
             shared,
             turn: Turn::default(),

@@ -42,12 +42,14 @@ impl Handler<'_> {
         field: u32,
         body: Bytes,
     ) -> Result<(), Status> {
-        let is_small = body.len() <= self.services.shared.config.max_request_bytes as usize;
+        // As in etcd, an oversized request or an invalid token gets its own error first.
+        self.propose(call, field, body)?;
         let alarms = &self.state().store.alarms;
-        if cost > 0 && is_small && alarms.any(NOSPACE) && !alarms.any(CORRUPT) {
+        if cost > 0 && alarms.any(NOSPACE) && !alarms.any(CORRUPT) {
+            self.services.turn.proposals.pop();
             return Err(ErrorCode::NoSpace.into());
         }
-        self.propose(call, field, body)
+        Ok(())
     }
 }
 

@@ -207,6 +207,7 @@ impl Handler<'_> {
                 self.act_for(who);
                 self.dispatch_delayed(replies, call, method, &message)
             }
+            Some(Waiting::AlarmBarrier(_)) => self.pass_alarm_barrier(replies, call),
             // The call has ended.
             _ => Ok(()),
         }

@@ -223,17 +223,16 @@ async fn snapshot(cluster: &Cluster) -> Outcome {
     holds("WA-069, a snapshot", cluster.member(asleep).log().contains("applied snapshot"), asleep)
 }
 
+fn no_space(action: AlarmAction, member_id: u64) -> AlarmRequest {
+    AlarmRequest { action: action.into(), member_id, alarm: AlarmType::Nospace.into() }
+}
+
 /// Regression: a follower that had not yet applied an `alarm disarm` rejected writes that were sent after it.
 async fn writes_after_a_disarm(cluster: &Cluster) -> Outcome {
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     let (at_leader, at_follower) = (to(cluster, leader).await, to(cluster, follower).await);
     let member_id = cluster.id(leader);
-    let alarm = |action: AlarmAction| AlarmRequest {
-        action: action.into(),
-        member_id,
-        alarm: AlarmType::Nospace.into(),
-    };
     let write = async || {
         let (put, txn, grant) = tokio::join!(
             ask_on(&at_follower, put("a", "1")),
@@ -242,11 +241,11 @@ async fn writes_after_a_disarm(cluster: &Cluster) -> Outcome {
         );
         [put.err(), txn.err(), grant.err()]
     };
-    works("the alarm", ask_on(&at_follower, alarm(AlarmAction::Activate)).await)?;
+    works("the alarm", ask_on(&at_follower, no_space(AlarmAction::Activate, member_id)).await)?;
     same("during the alarm", write().await, [ErrorCode::NoSpace; 3].map(|code| Some(code.into())))?;
 
     cluster.member(follower).signal(STOP);
-    works("the disarm", ask_on(&at_leader, alarm(AlarmAction::Deactivate)).await)?;
+    works("the disarm", ask_on(&at_leader, no_space(AlarmAction::Deactivate, member_id)).await)?;
     let resume = async {
         // The follower finds the writes together with the disarm. If they come later, they must succeed too.
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -255,12 +254,35 @@ async fn writes_after_a_disarm(cluster: &Cluster) -> Outcome {
     same("after the disarm", tokio::join!(write(), resume).0, [None, None, None])
 }
 
+/// An invalid token takes precedence over the alarm. Without a quorum, every write fails after one request timeout,
+/// even if its read index is queued behind that of another.
+async fn failures_during_an_alarm(cluster: &mut Cluster) -> Outcome {
+    let leader = cluster.leader();
+    let at = to(cluster, leader).await;
+    works("the alarm", ask_on(&at, no_space(AlarmAction::Activate, cluster.id(leader))).await)?;
+    for command in ["user add root:r", "user grant-role root root", "auth enable"] {
+        cluster.ctl_on(leader, &command.split(' ').collect::<Vec<_>>()).ok();
+    }
+    let rejected = ask_on_with(&at, put("a", "1"), Metadata(&[("token", b"x.1")])).await;
+    same("an invalid token", rejected.err(), Some(ErrorCode::InvalidAuthToken.into()))?;
+    cluster.ctl_on(leader, &["--user=root:r", "auth", "disable"]).ok();
+
+    (1..3).for_each(|i| cluster.member_mut((leader + i) % 3).kill());
+    let later = async {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        timed(&at, put("a", "2")).await
+    };
+    let (first, second) = tokio::join!(timed(&at, put("a", "1")), later);
+    same("without a quorum", [first, second].map(|(error, took)| (error.is_some(), took)), [(true, 7); 2])
+}
+
 #[test]
-fn a_lagging_follower_accepts_writes_after_a_disarm() {
+fn the_no_space_alarm_rejects_the_same_writes_as_upstream() {
     for binaries in go_release("3.7").into_iter().chain([ours()]) {
         let scratch = tempfile::tempdir().expect("scratch is writable");
-        let cluster = Cluster::start(&[&binaries; 3], scratch.path(), &[]);
+        let mut cluster = Cluster::start(&[&binaries; 3], scratch.path(), &["--bcrypt-cost=4"]);
         run(&binaries, writes_after_a_disarm(&cluster));
+        run(&binaries, failures_during_an_alarm(&mut cluster));
     }
 }
 
