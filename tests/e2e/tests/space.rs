@@ -124,11 +124,11 @@ fn writes_resume_once_a_late_compaction_has_freed_space() {
     until("all alarms are cleared", || secured.alarms().is_empty());
     for i in 0..3 {
         assert!(secured.put(i, i, VALUE_BYTES));
-        assert!(
-            secured.has_logged(i, "starting automatic defragmentation") && secured.has_logged(i, DISARMED)
-        );
+        until("the member logs that it has cleared its alarm", || secured.has_logged(i, DISARMED));
         assert!(!secured.has_logged(i, STAYS));
     }
+    // A member that compacts before it has committed the last writes has a small file, and need not defragment it.
+    assert!((0..3).any(|i| secured.has_logged(i, "starting automatic defragmentation")));
     secured.alarm(AlarmAction::Activate, 0);
     until("an alarm that belongs to no member is explained", || secured.has_logged(0, STAYS));
 }
