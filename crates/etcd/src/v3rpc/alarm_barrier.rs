@@ -59,7 +59,7 @@ fn cost_of(method: Method, message: &[u8]) -> u64 {
 }
 
 impl Handler<'_> {
-    /// Whether only the alarm stands in the way of a request, and it may have been disarmed. If so, the call is kept
+    /// Whether an alarm that may have been disarmed would reject the request. If so, the call is kept
     /// until [`Handler::pass_alarm_barrier`].
     pub(super) fn waits_at_alarm_barrier(&mut self, call: u32, method: Method, message: &[u8]) -> bool {
         let state = self.services.shared.published.load();
