@@ -214,6 +214,11 @@ impl Room {
     }
 }
 
+/// An estimate of the file space for changes of this size, with the overhead of their pages.
+fn space_to_commit(bytes: usize) -> u64 {
+    (bytes + bytes / 4) as u64
+}
+
 impl Member {
     /// The batch under way found no space.
     pub(super) fn batch_refused(&mut self, now: Now, what: String) -> Result<(), Error> {
@@ -379,7 +384,12 @@ impl Member {
     /// Adopts such an alarm once the state of the disk is known, so that it is cleared like one of this process.
     pub(super) fn adopt_alarm(&mut self, free_bytes: u64) {
         self.room.is_raised |=
-            self.has_inherited_alarm() && (self.room.lack.is_some() || free_bytes >= ROOM_BYTES);
+            self.has_inherited_alarm() && (self.room.lack.is_some() || free_bytes >= self.space_to_resume());
+    }
+
+    /// The space with which writes may resume. The batch that is being committed counts, because it may still fail to fit.
+    fn space_to_resume(&self) -> u64 {
+        space_to_commit(self.applier.store().unflushed_bytes()) + ROOM_BYTES
     }
 
     /// Disarms the alarm that was raised for this disk, once the cluster does not need the member without
@@ -460,11 +470,10 @@ impl Member {
     /// Takes note of how many bytes the file system has left.
     pub(super) fn room_is(&mut self, now: Now, free: u64) -> Result<(), Error> {
         let gathered = self.applier.store().gathered_bytes();
-        let wanted = (gathered + gathered / 4) as u64;
         let sizes = self.file.sizes;
         let in_file = sizes.allocated.max(sizes.total).saturating_sub(sizes.in_use);
         let room = free.saturating_add(in_file);
-        if room < wanted && gathered >= LOOK_AT {
+        if room < space_to_commit(gathered) && gathered >= LOOK_AT {
             let what = format!(
                 "there may not be enough disk space to commit {gathered} pending bytes to the database"
             );
@@ -474,7 +483,7 @@ impl Member {
             self.room.retry_at.is_none()
                 && self.room.wal_waits == 0
                 && now.mono_ns >= lack.last + LOOK_NS
-                && room >= wanted + ROOM_BYTES
+                && room >= self.space_to_resume()
                 && lack.copy.is_none_or(|(at, bytes)| free > bytes || now.mono_ns >= at + COPY_NEEDED_NS)
         });
         if is_over {

@@ -616,6 +616,38 @@ fn an_operators_alarm_stays_when_the_disk_has_space_again() {
     assert_eq!(follower.pass(60), 0);
 }
 
+/// Regression: the batch that was being committed did not count, so the alarm was cleared before it failed to fit.
+#[test]
+fn the_disk_alarm_stays_while_a_commit_may_not_fit() {
+    let put = pb::PutRequest { key: "k".into(), value: vec![7; 24 << 20].into(), ..Default::default() };
+    let request = pb::InternalRaftRequest { id: 1, put: Some(put), ..Default::default() };
+    let disarms = |is_restarted: bool| {
+        let mut follower = Follower::start();
+        follower.append(vec![request.encode_to_vec().into()]);
+        let mut commit = Vec::new();
+        follower.member.flush_all(follower.now);
+        follower.member.take_effects(&mut commit);
+        follower.fill_disk();
+        follower.others_are(Standing::Full);
+        follower.append_proposed();
+        if is_restarted {
+            follower.member.room = room::Room::default();
+        }
+        let probe = |follower: &mut Follower| {
+            follower.pass(2);
+            follower.say(Input::Free(17 << 20));
+            follower.tick();
+            std::mem::take(&mut follower.proposed).len()
+        };
+        let during_commit = probe(&mut follower);
+        for effect in commit {
+            follower.effect(effect);
+        }
+        (during_commit, probe(&mut follower))
+    };
+    assert_eq!([false, true].map(disarms), [(0, 1); 2]);
+}
+
 /// After a pause of the process, free space on the database's disk ended a shortage on the WAL's.
 #[test]
 fn a_shortage_lasts_while_a_thread_waits_for_space_for_the_wal() {
