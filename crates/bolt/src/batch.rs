@@ -28,6 +28,9 @@ pub struct BucketChange {
     pub delete: bool,
     /// Changes of keys, sorted by key, each key once.
     pub changes: Vec<(Bytes, Op)>,
+    /// Leaves a corrupt leaf in the tree, with its checksum, instead of failing. Deletions from it are skipped. Its keys
+    /// cannot be read, so the caller promises that every put is above all keys of the bucket.
+    pub keeps_corrupt_leaves: bool,
 }
 
 /// How much of the reserve a commit may use when there is no other room.

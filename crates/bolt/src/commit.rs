@@ -204,7 +204,8 @@ impl Db {
                 None if change.changes.is_empty() => continue,
                 None => return Err(Error::BucketMissing { name: name.clone() }),
             };
-            let rebuild = Rebuild::new(pages, new, self.options.leaf_pages, false);
+            let mut rebuild = Rebuild::new(pages, new, self.options.leaf_pages, false);
+            rebuild.keeps_corrupt_leaves = change.keeps_corrupt_leaves;
             let (root, leaves) = rebuild.run(value.root, &change.changes, true)?;
             if is_directory {
                 let before = directory.as_ref().unwrap_or(&state.directory);

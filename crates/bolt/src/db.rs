@@ -234,6 +234,11 @@ impl Db {
         self.shared.oldest_pin().is_some_and(|oldest| oldest < self.txid())
     }
 
+    /// Whether any thread has found corruption in this file since it was opened.
+    pub fn is_corrupt(&self) -> bool {
+        self.state.pages.corruption.get().is_some()
+    }
+
     /// Page size of the file.
     pub fn page_size(&self) -> u32 {
         self.state.meta.page_size

@@ -14,15 +14,18 @@
 //! 4. Keys leave each level in strictly ascending order; an old file that breaks this is refused.
 //! 5. Every old page is either referenced by the new tree or recorded as freed, once.
 
+mod shape;
+
 use bytes::Bytes;
 
+use self::shape::child_bytes;
+pub(crate) use self::shape::{cut_branches, height};
 use crate::alloc::Extent;
 use crate::batch::Op;
 use crate::error::{Error, Result};
 use crate::new_pages::NewPages;
 use crate::page::{
-    BUCKET_HEADER, COUNT_MAX, ELEMENT, Element, HEADER, HEIGHT_MAX, Page, Pages, Root, write_branch,
-    write_leaf,
+    BUCKET_HEADER, COUNT_MAX, ELEMENT, Element, HEADER, Page, Pages, Root, write_branch, write_leaf,
 };
 
 /// Entries are written out once this many pages' worth is waiting.
@@ -83,6 +86,8 @@ pub(crate) struct Rebuild<'n, 'a> {
     leaf_bytes: usize,
     /// Whether the tree is the bucket of buckets, in which every put is a bucket.
     puts_are_buckets: bool,
+    /// See [`crate::BucketChange::keeps_corrupt_leaves`].
+    pub(crate) keeps_corrupt_leaves: bool,
     leaves: Leaves<'a>,
     branches: Vec<Branches<'a>>,
     last_key: Option<&'a [u8]>,
@@ -91,10 +96,6 @@ pub(crate) struct Rebuild<'n, 'a> {
     /// File offset of the old page that is being read, for errors.
     at: u64,
     changes: LeafChanges<'a>,
-}
-
-fn child_bytes(child: &Child<'_>) -> usize {
-    ELEMENT + child.0.len()
 }
 
 impl<'n, 'a> Rebuild<'n, 'a> {
@@ -110,6 +111,7 @@ impl<'n, 'a> Rebuild<'n, 'a> {
             new,
             leaf_bytes,
             puts_are_buckets,
+            keeps_corrupt_leaves: false,
             leaves: Leaves::default(),
             branches: Vec::new(),
             last_key: None,
@@ -155,6 +157,23 @@ impl<'n, 'a> Rebuild<'n, 'a> {
         Ok(page)
     }
 
+    /// Whether this old page is a corrupt leaf that must be neither changed nor merged with a small neighbor.
+    fn must_keep(&self, id: u64, height: usize) -> bool {
+        self.keeps_corrupt_leaves && height == 0 && self.old.page_to_replace(id).is_err()
+    }
+
+    /// Passes a corrupt leaf on unchanged, and starts a new leaf for the puts that follow its keys.
+    fn keep_leaf(&mut self, (key, id): Child<'a>, changes: &'a [(Bytes, Op)]) -> Result<()> {
+        self.unchanged(0, key, id)?;
+        for (key, op) in changes {
+            if let Op::Put(value) = op {
+                self.push(Element { bucket: self.puts_are_buckets, key, value })?;
+                self.last_is_new = true;
+            }
+        }
+        Ok(())
+    }
+
     fn descend(&mut self, id: u64, height: usize, mut changes: &'a [(Bytes, Op)]) -> Result<()> {
         let page = self.consume(id, height)?;
         if height == 0 {
@@ -172,6 +191,8 @@ impl<'n, 'a> Rebuild<'n, 'a> {
             changes = rest;
             if here.is_empty() {
                 self.unchanged(height - 1, key, child)?;
+            } else if self.must_keep(child, height - 1) {
+                self.keep_leaf((key, child), here)?;
             } else {
                 if height == 1 {
                     self.changes.removed.push((key, child));
@@ -378,7 +399,7 @@ impl<'n, 'a> Rebuild<'n, 'a> {
             if !pending {
                 continue;
             }
-            if !self.can_close(below) {
+            if !self.can_close(below) && !self.must_keep(id, height) {
                 return self.open(height, key, id);
             }
             self.flush(below, Flush::Close)?;
@@ -496,7 +517,10 @@ impl<'n, 'a> Rebuild<'n, 'a> {
     }
 
     fn prepend_held_leaf(&mut self) -> Result<()> {
-        let Some((key, id)) = self.leaves.held.take() else { return Ok(()) };
+        let Some((key, id)) = self.leaves.held.filter(|(_, id)| !self.must_keep(*id, 0)) else {
+            return Ok(());
+        };
+        self.leaves.held = None;
         let page = self.consume(id, 0)?;
         self.changes.removed.push((key, id));
         let mut elements = Vec::with_capacity(page.count() + self.leaves.open.len());
@@ -529,64 +553,4 @@ impl<'n, 'a> Rebuild<'n, 'a> {
         level.open = children;
         Ok(())
     }
-}
-
-/// How many levels of branches the tree at `root` has.
-pub(crate) fn height(pages: &Pages, root: u64) -> Result<usize> {
-    let mut id = root;
-    for height in 0..HEIGHT_MAX {
-        let page = pages.page(id)?;
-        if page.is_leaf() {
-            return Ok(height);
-        }
-        if page.count() == 0 {
-            return Err(pages.corrupt(page.offset(), format!("branch page {id} has no children")));
-        }
-        id = page.child(0)?.1;
-    }
-    Err(pages.corrupt(pages.offset(root), format!("tree has more than {HEIGHT_MAX} levels")))
-}
-
-/// Cuts `children` into branch pages and returns where each one ends. Every page gets at least two children,
-/// and overflow pages if their keys do not fit one page. With `share`, the last two pages are made about
-/// equal.
-pub(crate) fn cut_branches(children: &[Child<'_>], page_size: usize, share: bool) -> Vec<usize> {
-    let mut ends = Vec::new();
-    let (mut start, mut bytes) = (0, HEADER);
-    for (i, child) in children.iter().enumerate() {
-        let full = bytes + child_bytes(child) > page_size || i - start == COUNT_MAX - 1;
-        if full && i - start >= 2 {
-            ends.push(i);
-            (start, bytes) = (i, HEADER);
-        }
-        bytes += child_bytes(child);
-    }
-    if start == children.len() {
-        return ends;
-    }
-    let alone = children.len() - start == 1;
-    ends.push(children.len());
-    if ends.len() < 2 || !(alone || share) {
-        return ends;
-    }
-    let first = if ends.len() > 2 { ends[ends.len() - 3] } else { 0 };
-    let both = &children[first..];
-    let middle = ends.len() - 2;
-    if both.len() < 4 {
-        ends.remove(middle);
-        return ends;
-    }
-    if !share {
-        ends[middle] -= 1;
-        return ends;
-    }
-    let total: usize = both.iter().map(child_bytes).sum();
-    let mut sum = 0;
-    let half = both.iter().position(|child| {
-        sum += child_bytes(child);
-        sum * 2 >= total
-    });
-    let at = half.map_or(2, |i| i + 1).clamp(2, both.len() - 2);
-    ends[middle] = first + at;
-    ends
 }

@@ -207,7 +207,8 @@ impl Store {
 
     fn finish(&mut self, job: Job) {
         self.set_meta(schema::FINISHED_COMPACT_REV, schema::write_compact_rev(job.revision));
-        let Some(hashing) = job.hashing else { return };
+        // A corrupt file keeps records of earlier compactions, which the hash would count.
+        let Some(hashing) = job.hashing.filter(|_| self.file.corruption().is_none()) else { return };
         let hashes = Arc::make_mut(&mut self.hashes);
         hashes.push(CompactionHash {
             hash: hashing.finish(),

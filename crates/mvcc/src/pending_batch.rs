@@ -6,7 +6,7 @@
 use bolt::{Batch, Op, Reserve};
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::schema::Bucket;
+use crate::schema::{Bucket, FINISHED_COMPACT_REV};
 use crate::write_buf::{DeadRecord, Log, Record};
 use crate::{Revision, revision};
 
@@ -29,6 +29,32 @@ impl PendingBatch {
         let mut batch = self.rest.clone();
         if let Some(keys) = &self.keys {
             batch.bucket(Bucket::Key.name()).changes = keys.list();
+        }
+        batch
+    }
+
+    /// Writes the batch; see [`bolt::Db::commit_watched`]. A corrupt leaf of the key bucket does not make it fail.
+    pub fn commit(&self, db: &mut bolt::Db, built: &mut dyn FnMut()) -> Result<(), bolt::Error> {
+        if !db.is_corrupt() {
+            match db.commit_watched(&self.build(), built) {
+                Err(bolt::Error::Corrupt(_)) if db.is_corrupt() => {}
+                result => return result.map(drop),
+            }
+        }
+        db.commit_watched(&self.build_for_corrupt_file(), built).map(drop)
+    }
+
+    /// Compacted records stay in a corrupt leaf. Should it be read again, by upstream etcd or after a transient fault,
+    /// their keys must not reappear. So all tombstones stay too, and the next start resumes the compaction.
+    fn build_for_corrupt_file(&self) -> Batch {
+        let mut batch = self.rest.clone();
+        batch.bucket(Bucket::Meta.name()).changes.retain(|(key, _)| key != FINISHED_COMPACT_REV);
+        if let Some(KeyChanges { records, deletes, unwritten }) = &self.keys {
+            let puts = |dead: &[DeadRecord]| dead.iter().copied().filter(|dead| !dead.tombstone).collect();
+            let keys =
+                KeyChanges { records: records.clone(), deletes: puts(deletes), unwritten: puts(unwritten) };
+            let bucket = batch.bucket(Bucket::Key.name());
+            (bucket.changes, bucket.keeps_corrupt_leaves) = (keys.list(), true);
         }
         batch
     }

@@ -306,9 +306,8 @@ impl Committer {
                 self.handed_over = Instant::now();
                 return self.tell(Input::Moved);
             }
-            Err(error @ bolt::Error::NoSpace { .. }) => Err(DefragError::Interrupted(error.to_string())),
-            // Nothing was written, and work that nobody asked for must not stop the member.
-            Err(error @ bolt::Error::Corrupt(_)) if automatic.is_some() => {
+            // Nothing was written, and the member can run without a defragmentation.
+            Err(error @ (bolt::Error::NoSpace { .. } | bolt::Error::Corrupt(_))) => {
                 Err(DefragError::Interrupted(error.to_string()))
             }
             Err(error) => self.fail("failed to defragment backend", &error),

@@ -113,7 +113,7 @@ impl Commit {
     /// there is no space, nothing is written, and the answer is [`Input::CommitRefused`]. After any other
     /// error the process must end: what a failed write or sync left behind cannot be known.
     pub fn write(&self, db: &mut bolt::Db, built: &mut dyn FnMut()) -> Result<(), bolt::Error> {
-        self.batch.as_ref().map_or(Ok(()), |batch| db.commit_watched(&batch.build(), built).map(drop))
+        self.batch.as_ref().map_or(Ok(()), |batch| batch.commit(db, built))
     }
 
     /// Makes the newest state durable, if somebody relies on that.
