@@ -31,7 +31,9 @@ const ATTEMPTS_MAX: u32 = 100;
 /// Wait after each quorum of attempts.
 const BACKOFF: Duration = Duration::from_millis(25);
 /// The error of a call that nobody has begun to execute. After this text Go's client repeats writes, too.
-const NOT_TAKEN: &str = "there is no connection available";
+pub const NOT_TAKEN: &str = "there is no connection available";
+/// The trailer in which a Mainstay member gives its reason for [`NOT_TAKEN`].
+pub const REASON_TRAILER: &str = "mainstay-reason";
 /// How a server says that it has not looked at a call, because it stops or has too much to do.
 const REFUSED: &str = "stream error received: refused stream before processing any application logic";
 /// The beginning of the error of a call that comes after the last one that a leaving server has taken. Those before it
@@ -168,9 +170,28 @@ streams! {
 }
 
 /// A failed attempt.
-struct Failure {
-    error: Error,
+pub(crate) struct Failure {
+    pub(crate) error: Error,
     peer: Option<String>,
+    /// A member has rejected the call without executing it, and the error is its reason.
+    is_declined: bool,
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        Failure { error, peer: None, is_declined: false }
+    }
+}
+
+impl Failure {
+    fn of_status(status: &tonic::Status, connection: &Connection) -> Failure {
+        match status.metadata().get(REASON_TRAILER).and_then(|reason| reason.to_str().ok()) {
+            Some(reason) if status.message() == NOT_TAKEN => {
+                Failure { is_declined: true, ..Error::unavailable(reason).into() }
+            }
+            _ => judge(status, connection).into(),
+        }
+    }
 }
 
 impl Client {
@@ -190,7 +211,7 @@ impl Client {
             let tried = if size > limit {
                 let text = format!("trying to send message larger than max ({size} vs. {limit})");
                 let error = Error::Status(Status::new(Code::ResourceExhausted, text));
-                Err(Failure { error, peer: None })
+                Err(error.into())
             } else {
                 self.attempt(&request, context).await
             };
@@ -215,7 +236,9 @@ impl Client {
                         fields.map(|(name, text)| (name, Field::Text(text))).into(),
                     );
                 })?;
-            } else if !passes(&error, R::REPEATABLE, self.pool().count(), self.token().is_some()) {
+            } else if !failure.is_declined
+                && !passes(&error, R::REPEATABLE, self.pool().count(), self.token().is_some())
+            {
                 return Err(error);
             }
             attempt += 1;
@@ -251,11 +274,10 @@ impl Client {
     async fn attempt<R: Rpc>(&self, request: &R, context: Context) -> Result<R::Response, Failure> {
         // These two wait until somebody else gives something up.
         let lasts = matches!(R::METHOD, Method::Lock | Method::ElectionCampaign);
-        let picked = self.pool().pick(context.deadline, lasts).await;
-        let (connection, _place) = picked.map_err(|error| Failure { error, peer: None })?;
+        let (connection, _place) = self.pool().pick(context.deadline, lasts).await?;
         let _expected_pause = (R::METHOD == Method::MaintenanceDefragment).then(|| connection.expect_pause());
         let answer = self.call_on(&connection, request, context).await;
-        answer.map_err(|error| Failure { error, peer: Some(connection.peer().to_owned()) })
+        answer.map_err(|failure| Failure { peer: Some(connection.peer().to_owned()), ..failure })
     }
 
     /// Makes a call once, on the given connection.
@@ -264,7 +286,7 @@ impl Client {
         connection: &Connection,
         request: &R,
         context: Context,
-    ) -> Result<R::Response, Error> {
+    ) -> Result<R::Response, Failure> {
         let mut message = Request::new(request.clone());
         self.describe(&mut message, R::METHOD, context)?;
         let call = async {
@@ -272,13 +294,13 @@ impl Client {
             grpc.ready().await.map_err(|error| Error::unavailable(error.to_string()))?;
             let path = PathAndQuery::from_static(R::METHOD.path());
             let answer = grpc.unary(message, path, ProstCodec::<R, R::Response>::default()).await;
-            answer.map(tonic::Response::into_inner).map_err(|status| judge(&status, connection))
+            answer.map(tonic::Response::into_inner).map_err(|status| Failure::of_status(&status, connection))
         };
         match context.deadline {
             None => call.await,
             Some(deadline) => tokio::time::timeout_at(deadline, call)
                 .await
-                .unwrap_or_else(|_| Err(Error::Status(Status::from(ErrorCode::ContextDeadlineExceeded)))),
+                .unwrap_or_else(|_| Err(Error::from(ErrorCode::ContextDeadlineExceeded).into())),
         }
     }
 
@@ -319,7 +341,7 @@ impl Client {
         })
     }
 
-    /// Makes a call with a stream of answers. It is not retried once a connection was chosen.
+    /// Makes a call with a stream of answers. As in gRPC, it is repeated once if the server has refused it.
     ///
     /// # Errors
     /// The stream could not be opened.
@@ -329,6 +351,17 @@ impl Client {
         context: Context,
     ) -> Result<Streaming<R::Response>, Error> {
         self.begin_stream(context).await?;
+        match self.open_stream(request.clone(), context).await {
+            Err(error) if error == Error::unavailable(NOT_TAKEN) => self.open_stream(request, context).await,
+            opened => opened,
+        }
+    }
+
+    async fn open_stream<R: StreamRpc>(
+        &self,
+        request: R,
+        context: Context,
+    ) -> Result<Streaming<R::Response>, Error> {
         let (connection, place) = self.pool().pick(context.deadline, true).await.map_err(|error| {
             // Go's client retries only this one of the calls with a stream of answers, and logs its failures.
             if R::METHOD == Method::MaintenanceSnapshot {

@@ -9,7 +9,7 @@
 //! layers below a call: `pool.rs` (chooses a connection), `connection.rs` (opens one), `proxy.rs`, `tcp.rs` (hosts
 //! with several addresses), `lookup.rs`, `endpoint.rs`, `tls.rs`. Then the layers above: `watch.rs`, `lease.rs`,
 //! `concurrency.rs`, `monitor.rs`. Independent of these are `http.rs` (HTTP/1.1 requests), `page.rs` (a member's
-//! HTTP pages), `srv.rs` (endpoints from DNS) and `names.rs` (name lookups in static programs).
+//! HTTP pages), `srv.rs` (the resolver) and `names.rs` (name lookups in static programs).
 
 // The client waits for sockets and deadlines, so it needs a clock.
 #![allow(clippy::disallowed_methods, reason = "deadlines and backoff need a clock")]
@@ -34,7 +34,7 @@ pub mod tcp;
 mod tls;
 mod watch;
 
-pub use call::{Context, Rpc, StreamRpc};
+pub use call::{Context, NOT_TAKEN, REASON_TRAILER, Rpc, StreamRpc};
 pub use client::{Client, Config, Credentials, Field, Log, LogLine};
 pub use concurrency::{Election, Mutex, Session, observe};
 pub use endpoint::{Endpoint, Scheme};

@@ -32,14 +32,17 @@ impl Client {
                 let client = self.clone();
                 probes.spawn(async move {
                     let request = MemberListRequest { linearizable: true };
-                    let probe =
-                        match client.call_on(&connection, &request, Context::timeout(PROBE_TIMEOUT)).await {
-                            // A learner is neither at fault nor an alternative to a member that hangs.
-                            Err(error) if error.is(ErrorCode::NotSupportedForLearner) => return,
-                            Err(error) if error.is_unreachable() => Probe::Missed,
-                            // Any other error is a response too, for example because the probe has no token.
-                            Ok(_) | Err(_) => Probe::Answered,
-                        };
+                    let probe = match client
+                        .call_on(&connection, &request, Context::timeout(PROBE_TIMEOUT))
+                        .await
+                        .map_err(|failure| failure.error)
+                    {
+                        // A learner is neither at fault nor an alternative to a member that hangs.
+                        Err(error) if error.is(ErrorCode::NotSupportedForLearner) => return,
+                        Err(error) if error.is_unreachable() => Probe::Missed,
+                        // Any other error is a response too, for example because the probe has no token.
+                        Ok(_) | Err(_) => Probe::Answered,
+                    };
                     client.pool().record(&endpoint, probe);
                 });
             }

@@ -16,7 +16,6 @@ use api::etcdserverpb as pb;
 use config::AutoCompaction;
 use etcdserver::apply::policy::field;
 use etcdserver::effect::Proposal;
-use etcdserver::member::Standing;
 use prost::Message;
 use telemetry::logging::Field;
 use telemetry::system::memory;
@@ -165,19 +164,14 @@ pub(crate) async fn advance_ticks(shared: Arc<Shared>) {
 /// They are not ended earlier because reopening a stream costs much more than refusing a request.
 const LEADERLESS_MAX: u32 = 3;
 
-/// Tells the network threads when there has been no leader for [`LEADERLESS_MAX`] election timeouts, or when this
-/// member has stood aside for as long: it then knows a leader, but takes nothing from it.
+/// Tells the network threads when there has been no leader for [`LEADERLESS_MAX`] election timeouts.
 pub(crate) async fn watch_leader(shared: Arc<Shared>) {
-    let (mut without, mut aside) = (0, 0);
+    let mut without = 0;
     loop {
         tokio::time::sleep(shared.config.election).await;
-        let state = shared.published.load_full();
-        without = if state.role.leader == 0 { without + 1 } else { 0 };
-        aside = if state.standing == Standing::Aside { aside + 1 } else { 0 };
+        without = if shared.published.load().role.leader == 0 { without + 1 } else { 0 };
         if without >= LEADERLESS_MAX {
             shared.tell_networks(|| Mail::NoLeader);
-        } else if aside >= LEADERLESS_MAX {
-            shared.tell_networks(|| Mail::NoNews);
         }
     }
 }

@@ -444,6 +444,7 @@ async fn serve(
         networks = serve_clients(&shared, listeners.client);
         // Not before: what nobody takes would gather for as long as there is no quorum.
         tokio::task::spawn_local(chores::watch_leader(shared.clone()));
+        tokio::task::spawn_local(crate::member::availability::monitor(shared.clone()));
         end = Some(tokio::select! {
             _ = terminate.recv() => End::Signal("terminated"),
             _ = interrupt.recv() => End::Signal("interrupt"),

@@ -282,6 +282,9 @@ impl Connection {
     /// write, `advance`, and call again until it is empty.
     pub fn output(&mut self) -> &mut OutBuf {
         if self.stage != Stage::Dead {
+            if let Some(pending) = self.replies.go_away.take() {
+                self.write_go_away(pending);
+            }
             self.replies.pump();
         }
         &mut self.replies.out

@@ -126,6 +126,7 @@ impl Connection {
             None => return Taken::Nothing,
             Some(Finish::Ok | Finish::Plain) => Taken::End(code::OK, "".into()),
             Some(Finish::Status(code, text)) => Taken::End(code, text),
+            Some(Finish::Declined(declined)) => Taken::End(code::UNAVAILABLE, declined.reason),
         };
         self.replies.remove(slot);
         self.replies.streams.trim();

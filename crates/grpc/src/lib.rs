@@ -46,7 +46,7 @@
 //!
 //! `sink.rs` (what comes out), `reply.rs` and `plain.rs` (what goes in), `connection.rs` (the frame loop),
 //! `request.rs` and `head.rs` (HEADERS), `data.rs` (DATA, messages), `control.rs` (all other frames),
-//! `timers.rs`, `stream.rs` (the table of streams), `out.rs`, `inside.rs` (calls that begin in this process),
+//! `timers.rs`, `decline.rs`, `stream.rs` (the table of streams), `out.rs`, `inside.rs` (calls that begin in this process),
 //! `message.rs` (gRPC's formats and texts), `hpack/`. All limits are in [`limits`]; `abuse.rs` detects
 //! floods.
 
@@ -54,9 +54,11 @@ mod abuse;
 mod connection;
 mod control;
 mod data;
+mod decline;
 mod error;
 mod frame;
 mod head;
+mod header_block;
 mod hpack;
 mod inside;
 pub mod limits;
@@ -73,6 +75,7 @@ pub mod tally;
 mod timers;
 
 pub use connection::{Connection, Plain, Preface, Settings, preface};
+pub use decline::Library;
 pub use error::{Error, Reason};
 pub use hpack::huffman::CODES as HUFFMAN_CODES;
 pub use inside::Taken;

@@ -10,8 +10,10 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::abuse::Abuse;
+use crate::decline::{Library, PendingGoAway};
 use crate::error::Reason;
-use crate::frame::{self, HEAD_BYTES, flag, kind};
+use crate::frame::{self, flag, kind};
+use crate::header_block::{put_declined, put_status};
 use crate::hpack::encode::{self, Encoder, index};
 use crate::limits::{
     CRUMB_BYTES, DIRECT_MAX_BYTES, ENDED_MAX, FRAME_MAX_BYTES, OUTPUT_PAUSE_BYTES, RESET_MEMORY,
@@ -51,6 +53,8 @@ pub struct Replies {
     pub(crate) tally: Tally,
     /// On a connection without a socket: the calls with something to fetch.
     pub(crate) changed: Option<Vec<u32>>,
+    pub(crate) library: Option<Library>,
+    pub(crate) go_away: Option<PendingGoAway>,
 }
 
 impl Replies {
@@ -71,6 +75,8 @@ impl Replies {
             drained: Vec::new(),
             tally: Tally::default(),
             changed: None,
+            library: None,
+            go_away: None,
         }
     }
 
@@ -307,6 +313,7 @@ impl Replies {
         let how = match &finish {
             Finish::Ok => Some((code::OK, "")),
             Finish::Status(code, text) => Some((*code, &**text)),
+            Finish::Declined(declined) => Some((code::UNAVAILABLE, &*declined.reason)),
             Finish::Plain => None,
         };
         if let Some((code, text)) = how.filter(|_| s.surfaced && !s.plain) {
@@ -382,13 +389,14 @@ impl Replies {
             Finish::Plain => {
                 frame::put_head(self.out.buf(), 0, kind::DATA, flag::END_STREAM, id);
             }
-            Finish::Ok | Finish::Status(..) => {
+            Finish::Ok | Finish::Status(..) | Finish::Declined(_) => {
                 let at = self.open_headers(id);
                 if !headers_sent {
                     self.put_grpc_head(slot);
                 }
                 match &finish {
                     Finish::Status(code, message) => put_status(self.out.buf(), *code, message),
+                    Finish::Declined(declined) => put_declined(self.out.buf(), declined),
                     _ => self.encoder.status_ok(self.out.buf()),
                 }
                 self.close_headers(at, id, flag::END_STREAM);
@@ -453,6 +461,10 @@ impl Replies {
             return;
         }
         frame::put_rst(self.out.buf(), id, reason);
+        self.remember_reset(id);
+    }
+
+    pub(crate) fn remember_reset(&mut self, id: u32) {
         if self.resets.len() == RESET_MEMORY {
             self.resets.pop_front();
         }
@@ -495,34 +507,6 @@ impl Replies {
         self.ping_reset = true;
         if !client_done {
             self.reset_id(id, Reason::NoError);
-        }
-    }
-
-    pub(crate) fn open_headers(&mut self, id: u32) -> usize {
-        let buf = self.out.buf();
-        let at = buf.len();
-        frame::put_head(buf, 0, kind::HEADERS, flag::END_HEADERS, id);
-        self.encoder.begin(buf);
-        at
-    }
-
-    /// Sets the length of a header block. One that is too long is split into CONTINUATION frames.
-    pub(crate) fn close_headers(&mut self, at: usize, id: u32, flags: u8) {
-        let buf = self.out.buf();
-        let len = buf.len() - at - HEAD_BYTES;
-        if len <= FRAME_MAX_BYTES {
-            frame::patch_len(buf, at, len);
-            buf[at + 4] |= flags;
-            return;
-        }
-        let block = buf.split_off(at + HEAD_BYTES);
-        buf.truncate(at);
-        let last = block.len().div_ceil(FRAME_MAX_BYTES) - 1;
-        for (i, part) in block.chunks(FRAME_MAX_BYTES).enumerate() {
-            let kind = if i == 0 { kind::HEADERS } else { kind::CONTINUATION };
-            let end = if i == last { flag::END_HEADERS } else { 0 };
-            frame::put_head(buf, part.len(), kind, end | if i == 0 { flags } else { 0 }, id);
-            buf.extend_from_slice(part);
         }
     }
 
@@ -585,15 +569,5 @@ impl Replies {
             self.drained.push(s.id);
         }
         self.replenish(slot);
-    }
-}
-
-/// Writes `grpc-status` and `grpc-message`.
-fn put_status(buf: &mut Vec<u8>, code: i32, message: &str) {
-    encode::literal(buf, 0, b"grpc-status", code.to_string().as_bytes());
-    if !message.is_empty() {
-        let mut text = Vec::with_capacity(message.len());
-        message::percent_encode(&mut text, message);
-        encode::literal(buf, 0, b"grpc-message", &text);
     }
 }

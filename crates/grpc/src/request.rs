@@ -203,6 +203,7 @@ impl Connection {
         sink: &mut S,
     ) -> Result<(), Error> {
         let now = self.replies.now_ms;
+        self.replies.library.get_or_insert_with(|| crate::Library::of(&self.meta));
         let slot = self.open_stream(open, head);
         let s = self.replies.streams.at(slot);
         s.method = method.id;

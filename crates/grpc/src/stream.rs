@@ -44,6 +44,8 @@ pub(crate) enum Finish {
     Ok,
     /// Trailers with another status.
     Status(i32, Box<str>),
+    /// Trailers with `Unavailable` and a separate reason.
+    Declined(Box<crate::decline::Declined>),
     /// END_STREAM on the last DATA frame.
     Plain,
 }

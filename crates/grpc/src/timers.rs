@@ -26,7 +26,7 @@ const KEEPALIVE_PING: [u8; 8] = [0; 8];
 
 /// The timers of one connection.
 pub(crate) struct Timers {
-    opened_ms: u64,
+    pub(crate) opened_ms: u64,
     last_read_ms: u64,
     ping_sent_ms: Option<u64>,
     drain: Drain,
@@ -127,8 +127,14 @@ impl Connection {
     }
 
     fn drain_last(&mut self) {
-        self.timers.drain = Drain::Last;
-        frame::put_goaway(self.replies.out.buf(), self.max_stream, Reason::NoError, b"graceful_stop");
+        self.drain_after(self.max_stream, "graceful_stop");
+    }
+
+    /// Names the last stream, unless that has been done: a later GOAWAY must not raise it.
+    pub(crate) fn drain_after(&mut self, last: u32, reason: &str) {
+        if std::mem::replace(&mut self.timers.drain, Drain::Last) != Drain::Last {
+            frame::put_goaway(self.replies.out.buf(), last, Reason::NoError, reason.as_bytes());
+        }
     }
 
     fn keepalive_look(&self) -> u64 {

@@ -37,12 +37,12 @@ fn with_each_server(script: impl Fn(&Member)) {
     }
 }
 
-fn clients() -> PathBuf {
+pub(crate) fn clients() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../clients")
 }
 
 /// What a `setup` of `tests/clients` has made.
-fn made(name: &str) -> Option<PathBuf> {
+pub(crate) fn made(name: &str) -> Option<PathBuf> {
     let home = || std::env::var_os("HOME").map(|home| Path::new(&home).join(".cache"));
     let cache =
         std::env::var_os("XDG_CACHE_HOME").filter(|dir| !dir.is_empty()).map(PathBuf::from).or_else(home);

@@ -147,9 +147,9 @@ fn one_full_member_of_three_costs_no_write_and_catches_up_when_there_is_room() {
                 Err(status) => break status,
             }
         };
-        assert_eq!(end.message(), "etcdserver: no leader");
+        assert!(end.message().contains("disk of this member is full"), "{end}");
         let refused = links[1].with_leader().watch_all(0).await.expect_err("it has no news");
-        assert_eq!(refused.message(), "etcdserver: no leader");
+        assert_eq!(refused.message(), end.message());
         let full = place.cluster.member(1);
         for (path, text) in [
             ("/health", "DISK FULL"),

@@ -40,6 +40,14 @@ fn outlier(cluster: &Cluster, member: &Member) -> Finding {
         steps.push(Step::manual(
             "The other members have no quorum without it. Fix them first, then run doctor again.",
         ));
+        if seen.is_some_and(Observation::is_outvoted) {
+            steps.push(Step::manual(format!(
+                "{0} sends no snapshots, so a member that is far behind cannot catch up from it. If no other member with \
+                 current data can return, copy the data directory of each member, and restart {0} with \
+                 --hash-check-interval=0. It then serves its differing data, and copies it to members that need a snapshot.",
+                member.label()
+            )));
+        }
     }
     let finding = Finding::new(Severity::Error, Kind::DataDiffers, what).about(member);
     let keys = |seen: &Observation| seen.metrics().keys;

@@ -60,7 +60,11 @@ fn would_mislead(shared: &Shared, path: &str) -> bool {
     shared.config.special.client_cert_auth
         && shared.config.special.grpc_gateway
         && shared.published.load().store.auth.enabled()
-        && GATEWAY.iter().any(|subtree| path.starts_with(subtree))
+        && is_json_api(path)
+}
+
+pub(super) fn is_json_api(path: &str) -> bool {
+    GATEWAY.iter().any(|subtree| path.starts_with(subtree))
 }
 
 async fn route(shared: &Arc<Shared>, arrival: &Arrival, request: Request) -> Response {

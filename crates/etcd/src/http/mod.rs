@@ -28,11 +28,13 @@ mod version;
 pub(crate) mod waiting;
 
 use std::sync::{Arc, LazyLock};
+use std::time::Instant;
 
 use axum::Router;
 use axum::extract::Request;
-use axum::http::Method;
+use axum::http::{Method, StatusCode};
 use axum::response::Response;
+use futures_util::FutureExt;
 use hyper::body::Incoming;
 use hyper::service::{Service, service_fn};
 use hyper_util::service::TowerToHyperService;
@@ -46,6 +48,7 @@ use transport::http::{Prefixed, admit, serve_until};
 use transport::net::io::Stream;
 
 use crate::member::handle::Shared;
+use crate::member::rejected_hosts::RejectedHosts;
 pub(crate) use peer_accept::accept as accept_peers;
 pub(crate) use peer_autopilot::status_response;
 
@@ -119,9 +122,34 @@ async fn serve(stream: Prefixed, shared: Arc<Shared>, arrival: Arrival, stops: i
         LazyLock::new(|| TowerToHyperService::new(Router::new().fallback(route)));
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert((shared.clone(), arrival.clone()));
-        ROUTER.call(request)
+        let caller =
+            client::is_json_api(request.uri().path()).then(|| (shared.clone(), arrival.source.clone()));
+        ROUTER.call(request).map(|Ok(response)| match caller {
+            Some((shared, source))
+                if response.status() == StatusCode::SERVICE_UNAVAILABLE && shared.sends_clients_away() =>
+            {
+                send_away(response, &shared.rejected_json, &source).ok_or("the member is degraded")
+            }
+            _ => Ok(response),
+        })
     });
     serve_until(stream, service, stops).await;
+}
+
+/// Makes the rejection of a JSON request the last response on its HTTP/1 connection. A client that comes straight back
+/// gets `None`, which closes the connection without a response.
+fn send_away(
+    mut rejection: Response,
+    rejected: &RejectedHosts,
+    source: &accounting::Source,
+) -> Option<Response> {
+    let (host, now) = (&source.id.address, Instant::now());
+    if rejected.take(host, now) {
+        return None;
+    }
+    rejected.record(host, now);
+    set(&mut rejection, "connection", "close");
+    Some(rejection)
 }
 
 async fn route(mut request: Request) -> Response {

@@ -26,9 +26,10 @@ use transport::net::io::{Socket, Stream};
 use transport::net::listen::Listener;
 
 use super::Port;
-use super::client::{hostname, is_welcome};
+use super::client::{hostname, is_json_api, is_welcome};
 use super::query::Query;
 use super::status::absolute;
+use crate::member::rejected_hosts::RejectedHosts;
 
 /// Connections of one listener; further ones are closed at once.
 const CONNECTIONS_MAX: usize = 256;
@@ -62,30 +63,36 @@ impl Server {
     /// Serves one listener until its `LocalSet` is dropped.
     pub(crate) async fn accept(self: Rc<Server>, listener: Listener, protocols: Protocols, port: Port) {
         let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let rejected = Rc::<RejectedHosts>::default();
         let mut acceptor = Acceptor::new(listener, &self.logger);
         loop {
             let socket = acceptor.next().await;
             let Ok(place) = places.clone().try_acquire_owned() else { continue };
-            let (server, protocols) = (self.clone(), protocols.clone());
+            let (server, protocols, rejected) = (self.clone(), protocols.clone(), rejected.clone());
             tokio::task::spawn_local(async move {
                 if let Ok(Some((stream, first))) =
                     tokio::time::timeout(FIRST_REQUEST_TIMEOUT, enter(socket, &protocols)).await
                 {
                     let port =
                         if port == Port::Client && stream.is_secure() { Port::SecureClient } else { port };
-                    server.serve(Prefixed::new(stream, first), port).await;
+                    server.serve(stream, first, port, &rejected).await;
                 }
                 drop(place);
             });
         }
     }
 
-    async fn serve(self: Rc<Server>, stream: Prefixed, port: Port) {
-        let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
-            let server = self.clone();
-            async move { server.respond(request.map(Body::new), port).await.ok_or("the member is not running") }
+    async fn serve(&self, stream: Stream, first: Vec<u8>, port: Port, rejected: &RejectedHosts) {
+        let source = &accounting::Source::new(stream.remote(), "");
+        let service = hyper::service::service_fn(|request: hyper::Request<Incoming>| async move {
+            let is_json = is_json_api(request.uri().path());
+            let response = match self.respond(request.map(Body::new), port).await {
+                Some(rejection) if is_json => super::send_away(rejection, rejected, source),
+                response => response,
+            };
+            response.ok_or("the member is not running")
         });
-        serve_connection(stream, service).await;
+        serve_connection(Prefixed::new(stream, first), service).await;
     }
 
     async fn respond(&self, mut request: Request, port: Port) -> Option<Response> {

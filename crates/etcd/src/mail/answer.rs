@@ -30,10 +30,10 @@ pub(crate) enum Mail {
     Events(Arc<Vec<Arc<mvcc::EventBatch>>>),
     /// There has been no leader for long: streams that require one are ended.
     NoLeader,
-    /// This member has not followed the cluster for long: watches that require a leader are ended.
-    NoNews,
-    /// This member's data differs from that of a majority: watches and other open-ended calls are ended.
-    Isolated,
+    /// This member is degraded: the calls that it no longer serves are ended.
+    Degraded,
+    /// All clients are asked to connect again, so that a load balancer can choose another member.
+    Disconnect,
     /// The store was replaced by one received from the leader; the published view is of the new one.
     Replaced,
     /// The physical part of a compaction ended at this revision.

@@ -12,7 +12,7 @@ use etcdserver::repair::decision::Agreement;
 use rafthttp::survey::describe;
 use tokio::time::{Instant, timeout_at};
 
-use crate::mail::{Mail, MemberInput};
+use crate::mail::MemberInput;
 use crate::member::consistency::Findings;
 use crate::member::handle::Shared;
 use crate::member::repair::surveyor;
@@ -100,13 +100,10 @@ async fn compare(shared: &Arc<Shared>) {
     log(shared, &comparison, &judgment, &before);
 }
 
-/// Tells raft and the network threads. New requests check the state themselves.
+/// Tells raft. The network threads check the state themselves.
 fn apply_isolation(shared: &Shared) {
     let is_isolated = shared.repairs.consistency.is_isolated();
     shared.member.push(MemberInput::Member(Input::Raft(RaftInput::Isolated(is_isolated))));
-    if is_isolated {
-        shared.tell_networks(|| Mail::Isolated);
-    }
 }
 
 fn log(shared: &Shared, comparison: &Comparison, judgment: &Judgment, before: &Findings) {

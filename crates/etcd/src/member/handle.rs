@@ -29,6 +29,7 @@ use crate::member::heartbeats::Heartbeats;
 use crate::member::keepalives::Keepalives;
 use crate::member::peer_calls::PeerCalls;
 use crate::member::recorder::Recorder;
+use crate::member::rejected_hosts::RejectedHosts;
 use crate::member::repair::Repairs;
 use crate::member::usage::Usage;
 
@@ -108,6 +109,8 @@ pub(crate) struct Shared {
     is_removed: AtomicBool,
     /// The state of automatic repairs.
     pub(crate) repairs: Arc<Repairs>,
+    pub(crate) rejected_grpc: RejectedHosts,
+    pub(crate) rejected_json: RejectedHosts,
     pub(crate) usage: Usage,
     /// `None` without `--limits-file`.
     pub(crate) limits: Option<limits::Limiter>,
@@ -180,6 +183,8 @@ impl Shared {
             removed: Notify::new(),
             is_removed: AtomicBool::new(false),
             repairs: parts.repairs,
+            rejected_grpc: RejectedHosts::default(),
+            rejected_json: RejectedHosts::default(),
             usage: Usage::new(unix_ms),
             limits: parts.limits,
             audit: parts.audit,

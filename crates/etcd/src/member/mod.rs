@@ -14,10 +14,12 @@
 //! thread), `caller.rs` (who may do what), `inside.rs` (calls that start in this process), `forward.rs` and `peer_calls.rs` (lease requests
 //! that only the leader can answer, on both sides), `change.rs` (membership changes), `versions.rs` and
 //! `corruption.rs` (what a leader compares between members), `room.rs` (disk space of the other members),
+//! `availability.rs` and `rejected_hosts.rs` (what a degraded member serves),
 //! `disk_health.rs`, `space.rs` (automatic space management), `usage.rs` and `recorder.rs` (accounting and its history).
 
 pub(crate) mod ask;
 pub(crate) mod autopilot;
+pub(crate) mod availability;
 pub(crate) mod caller;
 pub(crate) mod change;
 pub(crate) mod checksums;
@@ -37,6 +39,7 @@ pub(crate) mod log;
 pub(crate) mod meter;
 pub(crate) mod peer_calls;
 pub(crate) mod recorder;
+pub(crate) mod rejected_hosts;
 pub(crate) mod repair;
 pub(crate) mod room;
 mod space;

@@ -2,6 +2,7 @@
 
 use api::Status;
 use api::error::ErrorCode;
+use axum::http::StatusCode;
 use etcdserver::apply::reply::Reply;
 use etcdserver::effect::ReplyTo;
 use grpc::Replies;
@@ -43,12 +44,8 @@ impl Services {
             Mail::NoLeader => {
                 self.end_calls(clients, &ErrorCode::NoLeader.into(), Waiting::needs_leader);
             }
-            Mail::NoNews => {
-                self.end_calls(clients, &ErrorCode::NoLeader.into(), Waiting::needs_news);
-            }
-            Mail::Isolated => {
-                self.end_calls(clients, &crate::member::consistency::ISOLATED, Waiting::is_endless);
-            }
+            Mail::Degraded => self.end_unserved_calls(clients),
+            Mail::Disconnect => self.close_gracefully(clients),
             Mail::Replaced => self.store_replaced(clients),
             Mail::CompactionFinished(revision) => self.deliver_compaction(revision, clients),
             Mail::Done(to, done) => self.deliver_done(to, done, clients),
@@ -80,9 +77,14 @@ impl Services {
 
     fn deliver_refusals(&mut self, refused: Vec<(ReplyTo, Status)>, clients: &mut Clients) {
         for (to, status) in refused {
-            self.with_call(to, clients, |_, waiting, replies, call| {
+            self.with_call(to, clients, |services, waiting, replies, call| {
                 let status = match waiting {
+                    // Its write may have been applied, so it is never declined.
                     Some(Waiting::Alarm) => ErrorCode::NoSpace.into(),
+                    // The member thread returns this instead of proposing.
+                    _ if status == etcdserver::member::FULL => {
+                        return services.decline(replies, call, &status);
+                    }
                     _ => status,
                 };
                 replies.reply_status(call, status.code, &status.message);
@@ -98,7 +100,10 @@ impl Services {
         }
         let replies = client.connection.replies();
         match part {
-            PlainAnswer::Head(..) => {
+            PlainAnswer::Head(status, _) => {
+                if status == StatusCode::SERVICE_UNAVAILABLE && self.shared.sends_clients_away() {
+                    replies.go_away();
+                }
                 part.tell(replies, to.stream);
             }
             PlainAnswer::Data(_) => {

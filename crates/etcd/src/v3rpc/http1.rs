@@ -48,12 +48,8 @@ impl Thread {
             connections.next_visitor += 1;
             let visitor = Visitor { remote, share: share.clone(), read: (None, 0), end: end.clone() };
             connections.visitors.insert(number, visitor);
-            let shared = services.shared.clone();
-            (
-                number,
-                share.clone(),
-                http::serve_client(stream, first, shared, services.thread, share, self.stops()),
-            )
+            let (shared, closes) = (services.shared.clone(), services.closing_http1.clone().notified_owned());
+            (number, share.clone(), http::serve_client(stream, first, shared, services.thread, share, closes))
         };
         tokio::select! {
             () = serving => {}

@@ -6,7 +6,7 @@
 //!
 //! Reading order: this file, `sink.rs`, `waiting.rs`, `dispatch.rs`, `thread.rs`, `background.rs`,
 //! `client.rs`, `http1.rs`, `memory.rs`, `unread.rs` and `stop.rs`
-//! (connections), `deliver.rs` (answers of other threads), `kv.rs`, `reads.rs`, `offload.rs`,
+//! (connections), `deliver.rs` (answers of other threads), `decline.rs`, `kv.rs`, `reads.rs`, `offload.rs`,
 //! `quota.rs`, `alarm_barrier.rs`, `lease.rs`,
 //! `watch.rs`, `cluster.rs`, `maintenance.rs`, `snapshot.rs`, `downgrade.rs`, `health.rs`; `rights.rs` (callers
 //! and their permissions), `auth.rs`; `inside.rs` (calls of this process), `lock_queue.rs`, `lock.rs`,
@@ -19,6 +19,7 @@ mod auth;
 mod background;
 mod client;
 mod cluster;
+mod decline;
 mod deliver;
 mod dispatch;
 mod downgrade;
@@ -62,7 +63,7 @@ use bytes::Bytes;
 use etcdserver::apply::quota::LEASE_COST;
 use etcdserver::effect::{LeaseQuestion, Proposal, RaftInput, Renewal, ReplyTo};
 use etcdserver::fair::FairQueue;
-use etcdserver::member::{Input, Standing};
+use etcdserver::member::Input;
 use foldhash::fast::FixedState;
 use grpc::{Metadata, Replies};
 use hashbrown::HashMap;
@@ -73,7 +74,6 @@ use tokio::sync::Notify;
 use transport::http::unread::Account;
 
 use crate::mail::{Door, MemberInput};
-use crate::member::consistency::ISOLATED;
 use crate::member::handle::{Shared, State};
 use client::{Calls, Client};
 pub(crate) use dispatch::{DESCRIPTORS_RESERVED, Entrances};
@@ -123,6 +123,8 @@ pub(crate) struct Services {
     pub(crate) turn: Turn,
     pub(crate) watch: WatchService,
     pub(crate) watch_wake: Rc<Notify>,
+    /// Makes the current response on each HTTP/1 connection its last.
+    closing_http1: Arc<Notify>,
     /// Lists that wait for a turn of their own.
     pub(crate) lists: FairQueue<u32, ReplyTo>,
     offload: offload::Offload,
@@ -204,6 +206,7 @@ impl Services {
             turn: Turn::default(),
             watch,
             watch_wake: Rc::new(Notify::new()),
+            closing_http1: Arc::default(),
             lists: FairQueue::new(1),
             offload: offload::Offload::new(),
             received: 0,
@@ -350,13 +353,7 @@ impl Handler<'_> {
         if meta.client_api_version().is_some_and(|version| std::str::from_utf8(version).is_err()) {
             return Err(ErrorCode::InvalidClientApiVersion.into());
         }
-        if self.services.shared.repairs.consistency.is_isolated() && !is_for_operators(row.method) {
-            return Err(ISOLATED);
-        }
-        // While the member stands aside, it would tell no news.
-        let has_news = state.standing != Standing::Aside
-            || !matches!(row.method, Method::Watch | Method::ElectionObserve);
-        if meta.has_leader() && (state.role.leader == 0 || !has_news) {
+        if meta.has_leader() && state.role.leader == 0 {
             return Err(ErrorCode::NoLeader.into());
         }
         if row.since.minor as u64 > self.services.shared.config.emulated_minor {
@@ -468,15 +465,6 @@ impl Handler<'_> {
             | Method::AuthRoleRevokePermission => self.auth(call, method, message),
         }
     }
-}
-
-/// Whether an operator needs this method to examine an isolated member, to save its data, or to replace it.
-fn is_for_operators(method: Method) -> bool {
-    matches!(method, Method::Authenticate | Method::AuthStatus)
-        || matches!(
-            method.service_and_name().0,
-            "etcdserverpb.Maintenance" | "etcdserverpb.Cluster" | "grpc.health.v1.Health"
-        )
 }
 
 /// The method with this number.

@@ -107,7 +107,9 @@ impl Services {
                 let bytes = pieces.bytes + last.len();
                 let first = pieces.kept.first().map_or(&last[..], |piece| piece);
                 self.range_served(since, (call, range), encoded.len(), &served, (first, bytes));
-                served?;
+                if let Err(error) = served {
+                    return self.fail_read(replies, call, error);
+                }
                 self.answered_bytes += bytes;
                 if !range.end.is_empty() {
                     self.list_bytes = bytes + bytes / 16;
@@ -122,7 +124,9 @@ impl Services {
             }
             (Request::Txn(txn), Response::Txn { ranges, encoded: response }) => {
                 self.txn_served(since, (call, txn), encoded, &ranges, &response);
-                ranges?;
+                if let Err(error) = ranges {
+                    return self.fail_read(replies, call, error);
+                }
                 self.answered_bytes += response.len();
                 replies.reply_bytes(call, response.into());
             }

@@ -57,6 +57,9 @@ impl grpc::Sink for Handler<'_> {
         self.count_request(method, message.len());
         self.audit_call(replies, call, method, message);
         self.with_leader = meta.has_leader();
+        if self.declines(replies, call, method, message) {
+            return;
+        }
         let answer = self.admit(method.row(), meta, message).and_then(|()| {
             match self.is_held(call, method, meta.has_leader(), Some(message)) {
                 true => Ok(()),
@@ -80,6 +83,9 @@ impl grpc::Sink for Handler<'_> {
         self.attribute();
         self.count_request(method, 0);
         self.audit_call(replies, call, method, &[]);
+        if self.declines(replies, call, method, &[]) {
+            return;
+        }
         if let Err(status) = self.admit(method.row(), meta, &[]) {
             replies.finish(call, status.code, &status.message);
             return;

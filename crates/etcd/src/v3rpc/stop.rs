@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use api::Status;
 use api::error::{Code, ErrorCode};
 
-use super::Waiting;
 use super::thread::{Connections, Thread};
+use super::{Clients, Services, Waiting};
 use crate::mail::CONNECTIONS_MAX;
 
 /// Pause between two looks whether calls are still under way.
@@ -17,18 +17,24 @@ const LOOK: Duration = Duration::from_millis(5);
 /// How long to wait for a client that takes none of its answers, or does not disconnect.
 const PATIENCE: Duration = Duration::from_millis(500);
 
+impl Services {
+    /// Closes each connection of a client once its calls in progress have ended.
+    pub(super) fn close_gracefully(&mut self, clients: &mut Clients) {
+        let now = self.now_ms();
+        // Callers in this process may need more calls for what is under way.
+        for (number, client) in clients.iter_mut().filter(|(number, _)| **number < CONNECTIONS_MAX) {
+            client.connection.graceful_close(now);
+            self.touch(*number, client);
+        }
+        self.closing_http1.notify_waiters();
+    }
+}
+
 impl Thread {
     pub(super) async fn drain(&self) {
         let (deadline, was_removed) = {
             let connections = &mut *self.connections.borrow_mut();
-            let now = connections.services.now_ms();
-            for (number, client) in &mut connections.clients {
-                // Callers in this process may need more calls for what is under way.
-                if *number < CONNECTIONS_MAX {
-                    client.connection.graceful_close(now);
-                    connections.services.touch(*number, client);
-                }
-            }
+            connections.services.close_gracefully(&mut connections.clients);
             let shared = &connections.services.shared;
             (Instant::now() + shared.request_timeout(), shared.was_removed())
         };

@@ -9,12 +9,12 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use telemetry::logging::{Level, Logger};
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, Semaphore};
 use transport::listen::Protocols;
 use transport::net::enter::{Greeting, Serves, first_bytes, is_tls};
 use transport::net::io::{Socket, Stream};
@@ -100,7 +100,7 @@ pub(crate) struct Thread {
     /// Notified when such a task, or a connection of HTTP/1.1, has ended.
     pub(super) closing: Notify,
     /// Set when the thread has to end.
-    stopping: watch::Sender<bool>,
+    stopping: Cell<bool>,
 }
 
 impl Thread {
@@ -121,7 +121,7 @@ impl Thread {
             timer_moved: Notify::new(),
             serving: Cell::new(0),
             closing: Notify::new(),
-            stopping: watch::Sender::new(false),
+            stopping: Cell::new(false),
         })
     }
 
@@ -142,21 +142,13 @@ impl Thread {
                 tokio::task::spawn_local(self.clone().list_worker());
                 tokio::task::spawn_local(self.clone().offload_worker());
                 self.clone().mail().await;
-                self.stopping.send_replace(true);
+                self.stopping.set(true);
                 accepting.iter().for_each(tokio::task::JoinHandle::abort);
                 // The calls under way still get their answers.
                 tokio::task::spawn_local(self.clone().mail());
                 self.drain().await;
             })
             .await;
-    }
-
-    /// Ends when the thread has to.
-    pub(super) fn stops(&self) -> impl Future<Output = ()> + use<> {
-        let mut stopping = self.stopping.subscribe();
-        async move {
-            let _or_is_gone = stopping.wait_for(|stops| *stops).await;
-        }
     }
 
     async fn accept(self: Rc<Thread>, mut inbox: Inbox, logger: Logger) {
@@ -224,13 +216,23 @@ impl Thread {
             );
         }
         match first_bytes(&stream, serves, first).await {
-            _ if *self.stopping.borrow() => {}
+            _ if self.stopping.get() => {}
+            Some((Greeting::Http2, _)) if self.follows_refusal(&stream) => {}
             Some((Greeting::Http2, first)) => self.serve(stream, first, serves).await,
             Some((Greeting::Http1, first)) => self.serve_http(stream, first).await,
             // The connection was closed, broken or silent, so there is nothing to answer.
             None => {}
         }
         drop(open);
+    }
+
+    /// Whether this is probably a client that has reconnected to repeat a refused call.
+    fn follows_refusal(&self, stream: &Stream) -> bool {
+        let shared = &self.connections.borrow().services.shared;
+        shared.degradation().is_some()
+            && shared
+                .rejected_grpc
+                .take(&accounting::Source::new(stream.remote(), "").id.address, Instant::now())
     }
 
     /// Serves one HTTP/2 connection until it ends.

@@ -98,11 +98,6 @@ impl Waiting {
         }
     }
 
-    /// The same for a member that knows a leader, but does not hear what changes. It still passes keepalives on.
-    pub(super) fn needs_news(&self) -> bool {
-        self.needs_leader() && !matches!(self, Waiting::KeepAlive { .. })
-    }
-
     /// Whether it only ends when its client or another one does something.
     pub(super) fn is_endless(&self) -> bool {
         match self {
@@ -146,19 +141,5 @@ mod tests {
         let feed = || maintenance::Feed::new(&Arc::new(Semaphore::new(1)), None, true);
         assert!(Waiting::Feed(feed().with_leader(true)).needs_leader());
         assert!(!Waiting::Feed(feed()).needs_leader());
-    }
-
-    /// Watches through a member whose disk was full told nothing for as long as that lasted, while the cluster went on.
-    #[test]
-    fn without_news_watches_end_and_keepalives_go_on() {
-        let watch = |with_leader| Waiting::Watch {
-            with_leader,
-            who: Credentials::None,
-            source: Arc::default(),
-            delayed: None,
-        };
-        assert!(watch(true).needs_news() && !watch(false).needs_news());
-        let renewals = Box::default();
-        assert!(!Waiting::KeepAlive { renewals, with_leader: true, who: Credentials::None }.needs_news());
     }
 }

@@ -10,6 +10,7 @@ use crate::hpack::put_int;
 use crate::{Connection, Error, Kind, Metadata, Method, PlainRequest, Replies, Settings, Sink};
 
 mod basics;
+mod decline;
 mod floods;
 mod flow;
 mod refusals;

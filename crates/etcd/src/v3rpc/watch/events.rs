@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api::Status;
 use grpc::Replies;
 use telemetry::metrics;
 use watchstream::{Outlook, Response};
@@ -148,9 +147,13 @@ impl Services {
         }
         self.shared.logger.error("failed to read history", &fields);
         self.watch = WatchService::new(&self.shared, self.watch.delivery.memory().clone());
-        let status =
-            Status::new(api::error::Code::Unavailable, "etcdserver: the database of this member is corrupt");
-        self.end_calls(clients, &status, |waiting| matches!(waiting, Waiting::Watch { .. }));
+        let is_watch = |waiting: &Waiting| matches!(waiting, Waiting::Watch { .. });
+        if self.shared.sends_clients_away() {
+            for client in clients.values_mut().filter(|client| client.calls.values().any(is_watch)) {
+                client.connection.replies().go_away();
+            }
+        }
+        self.end_calls(clients, &crate::member::availability::Degradation::CorruptPage.status(), is_watch);
     }
 }
 

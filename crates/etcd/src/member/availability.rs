@@ -1,0 +1,109 @@
+//! Decides which calls a degraded member serves. `v3rpc/decline.rs` sends the others to another member.
+//!
+//! A member whose database is being replaced serves no calls at all, because it does not run (`http/waiting.rs`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::Status;
+use api::error::Code;
+use api::methods::Method;
+use etcdserver::member::{FULL, Standing};
+
+use crate::mail::Mail;
+use crate::member::consistency::ISOLATED;
+use crate::member::handle::{Shared, State};
+
+/// Time between two checks for calls that can no longer be served. A call in progress has this long to complete.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+const CORRUPT: Status =
+    Status::fixed(Code::Unavailable, "etcdserver: the database of this member is corrupt");
+
+/// Why a running member cannot serve every call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Degradation {
+    /// Its data differs from that of a majority.
+    Isolated,
+    /// Its disk is full, and a quorum continues without it. Its data is correct, but out of date.
+    DiskFull,
+    /// A page of its database is corrupt. Only executing a read shows whether it needs that page.
+    CorruptPage,
+}
+
+impl Degradation {
+    /// The most restrictive one that applies.
+    pub(crate) fn of(shared: &Shared, state: &State) -> Option<Degradation> {
+        if shared.repairs.consistency.is_isolated() {
+            Some(Degradation::Isolated)
+        } else if state.standing == Standing::Aside {
+            Some(Degradation::DiskFull)
+        } else {
+            state.store.view.file().corruption().map(|_| Degradation::CorruptPage)
+        }
+    }
+
+    pub(crate) fn status(self) -> Status {
+        match self {
+            Degradation::Isolated => ISOLATED,
+            Degradation::DiskFull => FULL,
+            Degradation::CorruptPage => CORRUPT,
+        }
+    }
+
+    /// Whether the member serves this method, whatever the request is.
+    pub(crate) fn serves(self, method: Method) -> bool {
+        is_diagnostic(method)
+            || match self {
+                // An operator must be able to log in, and to replace the member.
+                Degradation::Isolated => {
+                    matches!(method, Method::Authenticate | Method::AuthStatus)
+                        || method.service_and_name().0 == "etcdserverpb.Cluster"
+                }
+                // The leader responds to these.
+                Degradation::DiskFull => matches!(method, Method::LeaseKeepAlive | Method::LeaseTimeToLive),
+                Degradation::CorruptPage => true,
+            }
+    }
+
+    pub(crate) fn serves_serializable_reads(self) -> bool {
+        self != Degradation::Isolated
+    }
+}
+
+/// Whether an operator needs this method to examine one particular member, or to save its data.
+pub(crate) fn is_diagnostic(method: Method) -> bool {
+    method == Method::MemberList
+        || matches!(method.service_and_name().0, "etcdserverpb.Maintenance" | "grpc.health.v1.Health")
+}
+
+impl Shared {
+    pub(crate) fn degradation(&self) -> Option<Degradation> {
+        Degradation::of(self, &self.published.load())
+    }
+
+    /// Whether this member is degraded, and its clients may do better elsewhere. Otherwise they keep their connections.
+    pub(crate) fn sends_clients_away(&self) -> bool {
+        let state = self.published.load();
+        let mut others = state.store.cluster.members().filter(|it| it.id != self.member_id && !it.is_learner);
+        Degradation::of(self, &state).is_some()
+            && others.any(|it| self.transport.active_since(it.id).is_some())
+    }
+}
+
+/// Has the network threads end the calls that began before this member stopped serving them.
+pub(crate) async fn monitor(shared: Arc<Shared>) {
+    let mut was_sending_away = false;
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let rejects_calls = shared.degradation().is_some_and(|it| it != Degradation::CorruptPage);
+        let is_sending_away = rejects_calls && shared.sends_clients_away();
+        if is_sending_away && !was_sending_away {
+            shared.tell_networks(|| Mail::Disconnect);
+        }
+        if rejects_calls {
+            shared.tell_networks(|| Mail::Degraded);
+        }
+        was_sending_away = is_sending_away;
+    }
+}

@@ -1,0 +1,53 @@
+//! Remembers the hosts that a degraded member has just rejected.
+//!
+//! Some clients try their next endpoint only after a connection has failed, such as gRPC's `pick_first` policy and
+//! Patroni. So each rejection makes one further attempt from that host fail in this way. Closing all connections would lock
+//! operators out.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+/// Longer than the delay with which those clients retry.
+const RETRY_WINDOW: Duration = Duration::from_secs(2);
+/// Beyond this, the oldest rejection is forgotten, and its client is rejected once more.
+const REJECTIONS_MAX: usize = 1_024;
+
+/// Recent rejections, oldest first.
+#[derive(Default)]
+pub(crate) struct RejectedHosts(Mutex<VecDeque<(String, Instant)>>);
+
+impl RejectedHosts {
+    pub(crate) fn record(&self, host: &str, now: Instant) {
+        let mut rejections = self.0.lock();
+        if rejections.len() == REJECTIONS_MAX {
+            rejections.pop_front();
+        }
+        rejections.push_back((host.to_owned(), now));
+    }
+
+    /// Whether an attempt from this host follows a rejection, which it then uses up.
+    pub(crate) fn take(&self, host: &str, now: Instant) -> bool {
+        let mut rejections = self.0.lock();
+        rejections.retain(|(_, at)| now < *at + RETRY_WINDOW);
+        let position = rejections.iter().position(|(known, _)| known == host);
+        position.and_then(|position| rejections.remove(position)).is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rejection_affects_one_prompt_attempt_of_its_host() {
+        let (hosts, now) = (RejectedHosts::default(), Instant::now());
+        hosts.record("a", now);
+        assert_eq!(["b", "a", "a"].map(|host| hosts.take(host, now)), [false, true, false]);
+        hosts.record("a", now);
+        assert!(!hosts.take("a", now + RETRY_WINDOW));
+        (0..=REJECTIONS_MAX).for_each(|host| hosts.record(&host.to_string(), now));
+        assert_eq!(["0", "1"].map(|host| hosts.take(host, now)), [false, true]);
+    }
+}
