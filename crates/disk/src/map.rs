@@ -24,6 +24,10 @@ use std::ptr::NonNull;
 
 use crate::{Advice, BLOCK_BYTES, Mapping, Unreadable, sigbus};
 
+/// One `MADV_WILLNEED` reads at most the larger of the device's `read_ahead_kb` and `max_sectors_kb`, and silently
+/// ignores the rest of its range (`force_page_cache_ra` in Linux). This is the default of `read_ahead_kb`.
+const WILL_NEED_BYTES: u64 = 128 << 10;
+
 /// A read-only shared mapping of one file.
 #[derive(Debug)]
 pub struct FileMapping {
@@ -99,17 +103,19 @@ impl Mapping for FileMapping {
         if start >= end {
             return;
         }
+        let step = if matches!(advice, Advice::WillNeed) { WILL_NEED_BYTES } else { end - start };
         let advice = match advice {
             Advice::Random => libc::MADV_RANDOM,
             Advice::Sequential => libc::MADV_SEQUENTIAL,
             Advice::Normal => libc::MADV_NORMAL,
             Advice::WillNeed => libc::MADV_WILLNEED,
         };
-        // SAFETY: the range is ours and page-aligned at its start; no advice changes its contents. A failure
-        // only costs speed, so the result is ignored.
-        let _ = unsafe {
-            libc::madvise(self.address.as_ptr().add(start as usize).cast(), (end - start) as usize, advice)
-        };
+        for at in (start..end).step_by(step as usize) {
+            let len = step.min(end - at) as usize;
+            // SAFETY: the range is ours and page-aligned at its start; no advice changes its contents. A failure
+            // only costs speed, so the result is ignored.
+            let _ = unsafe { libc::madvise(self.address.as_ptr().add(at as usize).cast(), len, advice) };
+        }
     }
 
     fn is_cached(&self, offset: u64, len: usize) -> bool {

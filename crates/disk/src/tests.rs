@@ -211,6 +211,28 @@ fn a_mapping_follows_growth() {
     });
 }
 
+/// The kernel read only the start of a long range, so a member with a cold cache read its database page by page.
+#[test]
+#[allow(clippy::disallowed_methods, reason = "the kernel reads in the background")]
+fn read_ahead_covers_a_range_longer_than_the_limit_of_the_device() {
+    const BYTES: usize = (48 << 20) + 5000;
+    // The usual temporary directory may be a tmpfs, which has no read-ahead.
+    let scratch = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
+    let path = scratch.path().join("file");
+    std::fs::write(&path, vec![1; BYTES]).unwrap();
+    let written = std::fs::File::open(&path).unwrap();
+    written.sync_all().unwrap();
+    crate::map::forget(&written);
+    let mapping = OsDisk::new().open(&path, OpenMode::Read, 0).unwrap().map(1 << 30).unwrap();
+    mapping.advise(0, 1 << 30, Advice::Random);
+    let is_read = (0..3000).any(|_| {
+        mapping.advise(0, BYTES as u64, Advice::WillNeed);
+        std::thread::sleep(std::time::Duration::from_millis(10));
+        mapping.is_cached(0, BYTES)
+    });
+    assert!(is_read);
+}
+
 #[test]
 fn a_range_outside_the_reserve_panics() {
     on_both(|disk, root| {
