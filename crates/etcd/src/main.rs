@@ -44,13 +44,26 @@ fn main() -> ExitCode {
     if let Some(code) = proxy::run(&arguments) {
         return code;
     }
-    let (config, logger) = match read_config(&arguments, &early) {
+    let (mut config, logger) = match read_config(&arguments, &early) {
         Ok(read) => read,
         Err(code) => return code,
     };
     end_at_panics();
+    locate_directories(&mut config, &logger);
     member::repair::restore_process_name(&arguments[0], &logger);
     start::run(&config, &logger, &signals)
+}
+
+/// Finds relative directories in the container image.
+fn locate_directories(config: &mut Config, logger: &Logger) {
+    let disk = disk::os::OsDisk::new();
+    for unused in etcdserver::image::locate(&disk, &mut config.data_dir, config.wal_dir.as_mut()) {
+        let [used, unused] = [&config.data_dir, &unused].map(|path| path.display().to_string());
+        logger.warn(
+            "found data below both / and /var/lib/etcd; ignoring the latter unless it is given as an absolute path",
+            &[("data-dir", used.into()), ("ignored-dir", format!("/{unused}").into())],
+        );
+    }
 }
 
 /// Ends a debug build at a panic, as a release build ends. The other threads would wait for ever for the one that

@@ -20,6 +20,7 @@ pub mod config;
 pub mod derived;
 pub mod effect;
 pub mod fair;
+pub mod image;
 pub mod install;
 pub mod lease;
 pub mod limits;

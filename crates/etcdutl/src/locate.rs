@@ -132,8 +132,21 @@ pub(crate) fn files(path: &Path, kind: FileKind) -> Result<Vec<PathBuf>, Exit> {
     Ok(files)
 }
 
+/// Finds relative directories in the container image, as the server does.
+pub(crate) fn in_image(data_dir: &mut PathBuf, wal_dir: Option<&mut PathBuf>) {
+    for unused in etcdserver::image::locate(&disk::os::OsDisk::new(), data_dir, wal_dir) {
+        cli::err(&format!(
+            "Warning: /{} also contains data; to use it, give its absolute path\n",
+            unused.display()
+        ));
+    }
+}
+
 /// The data directory for the `--data-dir` of a command that changes the database.
 pub(crate) fn data_dir(path: &Path) -> Result<PathBuf, Exit> {
+    let mut located = path.to_owned();
+    in_image(&mut located, None);
+    let path = located.as_path();
     if path.is_file() {
         return Err(Exit::error(format!(
             "{} is a file; --data-dir must be the directory that contains member/snap/db",

@@ -103,7 +103,7 @@ pub fn restore_request(invocation: &Invocation, file: PathBuf) -> Result<Request
         return Err(Exit::error(text));
     }
     let wal_dir = Some(invocation.text("wal-dir")).filter(|dir| !dir.is_empty()).map(PathBuf::from);
-    let config = Config {
+    let mut config = Config {
         name,
         data_dir: PathBuf::from(data_dir),
         wal_dir,
@@ -113,6 +113,7 @@ pub fn restore_request(invocation: &Invocation, file: PathBuf) -> Result<Request
         advertise_peer_urls: advertised,
         ..Config::default()
     };
+    crate::locate::in_image(&mut config.data_dir, config.wal_dir.as_mut());
     Ok(Request {
         file,
         config,
