@@ -3,13 +3,14 @@
 //! Sessions are never resumed: each handshake uses the files as they are at that time. So certificates,
 //! authorities and revocation lists can be replaced without a restart.
 //!
-//! Reading order: this file (the settings and their errors), `server.rs` with `gate.rs` and `address.rs`,
+//! Reading order: this file (the settings and their errors), `server.rs` with `gate.rs`, `sni.rs` and `address.rs`,
 //! `client.rs`.
 
 mod address;
 mod client;
 mod gate;
 mod server;
+mod sni;
 
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;

@@ -13,13 +13,15 @@ use pki::files::{self, Stamp};
 use pki::leaf::Leaf;
 use pki::suites::Policy;
 use pki::verify::{self, ClientVerifier};
-use rustls::server::{Accepted, Acceptor, NoServerSessionStorage};
+use rustls::crypto::CryptoProvider;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{Accepted, Acceptor, NoClientAuth, NoServerSessionStorage};
 use rustls::sign::SingleCertAndKey;
-use rustls::{ServerConfig, ServerConnection};
+use rustls::{HandshakeKind, PeerMisbehaved, ServerConfig, ServerConnection};
 use telemetry::logging::{Level, Logger};
 
 use super::gate::{Gate, Pass};
-use super::{address, allowed, check_client_pair, pair, trust};
+use super::{address, allowed, check_client_pair, pair, sni, trust};
 use crate::net::io::{Socket, Stream};
 use crate::net::session::{Session, Sink};
 
@@ -27,6 +29,8 @@ use crate::net::session::{Session, Sink};
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes read from a socket at a time.
 const CHUNK_BYTES: usize = 4 << 10;
+/// Maximum size of the records of a ClientHello. rustls limits the message itself to half of this.
+const HELLO_BYTES_MAX: usize = 128 << 10;
 
 /// What a listener is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,8 +72,14 @@ struct Inner {
     security: Security,
     policy: Policy,
     logger: Logger,
-    current: Mutex<(Stamp, Arc<ServerConfig>)>,
+    current: Mutex<(Stamp, Arc<Configs>)>,
     revoked: Mutex<Option<(Stamp, Arc<Revoked>)>>,
+}
+
+struct Configs {
+    regular: Arc<ServerConfig>,
+    /// For handshakes with a masked server name; see [`sni`].
+    masked: Arc<ServerConfig>,
 }
 
 /// What the client's first message says, for log lines.
@@ -156,7 +166,7 @@ impl ServerTls {
     }
 
     async fn shake(&self, socket: &Socket, received: Vec<u8>, seen: &mut Seen) -> Result<Session, Refusal> {
-        let mut input = Input { socket, bytes: received, at: 0, is_begun: false };
+        let mut input = Input { socket, bytes: received, at: 0, is_masked: false };
         let accepted = hello(&mut input).await?;
         {
             let hello = accepted.client_hello();
@@ -164,7 +174,8 @@ impl ServerTls {
             let protocols = hello.alpn().into_iter().flatten();
             seen.protocols = protocols.map(|name| String::from_utf8_lossy(name).into_owned()).collect();
         }
-        let mut config = self.config();
+        let configs = self.config();
+        let mut config = Arc::clone(if input.is_masked { &configs.masked } else { &configs.regular });
         if self.is_http1_only {
             Arc::make_mut(&mut config).alpn_protocols = Purpose::Metrics.protocols();
         }
@@ -175,6 +186,10 @@ impl ServerTls {
                 return Err(words(&error, seen).into());
             }
         };
+        if input.is_masked && tls.handshake_kind() == Some(HandshakeKind::FullWithHelloRetryRequest) {
+            flush(&mut tls, socket).await?;
+            input.mask_server_name().await?;
+        }
         while tls.is_handshaking() {
             flush(&mut tls, socket).await?;
             if !tls.is_handshaking() {
@@ -241,7 +256,7 @@ impl ServerTls {
 
     /// The settings for the next handshake. While changed files cannot be used, the previous ones stay in
     /// use.
-    fn config(&self) -> Arc<ServerConfig> {
+    fn config(&self) -> Arc<Configs> {
         let Inner { purpose, security, policy, logger, current, .. } = &*self.inner;
         let stamp = stamp(security);
         let mut current = current.lock();
@@ -282,39 +297,50 @@ fn stamp(security: &Security) -> Stamp {
     Stamp::of([security.cert.as_str(), &security.key, &security.trusted_ca])
 }
 
-fn build(purpose: Purpose, security: &Security, policy: &Policy) -> Result<ServerConfig, String> {
+fn build(purpose: Purpose, security: &Security, policy: &Policy) -> Result<Configs, String> {
     let pair = pair(security)?;
     let allowed = allowed(security)?;
     let provider = policy.provider()?;
-    let builder = ServerConfig::builder_with_provider(provider)
-        .with_protocol_versions(&policy.versions())
-        .map_err(|error| error.to_string())?;
-    let builder = if security.demands_certificate() {
+    let verifier: Arc<dyn ClientCertVerifier> = if security.demands_certificate() {
         let hints = !security.trusted_ca.is_empty();
-        builder.with_client_cert_verifier(Arc::new(ClientVerifier::new(trust(security)?, allowed, hints)))
+        Arc::new(ClientVerifier::new(trust(security)?, allowed, hints))
     } else {
-        builder.with_no_client_auth()
+        Arc::new(NoClientAuth)
     };
-    let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(pair)));
-    config.alpn_protocols = purpose.protocols();
-    // Every client must present its certificate: a resumed session could belong to one that has been revoked
-    // since.
-    config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.send_tls13_tickets = 0;
-    Ok(config)
+    let configure = |provider: Arc<CryptoProvider>, verifier: Arc<dyn ClientCertVerifier>| {
+        let mut config = ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(&policy.versions())
+            .map_err(|error| error.to_string())?
+            .with_client_cert_verifier(verifier)
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(pair.clone())));
+        config.alpn_protocols = purpose.protocols();
+        // Every client must present its certificate: a resumed session could belong to one that has been revoked
+        // since.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok::<_, String>(Arc::new(config))
+    };
+    let masked = configure(sni::provider(&provider), Arc::new(sni::Unmasking(verifier.clone())))?;
+    Ok(Configs { regular: configure(provider, verifier)?, masked })
 }
 
 /// Reads until the client has said hello.
 async fn hello(input: &mut Input<'_>) -> Result<Accepted, String> {
     let mut acceptor = Acceptor::default();
     loop {
-        input.more().await.map_err(|ended| {
-            ended.unwrap_or_else(|| if input.is_begun { "unexpected EOF" } else { "EOF" }.into())
-        })?;
+        if input.at == input.bytes.len() {
+            input.extend_hello().await?;
+        }
         acceptor.read_tls(input).map_err(|error| error.to_string())?;
         match acceptor.accept() {
             Ok(Some(accepted)) => return Ok(accepted),
             Ok(None) => {}
+            Err((rustls::Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName), _))
+                if !input.is_masked =>
+            {
+                (acceptor, input.at) = (Acceptor::default(), 0);
+                input.mask_server_name().await?;
+            }
             Err((error, mut alert)) => {
                 // A client that does not speak TLS would not understand an alert either.
                 if !matches!(error, rustls::Error::InvalidMessage(_)) {
@@ -353,22 +379,45 @@ struct Input<'a> {
     socket: &'a Socket,
     bytes: Vec<u8>,
     at: usize,
-    /// Something has been received.
-    is_begun: bool,
+    /// The server name is hidden from rustls; see [`sni`].
+    is_masked: bool,
 }
 
 impl Input<'_> {
     /// Waits until there are bytes. The error is `None` when the client has closed its side.
     async fn more(&mut self) -> Result<(), Option<String>> {
         if self.at < self.bytes.len() {
-            self.is_begun = true;
             return Ok(());
         }
-        self.bytes.resize(CHUNK_BYTES, 0);
+        self.bytes.clear();
         self.at = 0;
+        self.append().await
+    }
+
+    /// Reads more of a ClientHello. Its earlier parts are kept, because it may have to be masked.
+    async fn extend_hello(&mut self) -> Result<(), String> {
+        if self.bytes.len() >= HELLO_BYTES_MAX {
+            return Err("tls: oversized ClientHello".into());
+        }
+        let eof = if self.bytes.is_empty() { "EOF" } else { "unexpected EOF" };
+        self.append().await.map_err(|ended| ended.unwrap_or_else(|| eof.into()))
+    }
+
+    /// Waits for the next ClientHello, and masks its server name.
+    async fn mask_server_name(&mut self) -> Result<(), String> {
+        self.is_masked = true;
+        while !sni::mask(&mut self.bytes[self.at..]) {
+            self.extend_hello().await?;
+        }
+        Ok(())
+    }
+
+    async fn append(&mut self) -> Result<(), Option<String>> {
+        let kept = self.bytes.len();
+        self.bytes.resize(kept + CHUNK_BYTES, 0);
         let read = loop {
             self.socket.ready(true, false).await.map_err(|error| Some(os_words(&error)))?;
-            match self.socket.read(&mut self.bytes) {
+            match self.socket.read(&mut self.bytes[kept..]) {
                 Ok(Some(read)) => break Ok(read),
                 Ok(None) => {}
                 Err(error) => {
@@ -376,13 +425,10 @@ impl Input<'_> {
                 }
             }
         };
-        self.bytes.truncate(*read.as_ref().unwrap_or(&0));
+        self.bytes.truncate(kept + *read.as_ref().unwrap_or(&0));
         match read {
             Ok(0) => Err(None),
-            Ok(_) => {
-                self.is_begun = true;
-                Ok(())
-            }
+            Ok(_) => Ok(()),
             Err(error) => Err(Some(error)),
         }
     }
