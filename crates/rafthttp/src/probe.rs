@@ -25,7 +25,10 @@ const DRIFT_MAX: Duration = Duration::from_secs(1);
 const ANSWER_MAX: usize = 4096;
 
 /// etcd probes each peer over two kinds of connections, and logs and measures both.
-pub(super) const ROUND_TRIPPERS: [&str; 2] = ["ROUND_TRIPPER_SNAPSHOT", "ROUND_TRIPPER_RAFT_MESSAGE"];
+pub(super) const ROUND_TRIPPERS: [&str; 2] = [REDIALING, "ROUND_TRIPPER_RAFT_MESSAGE"];
+/// As in etcd, this one dials for every probe. Established connections outlive an expired certificate, a deleted DNS
+/// record or a new firewall rule, so nothing else would report them.
+const REDIALING: &str = "ROUND_TRIPPER_SNAPSHOT";
 
 /// What the probes of a peer found.
 #[derive(Debug, Default)]
@@ -79,10 +82,20 @@ pub(super) async fn run(inner: Arc<Inner>, peer: Arc<Peer>, round_tripper: &'sta
             () = tokio::time::sleep_until(next) => {}
         }
         next = tokio::time::Instant::now() + EACH;
+        let probed = async {
+            if round_tripper != REDIALING {
+                return probe(&inner, &peer, &mut kept).await;
+            }
+            // The second probe measures the round trip without the lookup and the handshakes.
+            let mut fresh = Kept::default();
+            probe(&inner, &peer, &mut fresh).await?;
+            probe(&inner, &peer, &mut fresh).await
+        };
         tokio::select! {
             () = peer.stopped() => return,
-            probed = probe(&inner, &peer, &mut kept) => found.record(probed),
+            probed = probed => found.record(probed),
         }
+        look = look.min(tokio::time::Instant::now() + found.look_after());
     }
 }
 
