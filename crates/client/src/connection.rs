@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
@@ -246,7 +245,7 @@ async fn handshake(
     stream: Box<dyn Stream>,
 ) -> Result<Box<dyn Stream>, String> {
     let name = dial.server_name.clone().unwrap_or_else(|| endpoint.server_name());
-    let name = ServerName::try_from(name).map_err(|error| error.to_string())?;
+    let name = pki::verify::server_name(&name).map_err(|error| error.to_string())?;
     let connector = tokio_rustls::TlsConnector::from(Arc::clone(config));
     match connector.connect(name, stream).await {
         Ok(stream) => Ok(Box::new(stream)),

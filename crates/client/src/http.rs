@@ -5,7 +5,6 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{HOST, HeaderValue};
 use hyper::{Request, Response, Uri};
 use hyper_util::rt::TokioIo;
-use rustls::pki_types::ServerName;
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::client::TlsStream;
 
@@ -186,7 +185,7 @@ async fn handshake(
     stream: Box<dyn Stream>,
 ) -> Result<TlsStream<Box<dyn Stream>>, String> {
     let config = tls.client_config("http/1.1").map_err(|error| error.to_string())?;
-    let name = ServerName::try_from(name.to_owned()).map_err(|error| error.to_string())?;
+    let name = pki::verify::server_name(name).map_err(|error| error.to_string())?;
     tokio_rustls::TlsConnector::from(config).connect(name, stream).await.map_err(|error| io_text(&error))
 }
 

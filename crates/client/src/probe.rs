@@ -4,7 +4,7 @@
 use std::{fmt, io};
 
 use pki::leaf::Leaf;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{AlertDescription, Error as TlsError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
@@ -214,7 +214,7 @@ impl Probe<'_> {
             .client_config(self.protocol)
             .map_err(|error| Attempt::Failed(Failure::Settings(error.to_string())))?;
         let stream = self.connect().await.map_err(Attempt::Failed)?;
-        let name = ServerName::try_from(self.server_name(tls))
+        let name = pki::verify::server_name(&self.server_name(tls))
             .map_err(|error| Attempt::Failed(Failure::Address(error.to_string())))?;
         let handshake = tokio_rustls::TlsConnector::from(config).connect(name, stream);
         let stream =
@@ -262,9 +262,9 @@ impl Probe<'_> {
 
     /// A failed connection reports only a text, so its steps are repeated to find the one that fails.
     async fn explain_tcp(&self, address: &str, text: String) -> Failure {
-        let addresses: Vec<_> = match timeout_at(self.until, tokio::net::lookup_host(address)).await {
-            Ok(Ok(addresses)) => addresses.collect(),
-            Ok(Err(_)) => return Failure::Address(text),
+        let addresses = match crate::tcp::resolve(address, self.until).await {
+            Ok(resolved) => resolved.addresses,
+            Err(_) if Instant::now() < self.until => return Failure::Address(text),
             Err(_) => return Failure::Unreachable(text),
         };
         for address in addresses {

@@ -1,17 +1,22 @@
-//! Finds the hosts of a service with DNS SRV records, and the names of an address.
+//! Finds the hosts of a service with DNS SRV records, the addresses of a host, and the names of an address.
 //!
-//! The system's resolver does neither, or only in part, so these queries are sent directly. Servers, search list
+//! The system's resolver lacks some of this and differs in the rest, so queries are sent directly. Servers, search list
 //! and time-outs come from `/etc/resolv.conf`. The order of queries, the retries and the error texts are
 //! those of Go's resolver. Calls block their thread, so they must be made before anything else runs on it.
 //!
 //! Reading order: this file, `settings.rs` (resolv.conf), `ask.rs` (one query to all servers), `message.rs`
-//! (the messages as bytes), `reverse.rs` (names of an address).
+//! (the messages as bytes), `files.rs` (the hosts file), `host.rs` with `order.rs` (addresses of a host),
+//! `reverse.rs` (names of an address).
 
 mod ask;
+mod files;
+mod host;
 mod message;
+mod order;
 mod reverse;
 mod settings;
 
+pub use host::{LookupError, Resolver, addresses_of};
 pub use reverse::names_of;
 use settings::Settings;
 
@@ -61,7 +66,7 @@ fn lookup(settings: &Settings, name: &str, domain: &str) -> Result<Vec<Srv>, Str
     for full in settings.names(name) {
         match ask::ask(settings, &full) {
             Ok(records) => return ordered(records, domain),
-            Err(refusal) if refusal.is_torn => {
+            Err(refusal) if refusal.fault == Some(message::Fault::Torn) => {
                 return Err(format!("lookup {domain} on {}: {}", refusal.server, refusal.why));
             }
             // The error shows the name that was asked for, not the last one that was tried.

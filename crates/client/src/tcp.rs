@@ -3,14 +3,15 @@
 //! - The address family of the first address has a head start of 300 ms. Then the other family is tried in
 //!   parallel, as in Go. So a network that drops all IPv6 packets costs only that much time.
 //! - Within a family, the next address is tried after another 300 ms, or as soon as the one before has
-//!   failed. Go gives each address a share of the total time. But Go also keeps the order of the name server,
-//!   and the system's resolver does not.
+//!   failed. Go gives each address a share of the total time.
+//! - The built-in resolver has the same head start over the system's. If no address of the one that responds first is
+//!   reachable, those of the other are tried.
 //! - The first successful connection is used, and the other attempts are cancelled.
 //! - All attempts to reach a host share its lookup: see [`crate::lookup`].
 
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use tokio::net::{TcpSocket, TcpStream};
@@ -20,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::connection::io_text;
 use crate::endpoint::split_host_port;
 use crate::lookup::Lookups;
+use crate::srv::{LookupError, Resolver};
 
 /// How long an attempt runs before the next one starts.
 const HEAD_START: Duration = Duration::from_millis(300);
@@ -31,8 +33,10 @@ const SELF_MAX: u32 = 3;
 /// Why there is no connection. Each variant holds upstream's text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConnectError {
-    /// The address is malformed, or its host cannot be resolved to a usable address.
+    /// The address is malformed, or its host has no usable address.
     Address(String),
+    /// DNS is failing, so the addresses of the host are unknown.
+    Dns(String),
     /// The host is reachable, but nothing listens on the port.
     Refused(String),
     /// The deadline passed.
@@ -44,9 +48,11 @@ pub enum ConnectError {
 impl fmt::Display for ConnectError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Address(text) | Self::Refused(text) | Self::TimedOut(text) | Self::Failed(text) => {
-                f.write_str(text)
-            }
+            Self::Address(text)
+            | Self::Dns(text)
+            | Self::Refused(text)
+            | Self::TimedOut(text)
+            | Self::Failed(text) => f.write_str(text),
         }
     }
 }
@@ -65,34 +71,102 @@ impl From<ConnectError> for String {
 /// # Errors
 /// The failure of the first address, with Go's text.
 pub async fn connect(address: &str, until: Instant, from: Option<IpAddr>) -> Result<TcpStream, ConnectError> {
-    let Some((host, port)) = split_host_port(address) else {
-        return Err(ConnectError::Address(format!("dial tcp: address {}", address_fault(address))));
+    // Boxed, because the nested attempts would otherwise enlarge the future of every caller.
+    Box::pin(async { resolve(address, until).await?.connect(until, from).await }).await
+}
+
+/// A host and port with their addresses.
+#[derive(Debug)]
+pub struct Resolved {
+    /// The addresses, in order of preference.
+    pub addresses: Vec<SocketAddr>,
+    host: String,
+    port: u16,
+    /// The resolver whose addresses are tried if these are unreachable.
+    fallback: Resolver,
+}
+
+/// Resolves `HOST:PORT` before a deadline.
+///
+/// # Errors
+/// The address is malformed, or neither resolver finds its host.
+pub async fn resolve(address: &str, until: Instant) -> Result<Resolved, ConnectError> {
+    let (host, port) = split(address)?;
+    let by = |resolver, fallback| async move {
+        let addresses = addresses_from(resolver, host, port, until).await?;
+        Ok(Resolved { addresses, host: host.to_owned(), port, fallback })
     };
-    // An empty host means this machine.
-    let host = if host.is_empty() { Ipv4Addr::UNSPECIFIED.to_string() } else { host.to_owned() };
-    let Ok(mut found) = timeout_at(until, look_up(&host, ask_system)).await else {
-        return Err(ConnectError::TimedOut(format!("dial tcp: lookup {host}: i/o timeout")));
-    };
-    if found.is_empty() {
-        return Err(ConnectError::Address(format!("dial tcp: lookup {host}: no such host")));
+    staggered(by(Resolver::Builtin, Resolver::System), by(Resolver::System, Resolver::Builtin)).await
+}
+
+/// The addresses of `HOST:PORT`, for callers without a runtime.
+///
+/// # Errors
+/// The address is malformed, or neither resolver finds its host.
+pub fn resolve_blocking(address: &str) -> Result<Vec<SocketAddr>, LookupError> {
+    let malformed = |_| LookupError::NotFound(format!("address {}", address_fault(address)));
+    let (host, port) = split(address).map_err(malformed)?;
+    crate::srv::addresses_of(host, port)
+}
+
+fn split(address: &str) -> Result<(&str, u16), ConnectError> {
+    match split_host_port(address) {
+        // An empty host means this machine.
+        Some(("", port)) => Ok(("0.0.0.0", port)),
+        Some(parts) => Ok(parts),
+        None => Err(ConnectError::Address(format!("dial tcp: address {}", address_fault(address)))),
     }
-    found.iter_mut().for_each(|address| address.set_port(port));
-    connect_any(found, until, from).await
 }
 
-/// The lookups under way, by host.
-static LOOKUPS: Lookups<String, Vec<SocketAddr>> = Lookups::none();
-
-fn ask_system(host: &str) -> Vec<SocketAddr> {
-    (host, 0).to_socket_addrs().map(Iterator::collect).unwrap_or_default()
+impl Resolved {
+    /// The second step of [`connect`].
+    ///
+    /// # Errors
+    /// The failure of the first address, with Go's text.
+    pub async fn connect(&self, until: Instant, from: Option<IpAddr>) -> Result<TcpStream, ConnectError> {
+        let fallback = async {
+            let lookup_until = match self.fallback {
+                Resolver::Builtin => until,
+                // The caller retries after a refusal. A resolver that upstream does not use must not delay that.
+                Resolver::System => until.min(Instant::now() + HEAD_START),
+            };
+            let mut others = addresses_from(self.fallback, &self.host, self.port, lookup_until).await?;
+            others.retain(|address| !self.addresses.contains(address));
+            connect_any(others, until, from).await
+        };
+        staggered(connect_any(self.addresses.clone(), until, from), fallback).await
+    }
 }
 
-/// The addresses of a host, without a port; none if they cannot be found.
-async fn look_up(host: &str, ask: impl FnOnce(&str) -> Vec<SocketAddr> + Send + 'static) -> Vec<SocketAddr> {
+type Found = Result<Vec<SocketAddr>, LookupError>;
+
+/// The lookups under way.
+static LOOKUPS: Lookups<(Resolver, String), Found> = Lookups::none();
+
+async fn addresses_from(
+    resolver: Resolver,
+    host: &str,
+    port: u16,
+    until: Instant,
+) -> Result<Vec<SocketAddr>, ConnectError> {
+    match timeout_at(until, look_up(resolver, host, move |host| resolver.addresses_of(host))).await {
+        Ok(Ok(mut found)) => {
+            found.iter_mut().for_each(|address| address.set_port(port));
+            Ok(found)
+        }
+        Ok(Err(LookupError::NotFound(why))) => Err(ConnectError::Address(format!("dial tcp: {why}"))),
+        Ok(Err(LookupError::Failed(why))) => Err(ConnectError::Dns(format!("dial tcp: {why}"))),
+        Err(_) => Err(ConnectError::Dns(format!("dial tcp: lookup {host}: i/o timeout"))),
+    }
+}
+
+/// The addresses of a host, without a port.
+async fn look_up(resolver: Resolver, host: &str, ask: impl FnOnce(&str) -> Found + Send + 'static) -> Found {
     if let Ok(address) = host.parse::<IpAddr>() {
-        return vec![SocketAddr::new(address, 0)];
+        return Ok(vec![SocketAddr::new(address, 0)]);
     }
-    LOOKUPS.find(host.to_owned(), move |host| ask(host)).await.unwrap_or_default()
+    let found = LOOKUPS.find((resolver, host.to_owned()), move |(_, host)| ask(host)).await;
+    found.unwrap_or_else(|| Err(LookupError::Failed(format!("lookup {host}: failed to start a thread"))))
 }
 
 /// Go's error text for an invalid address.
@@ -106,7 +180,11 @@ fn address_fault(address: &str) -> String {
     }
 }
 
-async fn connect_any(
+/// Like [`connect`], for addresses that are known already.
+///
+/// # Errors
+/// The failure of the first address, with Go's text.
+pub async fn connect_any(
     mut found: Vec<SocketAddr>,
     until: Instant,
     from: Option<IpAddr>,
@@ -123,18 +201,20 @@ async fn connect_any(
     let is_ipv4 = found.first().is_some_and(SocketAddr::is_ipv4);
     let (leading, others): (Vec<SocketAddr>, Vec<SocketAddr>) =
         found.into_iter().partition(|address| address.is_ipv4() == is_ipv4);
-    let first = in_turn(&leading, until, from);
-    if others.is_empty() {
-        return first.await;
-    }
-    tokio::pin!(first);
+    staggered(in_turn(&leading, until, from), in_turn(&others, until, from)).await
+}
+
+/// Starts `other` when `first` has failed or has run for [`HEAD_START`]. Returns the earliest success, or else the
+/// error of `first`.
+async fn staggered<T>(
+    first: impl Future<Output = Result<T, ConnectError>>,
+    other: impl Future<Output = Result<T, ConnectError>>,
+) -> Result<T, ConnectError> {
+    tokio::pin!(first, other);
     let early = tokio::select! {
         result = &mut first => Some(result),
         () = sleep(HEAD_START) => None,
     };
-    let other = in_turn(&others, until, from);
-    tokio::pin!(other);
-    // If both families fail, the error of the first one is returned.
     let result = match early {
         Some(result) => result,
         None => tokio::select! {
@@ -306,16 +386,19 @@ mod tests {
             move |_: &str| {
                 begun.fetch_add(1, Ordering::SeqCst);
                 let _over = silence.lock().unwrap().recv();
-                vec![at]
+                Ok(vec![at])
             }
         };
         for _ in 0..20 {
-            let attempt = tokio::time::timeout(Duration::from_millis(5), look_up("silent.test", ask()));
+            let attempt = tokio::time::timeout(
+                Duration::from_millis(5),
+                look_up(Resolver::Builtin, "silent.test", ask()),
+            );
             assert!(attempt.await.is_err());
         }
         assert!(begun.load(Ordering::SeqCst) <= 1);
         drop(end);
-        assert_eq!(look_up("silent.test", ask()).await, [at]);
+        assert_eq!(look_up(Resolver::Builtin, "silent.test", ask()).await, Ok(vec![at]));
     }
 
     #[tokio::test]
@@ -395,7 +478,7 @@ mod tests {
             ("localhost", "dial tcp: address localhost: missing port in address"),
             ("::1:2379", "dial tcp: address ::1:2379: too many colons in address"),
             ("a:x", "dial tcp: address x: invalid port"),
-            ("nowhere.invalid:1", "dial tcp: lookup nowhere.invalid: no such host"),
+            ("no..where:1", "dial tcp: lookup no..where: no such host"),
         ] {
             assert_eq!(connect(address, until, None).await.unwrap_err().to_string(), why);
         }

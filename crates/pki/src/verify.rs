@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, InvalidDnsNameError, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
@@ -236,6 +236,24 @@ impl ServerVerifier {
     }
 }
 
+/// Appended to a host whose last label is a number, such as `etcd.1`. Go accepts such a name, and rustls does not.
+const NUMERIC_SUFFIX: &str = ".invalid";
+
+/// The name to give to rustls, so that [`ServerVerifier`] requires a certificate for `host`.
+pub fn server_name(host: &str) -> Result<ServerName<'static>, InvalidDnsNameError> {
+    let bare = host.strip_suffix('.').unwrap_or(host);
+    ServerName::try_from(if needs_suffix(bare) { format!("{bare}{NUMERIC_SUFFIX}") } else { host.to_owned() })
+}
+
+/// The inverse of [`server_name`]. No real host has the suffix (RFC 6761, section 6.4).
+fn host_of(server_name: &str) -> &str {
+    server_name.strip_suffix(NUMERIC_SUFFIX).filter(|host| needs_suffix(host)).unwrap_or(server_name)
+}
+
+fn needs_suffix(host: &str) -> bool {
+    ServerName::try_from(host).is_err()
+}
+
 impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
@@ -247,7 +265,7 @@ impl ServerCertVerifier for ServerVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let shown = read("server", end_entity, intermediates)?;
         if let Some(trust) = &self.trust {
-            let checked = trust.check(&shown, chain::FOR_SERVERS, Some(&server_name.to_str()), now);
+            let checked = trust.check(&shown, chain::FOR_SERVERS, Some(host_of(&server_name.to_str())), now);
             checked.map_err(|refusal| refused(failed(&refusal)))?;
         }
         if !shown[0].key.is_usable() {

@@ -1,6 +1,6 @@
 //! Addresses of the proxies' listeners and endpoints, with Go's error texts.
 
-use std::net::{IpAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr};
 
 use config::value::parse_url;
 use transport::net::listen::{Listener, SocketOptions, bind};
@@ -56,7 +56,7 @@ pub(super) fn look_up(host: &str) -> Vec<IpAddr> {
     if host.is_empty() {
         return Vec::new();
     }
-    (host, 0).to_socket_addrs().map(|found| found.map(|address| address.ip()).collect()).unwrap_or_default()
+    client::srv::addresses_of(host, 0).unwrap_or_default().iter().map(SocketAddr::ip).collect()
 }
 
 /// The first address of an endpoint at which a proxy that listens on `own` would connect to itself.

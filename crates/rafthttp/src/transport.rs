@@ -106,7 +106,7 @@ impl Transport {
         let handle = runtime.handle().clone();
         let inner = Arc::new(Inner {
             identity: Identity::new(local.member_id, local.cluster_id, local.version, &local.peer_urls),
-            dialer: local.dialer,
+            dialer: local.dialer.for_cluster(local.cluster_id, local.logger.clone()),
             logger: local.logger,
             counts: local.counts,
             member: local.member,

@@ -9,6 +9,7 @@
 
 mod error;
 pub mod http;
+mod last_known;
 pub mod listen;
 pub mod net;
 pub mod tls;

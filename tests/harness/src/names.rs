@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use crate::network::own_network;
 
-/// The address that resolvers ask.
-const SERVER: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 53);
+/// The port that resolvers ask.
+const PORT: u16 = 53;
 /// How often the server checks whether the test is over.
 const LOOK: Duration = Duration::from_millis(50);
 
@@ -96,6 +96,14 @@ pub struct Names {
 }
 
 impl Names {
+    /// Like [`with_names`], for a thread that already has its own network with this address. Returns `None` if the
+    /// system does not permit mounts.
+    pub fn serve_at(address: Ipv4Addr, scratch: &Path) -> Option<Names> {
+        let names = own_files(scratch).then(|| serve(address, scratch.join("resolv.conf")))?;
+        names.use_server(&address.to_string());
+        Some(names)
+    }
+
     /// Serves exactly these records from now on, and answers correctly.
     pub fn know(&self, records: &[Record]) {
         let mut state = lock(&self.state);
@@ -111,6 +119,12 @@ impl Names {
     pub fn know_hosts(&self, lines: &str) {
         let path = self.resolv_conf.with_file_name("hosts");
         std::fs::write(path, format!("127.0.0.1 localhost\n{lines}")).expect("scratch is writable");
+    }
+
+    /// Sets the sources of host names in `/etc/nsswitch.conf`.
+    pub fn use_sources(&self, sources: &str) {
+        let path = self.resolv_conf.with_file_name("nsswitch.conf");
+        std::fs::write(path, format!("hosts: {sources}\n")).expect("scratch is writable");
     }
 
     /// Changes the name server for processes that are started from now on.
@@ -142,7 +156,7 @@ pub fn with_names<T: Send + 'static>(work: impl FnOnce(&Names) -> T + Send + 'st
             crate::skip("network and mount namespaces are not permitted, so there is no DNS server to ask");
             return None;
         }
-        let names = serve(scratch.path().join("resolv.conf"));
+        let names = serve(Ipv4Addr::LOCALHOST, scratch.path().join("resolv.conf"));
         Some(work(&names))
     });
     match thread.join() {
@@ -182,11 +196,11 @@ fn own_files(scratch: &Path) -> bool {
     })
 }
 
-fn serve(resolv_conf: PathBuf) -> Names {
+fn serve(address: Ipv4Addr, resolv_conf: PathBuf) -> Names {
     let state = Arc::new(Mutex::new(State { records: Vec::new(), manner: Manner::Proper }));
     let ends = Arc::new(AtomicBool::new(false));
-    let socket = UdpSocket::bind(SERVER).expect("a network of one's own has all ports");
-    let listener = TcpListener::bind(SERVER).expect("a network of one's own has all ports");
+    let socket = UdpSocket::bind((address, PORT)).expect("a network of one's own has all ports");
+    let listener = TcpListener::bind((address, PORT)).expect("a network of one's own has all ports");
     socket.set_read_timeout(Some(LOOK)).expect("a time can be set");
     listener.set_nonblocking(true).expect("it can be set");
     let (for_datagrams, for_streams) = ((state.clone(), ends.clone()), (state.clone(), ends.clone()));

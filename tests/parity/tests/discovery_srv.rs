@@ -88,7 +88,7 @@ fn told(log: &str) -> Vec<String> {
         for name in ["ts", "caller", "stacktrace"] {
             line.as_object_mut().expect("lines are objects").remove(name);
         }
-        without_resolver(&without_ports(&line.to_string()))
+        without_ports(&line.to_string())
     });
     shown.collect()
 }
@@ -106,22 +106,6 @@ fn without_ports(text: &str) -> String {
                 out.push_str(rest);
             }
             None => out.push_str(part),
-        }
-    }
-    out
-}
-
-/// Removes the address of the resolver, which only Go names. Ours leaves the question to the system.
-fn without_resolver(text: &str) -> String {
-    let mut out = String::new();
-    for (i, part) in text.split("lookup ").enumerate() {
-        if i > 0 {
-            out.push_str("lookup ");
-        }
-        if i > 0 && !part.starts_with('_') {
-            out.push_str(&part.replacen(" on 127.0.0.1:53", "", 1));
-        } else {
-            out.push_str(part);
         }
     }
     out

@@ -8,6 +8,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
+use super::LookupError;
 use super::message::{self, Answer, DATAGRAM_MAX, Fault, Record};
 use super::settings::Settings;
 use crate::connection::io_text;
@@ -19,25 +20,36 @@ pub(super) struct Refusal {
     pub(super) server: SocketAddr,
     /// The error, with Go's text.
     pub(super) why: String,
-    /// The server returned records that cannot be parsed. No other server is asked then.
-    pub(super) is_torn: bool,
+    /// What is wrong with the response, if there was one.
+    pub(super) fault: Option<Fault>,
+}
+
+impl Refusal {
+    pub(super) fn to_error(&self, name: &str) -> LookupError {
+        let text = format!("lookup {name} on {}: {}", self.server, self.why);
+        match self.fault {
+            Some(Fault::NoSuchHost) => LookupError::NotFound(text),
+            _ => LookupError::Failed(text),
+        }
+    }
 }
 
 /// Asks for the records of a fully qualified name.
 pub(super) fn ask<R: Record>(settings: &Settings, name: &str) -> Result<Vec<R>, Refusal> {
     let mut last = None;
+    let mut servers = settings.servers.clone();
+    if settings.rotate {
+        servers.rotate_left(rand::random_range(0..settings.servers.len()));
+    }
     for _ in 0..settings.attempts {
-        for server in &settings.servers {
-            let refusal = |why: String| Refusal { server: *server, why, is_torn: false };
-            match exchange(settings, *server, name).map(|answer| answer.records) {
+        for &server in &servers {
+            let refusal = |fault: Fault| Refusal { server, why: fault.text().into(), fault: Some(fault) };
+            match exchange(settings, server, name).map(|answer| answer.records) {
                 Ok(Ok(records)) => return Ok(records),
-                // If the name does not exist, the other servers do not know it either.
-                Ok(Err(Fault::NoSuchHost)) => return Err(refusal(Fault::NoSuchHost.text().into())),
-                Ok(Err(Fault::Torn)) => {
-                    return Err(Refusal { is_torn: true, ..refusal(Fault::Torn.text().into()) });
-                }
-                Ok(Err(fault)) => last = Some(refusal(fault.text().into())),
-                Err(why) => last = Some(refusal(why)),
+                // The other servers have the same records.
+                Ok(Err(fault @ (Fault::NoSuchHost | Fault::Torn))) => return Err(refusal(fault)),
+                Ok(Err(fault)) => last = Some(refusal(fault)),
+                Err(why) => last = Some(Refusal { server, why, fault: None }),
             }
         }
     }

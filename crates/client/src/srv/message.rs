@@ -1,7 +1,9 @@
-//! Encodes queries and decodes answers, as far as SRV and PTR records need it (RFC 1035, 2782, 6891).
+//! Encodes queries and decodes answers, as far as A, AAAA, SRV and PTR records need it (RFC 1035, 2782, 3596, 6891).
 //!
 //! Answers come from the network and may hold any bytes. Every length in them is checked, and the time for
 //! reading one is limited by its size.
+
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use super::Srv;
 
@@ -11,7 +13,9 @@ pub(super) const DATAGRAM_MAX: usize = 1232;
 /// Maximum length of a name, with its dots except the last one.
 pub(super) const NAME_MAX: usize = 253;
 
+const TYPE_A: u16 = 1;
 const TYPE_PTR: u16 = 12;
+const TYPE_AAAA: u16 = 28;
 const TYPE_SRV: u16 = 33;
 const TYPE_OPT: u16 = 41;
 const CLASS_IN: u16 = 1;
@@ -66,6 +70,22 @@ pub(super) trait Record: Sized {
 
     /// Reads the data of one.
     fn read(reader: &mut Reader<'_>) -> Option<Self>;
+}
+
+impl Record for Ipv4Addr {
+    const TYPE: u16 = TYPE_A;
+
+    fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        <[u8; 4]>::try_from(reader.take(4)?).ok().map(Self::from)
+    }
+}
+
+impl Record for Ipv6Addr {
+    const TYPE: u16 = TYPE_AAAA;
+
+    fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        <[u8; 16]>::try_from(reader.take(16)?).ok().map(Self::from)
+    }
 }
 
 impl Record for Srv {

@@ -3,57 +3,19 @@
 //! They come from `/etc/hosts`, or else from PTR records. `/etc/nsswitch.conf` says in which order, and
 //! whether both are asked; it is read as Go's resolver reads it.
 
-use std::fs::File;
-use std::io::Read;
 use std::net::IpAddr;
 
+use super::files::{self, Source};
 use super::message::{Fault, Ptr};
 use super::settings::Settings;
-use super::{ask, is_host};
-
-/// Maximum number of bytes that are read of a file. Lists of unwanted hosts have some megabytes.
-const FILE_MAX: u64 = 16 << 20;
-
-/// Where names may come from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Source {
-    Hosts,
-    Dns,
-}
+use super::{LookupError, ask, is_host};
 
 /// Returns the names of an address, without a dot at their ends. Blocks its thread.
 ///
 /// # Errors
 /// It has none, or no server answers. The text is Go's.
-pub fn names_of(address: IpAddr) -> Result<Vec<String>, String> {
-    let sources = sources(&text("/etc/nsswitch.conf"));
-    lookup(&sources, &text("/etc/hosts"), &Settings::of_system(), address)
-}
-
-fn text(path: &str) -> String {
-    let mut bytes = Vec::new();
-    // Without the file, or with a part of it, the other source may still know the name.
-    let _read = File::open(path).and_then(|file| file.take(FILE_MAX).read_to_end(&mut bytes));
-    String::from_utf8_lossy(&bytes).into_owned()
-}
-
-/// The order of `nsswitch.conf`. Sources that only libc knows count as DNS, unless that is named itself.
-fn sources(nsswitch: &str) -> Vec<Source> {
-    let lines = nsswitch.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
-    let listed: Vec<&str> = lines
-        .filter_map(|line| line.strip_prefix("hosts:"))
-        .flat_map(str::split_whitespace)
-        .filter(|word| !word.starts_with('[') && !word.ends_with(']'))
-        .collect();
-    let mut sources = Vec::new();
-    for word in &listed {
-        let source = if *word == "files" { Source::Hosts } else { Source::Dns };
-        let counts = matches!(*word, "files" | "dns") || !listed.contains(&"dns");
-        if counts && !sources.contains(&source) {
-            sources.push(source);
-        }
-    }
-    if sources.is_empty() { vec![Source::Hosts, Source::Dns] } else { sources }
+pub fn names_of(address: IpAddr) -> Result<Vec<String>, LookupError> {
+    lookup(&files::system_sources(), &files::system_hosts(), &Settings::of_system(), address)
 }
 
 fn lookup(
@@ -61,17 +23,18 @@ fn lookup(
     hosts: &str,
     settings: &Settings,
     address: IpAddr,
-) -> Result<Vec<String>, String> {
-    let mut failure = format!("lookup {address}: no such host");
+) -> Result<Vec<String>, LookupError> {
+    let mut failure = LookupError::not_found(&address.to_string());
     for source in sources {
         let names = match source {
             Source::Hosts => in_hosts(hosts, address),
             Source::Dns => match ask::ask::<Ptr>(settings, &reversed(address)) {
                 Ok(records) => records.into_iter().map(|Ptr(name)| name).collect(),
                 Err(refusal) => {
-                    let name = if refusal.is_torn { address.to_string() } else { reversed(address) };
-                    failure = format!("lookup {name} on {}: {}", refusal.server, refusal.why);
-                    if refusal.why != Fault::NoSuchHost.text() {
+                    let is_torn = refusal.fault == Some(Fault::Torn);
+                    failure =
+                        refusal.to_error(&if is_torn { address.to_string() } else { reversed(address) });
+                    if failure.is_failure() {
                         return Err(failure);
                     }
                     continue;
@@ -83,7 +46,7 @@ fn lookup(
             let good: Vec<String> = good.map(|name| name.trim_end_matches('.').to_owned()).collect();
             if good.is_empty() {
                 let why = "DNS response contained records which contain invalid names";
-                return Err(format!("lookup {address}: {why}"));
+                return Err(LookupError::NotFound(format!("lookup {address}: {why}")));
             }
             return Ok(good);
         }
@@ -93,9 +56,8 @@ fn lookup(
 
 /// The names on all lines of an address.
 fn in_hosts(hosts: &str, address: IpAddr) -> Vec<String> {
-    let lines = hosts.lines().map(|line| line.split('#').next().unwrap_or_default().split_whitespace());
-    let ours = lines.filter_map(|mut words| (words.next()?.parse() == Ok(address)).then_some(words));
-    ours.flatten().map(str::to_owned).collect()
+    let ours = files::entries(hosts).filter(|(listed, _)| listed.ip() == address);
+    ours.flat_map(|(_, names)| names).map(str::to_owned).collect()
 }
 
 /// The name below which the PTR records of an address are.
@@ -153,7 +115,7 @@ mod tests {
         let names = |address: &str| lookup(&BOTH[..1], hosts, &nobody, address.parse().unwrap());
         assert_eq!(names("10.0.0.1").unwrap(), ["a.x.test", "a", "d.y.test"]);
         assert_eq!(names("::1").unwrap(), ["e"]);
-        assert_eq!(names("10.0.0.3").unwrap_err(), "lookup 10.0.0.3: no such host");
+        assert_eq!(names("10.0.0.3").unwrap_err().to_string(), "lookup 10.0.0.3: no such host");
     }
 
     #[test]
@@ -163,24 +125,9 @@ mod tests {
         assert_eq!(found.unwrap(), ["one.test", "two.test"]);
         let settings = server(&[]);
         let why = format!("lookup 1.0.0.10.in-addr.arpa. on {}: no such host", settings.servers[0]);
-        assert_eq!(lookup(&BOTH, "", &settings, address).unwrap_err(), why);
+        assert_eq!(lookup(&BOTH, "", &settings, address).unwrap_err().to_string(), why);
         let from_file = lookup(&[Source::Dns, Source::Hosts], "10.0.0.1 late\n", &server(&[]), address);
         assert_eq!(from_file.unwrap(), ["late"]);
-    }
-
-    #[test]
-    fn the_order_is_that_of_nsswitch() {
-        use Source::{Dns, Hosts};
-        for (text, order) in [
-            ("", &[Hosts, Dns][..]),
-            ("passwd: files\nhosts: files dns\n", &[Hosts, Dns]),
-            ("hosts:\tdns [!UNAVAIL=return] files # x\n", &[Dns, Hosts]),
-            ("hosts: files\n", &[Hosts]),
-            ("hosts: mymachines resolve files\n", &[Dns, Hosts]),
-            ("hosts: mymachines files myhostname dns\n", &[Hosts, Dns]),
-        ] {
-            assert_eq!(sources(text), order, "{text}");
-        }
     }
 
     #[test]

@@ -35,6 +35,10 @@ pub(super) struct Settings {
     pub(super) attempts: usize,
     /// Use TCP only.
     pub(super) tcp_only: bool,
+    /// Queries do not all begin with the first server.
+    pub(super) rotate: bool,
+    /// The queries for A and AAAA records are sent one after the other.
+    pub(super) single_request: bool,
 }
 
 impl Settings {
@@ -56,6 +60,8 @@ impl Settings {
             timeout: Duration::from_secs(5),
             attempts: 2,
             tcp_only: false,
+            rotate: false,
+            single_request: false,
         };
         for line in text.lines().filter(|line| !line.starts_with([';', '#'])) {
             let mut words = line.split_whitespace();
@@ -90,6 +96,8 @@ impl Settings {
             }
             Some(("attempts", digits)) => self.attempts = (number(digits) as usize).clamp(1, ATTEMPTS_MAX),
             None if matches!(word, "use-vc" | "usevc" | "tcp") => self.tcp_only = true,
+            None if word == "rotate" => self.rotate = true,
+            None if matches!(word, "single-request" | "single-request-reopen") => self.single_request = true,
             _ => {}
         }
     }
@@ -101,7 +109,8 @@ impl Settings {
         }
         let as_it_stands = format!("{name}.");
         let mut names: Vec<String> = self.search.iter().map(|suffix| format!("{name}.{suffix}")).collect();
-        names.retain(|name| name.len() <= NAME_MAX + 1);
+        let is_label = |label: &str| (1..=63).contains(&label.len());
+        names.retain(|name| name.len() <= NAME_MAX + 1 && name.split_terminator('.').all(is_label));
         if name.matches('.').count() >= self.ndots {
             names.insert(0, as_it_stands);
         } else {

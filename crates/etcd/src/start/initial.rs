@@ -1,7 +1,7 @@
 //! The initial members of the cluster: those in the flags, those in DNS, or only this member until the
 //! discovery service has named the others.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 
 use api::url::parse_members;
 use client::srv;
@@ -126,7 +126,7 @@ fn entries(scheme: &str, service: &str, domain: &Domain, config: &Config) -> Res
     let found = records.iter().map(|record| {
         // Records name hosts in full, with a dot at the end that URLs do not have.
         let host = format!("{}:{}", record.target.trim_end_matches('.'), record.port);
-        let address = resolve_target(&record.target, &host)?;
+        let address = resolve_target(&record.target, record.port)?;
         Ok((host, own.iter().find(|(known, _)| *known == address).map(|(_, url)| *url)))
     });
     named(scheme, service, config, found.collect()).map_err(wrapped)
@@ -164,22 +164,19 @@ fn named(
     }
 }
 
-/// The address of a record's host. The target `.` says that there is no such service (RFC 2782).
-fn resolve_target(target: &str, host: &str) -> Result<SocketAddr, String> {
-    if target == "." {
-        return Err("lookup .: no such host".into());
-    }
-    resolve(host, target)
+/// The address of a record's host. As in etcd, the name is resolved with its final dot. The peer URL lacks the dot, so
+/// a name that only resolves without it is usable too.
+fn resolve_target(target: &str, port: u16) -> Result<SocketAddr, String> {
+    resolve(&format!("{target}:{port}"), target).or_else(|why| match target.trim_end_matches('.') {
+        // The target `.` means that there is no such service (RFC 2782).
+        "" => Err(why),
+        bare => resolve(&format!("{bare}:{port}"), bare).map_err(|_| why),
+    })
 }
 
 /// The address of `host:port`, IPv4 if there is one. The error is Go's text.
 fn resolve(host_and_port: &str, host: &str) -> Result<SocketAddr, String> {
-    let found = host_and_port.to_socket_addrs().map_err(|error| {
-        let text = error.to_string();
-        let why = if text.contains("Temporary failure") { "server misbehaving" } else { "no such host" };
-        format!("lookup {host}: {why}")
-    })?;
-    let found: Vec<SocketAddr> = found.collect();
+    let found = client::tcp::resolve_blocking(host_and_port).map_err(|error| error.to_string())?;
     let first = found.iter().find(|address| address.is_ipv4()).or(found.first());
     first.copied().ok_or_else(|| format!("lookup {host}: no such host"))
 }
@@ -256,6 +253,6 @@ mod tests {
     fn addresses_are_resolved_with_gos_errors() {
         assert_eq!(resolve("127.0.0.1:5", "").unwrap().to_string(), "127.0.0.1:5");
         assert_eq!(resolve("[::1]:5", "").unwrap().to_string(), "[::1]:5");
-        assert_eq!(resolve_target(".", ":5").unwrap_err(), "lookup .: no such host");
+        assert_eq!(resolve_target("a..b.", 5).unwrap_err(), "lookup a..b.: no such host");
     }
 }

@@ -4,7 +4,7 @@
 //! These are plain HTTP requests to the configured peer URLs. Error texts are etcd's.
 
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use api::url::parse_members;
@@ -140,7 +140,8 @@ fn advertises_the_same(core: &etcdserver::Config, logger: &Logger) -> bool {
 }
 
 fn first_address(host: &str) -> io::Result<SocketAddr> {
-    host.to_socket_addrs()?.min().ok_or_else(|| io::Error::other("no address"))
+    let found = client::tcp::resolve_blocking(host).map_err(io::Error::other)?;
+    found.into_iter().min().ok_or_else(|| io::Error::other("no address"))
 }
 
 /// Looks up hosts, and again where that fails: a name that is made together with the member may be known a

@@ -3,6 +3,8 @@
 //! It speaks HTTP/1.1 on boxed sockets, so that plain and encrypted connections have the same type. Errors
 //! are texts like those of Go's HTTP client, because they appear in log lines.
 
+mod dns_outage;
+
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -28,6 +30,7 @@ use tokio::time::{Instant, Sleep};
 use crate::RequestError;
 use crate::net::io::prepare;
 use crate::tls::ClientTls;
+use dns_outage::KnownPeers;
 
 /// A connection, plain or encrypted.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -55,6 +58,7 @@ pub struct Dialer {
     from: Option<IpAddr>,
     /// Whether the proxy variables are ignored.
     is_direct: bool,
+    known_peers: Option<Arc<KnownPeers>>,
     waiting: Waiting,
 }
 
@@ -68,6 +72,7 @@ impl Dialer {
             tls,
             from: None,
             is_direct: false,
+            known_peers: None,
             waiting: Waiting::default(),
         }
     }
@@ -135,6 +140,10 @@ impl Dialer {
 
     async fn connect_tcp(&self, address: &str) -> Result<Timed<TcpStream>, String> {
         let socket = ::client::tcp::connect(address, Instant::now() + self.timeout, self.from).await?;
+        self.prepared(socket, address)
+    }
+
+    fn prepared(&self, socket: TcpStream, address: &str) -> Result<Timed<TcpStream>, String> {
         prepare(&socket).map_err(|error| format!("dial tcp {address}: {}", os_words(&error)))?;
         Ok(Timed::new(socket, self.stall))
     }
@@ -165,16 +174,12 @@ impl Dialer {
 
     /// A connection that requests can be made on.
     async fn open(&self, url: &Address) -> Result<SendRequest<Body>, String> {
-        let io = self.connect(url).await?;
-        let (sender, connection) = http1::Builder::new()
-            .title_case_headers(true)
-            .handshake(TokioIo::new(io))
-            .await
-            .map_err(|error| words(&error))?;
-        // The task ends by itself when the sender and the answer have been dropped. If it fails, whoever
-        // waits for the answer gets the error.
-        tokio::spawn(async move { drop(connection.await) });
-        Ok(sender)
+        let needs_lookup =
+            !url.is_unix() && self.proxy(url).is_none() && url.hostname().parse::<IpAddr>().is_err();
+        match &self.known_peers {
+            Some(known) if needs_lookup => Box::pin(self.open_named(known, url)).await,
+            _ => start_http(self.connect(url).await?).await,
+        }
     }
 
     /// One request on a connection of its own; `timeout` bounds the time until the head of the answer.
@@ -201,6 +206,18 @@ impl Dialer {
         self.waiting.put(kept);
         Ok(answer)
     }
+}
+
+async fn start_http(io: BoxedIo) -> Result<SendRequest<Body>, String> {
+    let (sender, connection) = http1::Builder::new()
+        .title_case_headers(true)
+        .handshake(TokioIo::new(io))
+        .await
+        .map_err(|error| words(&error))?;
+    // The task ends by itself when the sender and the answer have been dropped. If it fails, whoever
+    // waits for the answer gets the error.
+    tokio::spawn(async move { drop(connection.await) });
+    Ok(sender)
 }
 
 fn target(url: &Address) -> Target<'_> {

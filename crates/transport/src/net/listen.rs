@@ -1,6 +1,6 @@
 //! Binding the addresses of listen URLs.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::net::UnixListener;
 
 use config::value::Address;
@@ -51,12 +51,14 @@ fn bind_url(url: &Address, options: SocketOptions) -> Result<Listener, String> {
 /// The first address of a name, with IPv4 before IPv6, as in Go. `localhost` works even without a hosts file,
 /// as in a container image that holds only this program.
 fn look_up(name: &str, port: u16) -> Result<SocketAddr, String> {
-    let found = (name, port).to_socket_addrs().or_else(|error| match name {
-        "localhost" => ("127.0.0.1", port).to_socket_addrs(),
-        _ => Err(error),
-    });
-    let found = found.map_err(|error| format!("listen tcp: lookup {name}: {error}"))?;
-    found.min_by_key(SocketAddr::is_ipv6).ok_or_else(|| format!("listen tcp: lookup {name}: no such host"))
+    let found = client::srv::addresses_of(name, port).or_else(|error| match name {
+        "localhost" => Ok(vec![(Ipv4Addr::LOCALHOST, port).into()]),
+        _ => Err(format!("listen tcp: {error}")),
+    })?;
+    found
+        .into_iter()
+        .min_by_key(SocketAddr::is_ipv6)
+        .ok_or_else(|| format!("listen tcp: lookup {name}: no such host"))
 }
 
 /// As in Go, `0.0.0.0` stands for all addresses, those of IPv6 too, if the system has them.

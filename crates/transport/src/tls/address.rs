@@ -1,20 +1,26 @@
 //! Checks that a peer's address matches its certificate: addresses are compared, and host names are looked up
 //! in both directions, as in etcd.
-//! All connections of a peer share the lookup under way.
+//! All connections of a peer share the lookup under way. While DNS is failing, the last result for the same address and
+//! names applies.
 
-use std::net::{IpAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr};
 
 use client::lookup::Lookups;
-use client::srv;
+use client::srv::{self, LookupError, Resolver};
 use pki::leaf::Leaf;
+use tokio::time::{Instant, timeout};
+
+use crate::last_known::{LOOKUP_WAIT, LastKnown};
 
 /// Whether an address has one of the names in a certificate, or why that is not known.
-type Found = Result<bool, String>;
+type Found = Result<bool, LookupError>;
 /// An address, and the names in its certificate.
 type Asked = (IpAddr, Vec<String>);
 
 /// The lookups under way.
 static LOOKUPS: Lookups<Asked, Found> = Lookups::none();
+/// The addresses that matched their names when DNS last responded.
+static MATCHED: LastKnown<Asked, ()> = LastKnown::new();
 
 /// Checks the certificate of a peer at `remote`; the error is etcd's text. A certificate without names
 /// passes.
@@ -43,11 +49,27 @@ fn ask_system((remote, names): &Asked) -> Found {
 }
 
 async fn look_up(asked: Asked, ask: impl FnOnce(&Asked) -> Found + Send + 'static) -> Found {
-    LOOKUPS.find(asked, ask).await.unwrap_or(Ok(false))
+    // The lookup records its own result, because it may finish after every caller has stopped waiting.
+    let lookup = LOOKUPS.find(asked.clone(), |asked| {
+        let found = ask(asked);
+        match found {
+            Ok(true) => MATCHED.insert(asked.clone(), (), Instant::now()),
+            Ok(false) | Err(LookupError::NotFound(_)) => MATCHED.remove(asked),
+            Err(LookupError::Failed(_)) => {}
+        }
+        found
+    });
+    if MATCHED.get(&asked, Instant::now()).is_none() {
+        return lookup.await.unwrap_or(Ok(false));
+    }
+    match timeout(LOOKUP_WAIT, lookup).await {
+        Ok(Some(Err(LookupError::Failed(_)))) | Err(_) => Ok(true),
+        Ok(found) => found.unwrap_or(Ok(false)),
+    }
 }
 
 /// Whether one of the names in a certificate is that of an address, which has the names `found`.
-fn is_host_of(remote: IpAddr, found: Result<Vec<String>, String>, names: &[String]) -> Found {
+fn is_host_of(remote: IpAddr, found: Result<Vec<String>, LookupError>, names: &[String]) -> Found {
     let (wildcards, names): (Vec<&str>, Vec<&str>) =
         names.iter().map(String::as_str).partition(|name| name.starts_with("*."));
     let is_named = |found: &String| {
@@ -58,12 +80,20 @@ fn is_host_of(remote: IpAddr, found: Result<Vec<String>, String>, names: &[Strin
         Ok(_) => None,
         Err(why) => Some(why),
     };
-    for name in names {
-        match (name, 0).to_socket_addrs() {
-            Ok(addresses) if addresses.clone().any(|address| address.ip() == remote) => return Ok(true),
-            Ok(_) => {}
-            Err(_) => failed = Some(format!("lookup {name}: no such host")),
+    // Many networks have no working reverse zone. That is an outage only for wildcards, which depend on it.
+    if wildcards.is_empty() {
+        failed = failed.map(|error| LookupError::NotFound(error.to_string()));
+    }
+    let has_remote = |addresses: Vec<SocketAddr>| addresses.iter().any(|address| address.ip() == remote);
+    for name in &names {
+        match Resolver::Builtin.addresses_of(name).map(has_remote) {
+            Ok(true) => return Ok(true),
+            Ok(false) => {}
+            Err(error) => failed = Some(error.after(failed)),
         }
+    }
+    if names.iter().any(|name| Resolver::System.addresses_of(name).is_ok_and(has_remote)) {
+        return Ok(true);
     }
     failed.map_or(Ok(false), Err)
 }
@@ -111,15 +141,15 @@ mod tests {
             ..Leaf::default()
         };
         assert_eq!(check(&leaf(&[], &[]), local).await, Ok(()));
-        assert_eq!(check(&leaf(&["127.0.0.1"], &["nowhere.invalid"]), local).await, Ok(()));
+        assert_eq!(check(&leaf(&["127.0.0.1"], &["no..where"]), local).await, Ok(()));
         assert_eq!(check(&leaf(&["10.9.8.7"], &["localhost"]), local).await, Ok(()));
         assert_eq!(
             check(&leaf(&["10.9.8.7"], &[]), local).await.unwrap_err(),
             "x509: certificate is valid for 10.9.8.7, not 127.0.0.1"
         );
         assert_eq!(
-            check(&leaf(&[], &["nowhere.invalid"]), local).await.unwrap_err(),
-            "tls: \"127.0.0.1\" does not match any of DNSNames [\"nowhere.invalid\"] (lookup nowhere.invalid: no such host)"
+            check(&leaf(&[], &["no..where"]), local).await.unwrap_err(),
+            "tls: \"127.0.0.1\" does not match any of DNSNames [\"no..where\"] (lookup no..where: no such host)"
         );
     }
 
@@ -132,7 +162,24 @@ mod tests {
         assert_eq!(is_host_of(remote, found(), &names(&["*.etcd.test"])), Ok(true));
         assert_eq!(is_host_of(remote, found(), &names(&["*.x.test", "node-7"])), Ok(true));
         assert_eq!(is_host_of(remote, found(), &names(&["*.x.test"])), Ok(false));
-        let why = "lookup 192.0.2.1: no such host";
-        assert_eq!(is_host_of(remote, Err(why.into()), &names(&["*.x.test"])), Err(why.into()));
+        let why = LookupError::NotFound("lookup 192.0.2.1: no such host".into());
+        assert_eq!(is_host_of(remote, Err(why.clone()), &names(&["*.x.test"])), Err(why));
+    }
+
+    #[tokio::test]
+    async fn a_match_outlasts_a_dns_failure_but_not_a_mismatch() {
+        let failure = || Err(LookupError::Failed("server misbehaving".into()));
+        let check = async |address: &str, found: Found| {
+            let asked = (address.parse().unwrap(), vec!["outage.test".to_owned()]);
+            let result = look_up(asked.clone(), |_| found).await;
+            // On a busy machine, the lookup may still be running.
+            LOOKUPS.find(asked, |_| Ok(false)).await;
+            result
+        };
+        assert_eq!(check("192.0.2.1", Ok(true)).await, Ok(true));
+        assert_eq!(check("192.0.2.1", failure()).await, Ok(true));
+        assert_eq!(check("192.0.2.2", failure()).await, failure());
+        drop(check("192.0.2.1", Ok(false)).await);
+        assert_eq!(check("192.0.2.1", failure()).await, failure());
     }
 }

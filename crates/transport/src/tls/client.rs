@@ -9,7 +9,6 @@ use pki::files::{self, Stamp};
 use pki::suites::Policy;
 use pki::verify::ServerVerifier;
 use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 use telemetry::logging::Logger;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -68,8 +67,8 @@ impl ClientTls {
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let host = self.server_name.as_deref().unwrap_or(host);
-        let name = ServerName::try_from(host.to_string())
-            .map_err(|_| format!("tls: invalid server name {host:?}"))?;
+        let name =
+            pki::verify::server_name(host).map_err(|_| format!("tls: invalid server name {host:?}"))?;
         let handshake = TlsConnector::from(self.config()).connect(name, io);
         match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
             Ok(Ok(stream)) => Ok(stream),
