@@ -11,6 +11,7 @@
 //!
 //! Invariants:
 //! - a watcher here has been sent every event before its position, and none from it on;
+//! - a response's header never names a revision of which its watcher is still to get events;
 //! - a position is never above the hub's revision: a watcher that gets there leaves.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -273,7 +274,7 @@ impl Hub {
             .look_up_for(&mut hits, wants_previous, view, &mut self.behind.previous)?
             .unwrap_or(piece.next);
         let mut sending =
-            Sending { events: &events, revision: self.revision(), lists: BTreeMap::new(), bytes: 0 };
+            Sending { events: &events, revision: piece.next - 1, lists: BTreeMap::new(), bytes: 0 };
         let mut waiting = BTreeSet::new();
         let mut active = Vec::new();
         for hits in hits.chunk_by(|a, b| a.0 == b.0) {
@@ -311,9 +312,16 @@ impl Hub {
 /// Responses for the watchers of a group, shared by those that want the same from the same event on.
 struct Sending<'a, 'b> {
     events: &'b EventList<'a>,
+    /// The last revision that was read.
     revision: i64,
-    lists: BTreeMap<(usize, usize), Vec<Arc<[Bytes]>>>,
+    lists: BTreeMap<(usize, usize), Vec<Response>>,
     bytes: usize,
+}
+
+struct Response {
+    /// For the header. Clients resume after it.
+    revision: i64,
+    events: Arc<[Bytes]>,
 }
 
 impl Sending<'_, '_> {
@@ -329,8 +337,11 @@ impl Sending<'_, '_> {
         let options = watcher.options;
         let first = hits.partition_point(|(_, index)| self.events.revision(*index) < position);
         let key = (first, options.variant());
-        let lists = self.lists.entry(key).or_insert_with(|| responses(self.events, &hits[first..], options));
-        for events in lists.iter() {
+        let lists = self
+            .lists
+            .entry(key)
+            .or_insert_with(|| responses(self.events, &hits[first..], options, self.revision));
+        for Response { revision, events } in lists.iter() {
             let bytes: usize = events.iter().map(Bytes::len).sum();
             *credit = credit.saturating_sub(bytes);
             self.bytes += bytes;
@@ -338,7 +349,7 @@ impl Sending<'_, '_> {
                 stream: watcher.stream,
                 watch_ids: Arc::new([watcher.id]),
                 kind: Kind::Events {
-                    revision: self.revision,
+                    revision: *revision,
                     events: Arc::clone(events),
                     fragment: options.fragment,
                 },
@@ -349,13 +360,16 @@ impl Sending<'_, '_> {
 }
 
 /// Cuts events into responses of at most [`REVISIONS_PER_RESPONSE`] revisions. Revisions without a wanted
-/// event do not count.
-fn responses(events: &EventList<'_>, hits: &[(u32, u32)], options: Options) -> Vec<Arc<[Bytes]>> {
+/// event do not count. The events are complete up to the revision `read_to`.
+fn responses(events: &EventList<'_>, hits: &[(u32, u32)], options: Options, read_to: i64) -> Vec<Response> {
     let wanted: Vec<u32> =
         hits.iter().map(|(_, index)| *index).filter(|index| events.passes(*index, options)).collect();
     let revisions: Vec<&[u32]> = wanted.chunk_by(|a, b| events.revision(*a) == events.revision(*b)).collect();
-    let response = |revisions: &[&[u32]]| {
-        events.select(revisions.iter().flat_map(|indexes| indexes.iter().copied()), options)
+    let chunks = revisions.chunks(REVISIONS_PER_RESPONSE);
+    let ends = chunks.clone().skip(1).map(|next| events.revision(next[0][0]) - 1).chain([read_to]);
+    let response = |(chunk, revision): (&[&[u32]], i64)| Response {
+        revision,
+        events: events.select(chunk.iter().flat_map(|indexes| indexes.iter().copied()), options),
     };
-    revisions.chunks(REVISIONS_PER_RESPONSE).map(response).collect()
+    chunks.zip(ends).map(response).collect()
 }

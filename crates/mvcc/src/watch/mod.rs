@@ -134,7 +134,7 @@ pub struct HubOutput {
 pub enum Kind {
     /// Events: never empty, in revision order, every revision whole.
     Events {
-        /// For the header: the revision of live events, or the store's when history was read.
+        /// For the header: with this response, the watcher has all its events up to this revision.
         revision: i64,
         /// Encoded `mvccpb.Event`s, previous values included where asked for.
         events: Arc<[Bytes]>,

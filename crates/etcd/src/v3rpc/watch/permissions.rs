@@ -24,6 +24,14 @@ pub(super) struct Owners {
     checked: Option<u64>,
 }
 
+/// A watcher that has lost its permission.
+struct Forbidden {
+    stream: u64,
+    watch_id: i64,
+    /// It has been sent its events up to this revision, so its client may resume from there.
+    sent_to: i64,
+}
+
 impl Owners {
     pub(super) fn insert(&mut self, stream: u64, name: &str) {
         self.names.entry(stream).or_insert_with(|| name.to_owned());
@@ -33,22 +41,27 @@ impl Owners {
         self.names.remove(&stream);
     }
 
-    /// The stream and the ID of each watcher that has lost its permission since the last call.
-    fn forbidden(&mut self, hub: &Hub, auth: &AuthState) -> Vec<(u64, i64)> {
+    /// The watchers that have lost their permission since the last call.
+    fn forbidden(&mut self, hub: &Hub, auth: &AuthState) -> Vec<Forbidden> {
         let current = auth.enabled().then(|| auth.revision());
         let is_new = std::mem::replace(&mut self.checked, current) != current;
         let Some(revision) = current.filter(|_| is_new) else { return Vec::new() };
         let mut forbidden = Vec::new();
         for (stream, watchers) in hub.streams() {
             let caller = Caller { name: self.names.get(&stream).map_or("", String::as_str), revision };
-            for WatcherStatus { id, key, end, .. } in watchers {
+            for WatcherStatus { id, key, end, lag } in watchers {
                 let end: &[u8] = match end {
                     RangeEnd::Single => &[],
                     RangeEnd::Before(end) => end,
                     RangeEnd::Unbounded => &[0],
                 };
-                forbidden
-                    .extend(auth.check_keys(caller, Access::Read, key, end).is_err().then_some((stream, id)));
+                if auth.check_keys(caller, Access::Read, key, end).is_err() {
+                    forbidden.push(Forbidden {
+                        stream,
+                        watch_id: id,
+                        sent_to: hub.revision() - lag.cast_signed(),
+                    });
+                }
             }
         }
         forbidden
@@ -59,7 +72,9 @@ impl Services {
     /// Must be called with a state before any of its events are sent.
     pub(super) fn cancel_forbidden(&mut self, state: &State, clients: &mut Clients) {
         let Some(owners) = &mut self.watch.owners else { return };
-        for (stream, watch_id) in owners.forbidden(&self.watch.delivery.hub, &state.store.auth) {
+        for Forbidden { stream, watch_id, sent_to } in
+            owners.forbidden(&self.watch.delivery.hub, &state.store.auth)
+        {
             self.watch.delivery.hub.cancel(stream, watch_id);
             let (connection, call) = place_of(stream);
             let Some(client) = clients.get_mut(&connection) else { continue };
@@ -68,7 +83,7 @@ impl Services {
                 pb::WatchResponse { watch_id, canceled: true, cancel_reason, ..Default::default() };
             self.send_pending(stream, client.connection.replies());
             client.connection.replies().send(call, |out| {
-                put_header(out, &state.store.ids, state.store.view.revision());
+                put_header(out, &state.store.ids, sent_to);
                 response.encode(out).expect("a vector grows");
             });
             self.touch(connection, client);

@@ -278,9 +278,22 @@ fn history_comes_in_responses_of_1000_revisions() {
             other => panic!("{other:?}"),
         })
         .collect();
-    assert_eq!(counts, [(2501, 1000), (2501, 1000), (2501, 500)]);
+    assert_eq!(counts, [(1001, 1000), (2001, 1000), (2501, 500)]);
     bench.ask_progress(1);
     assert_eq!(bench.seen(), [Seen::Progress { id: -1, revision: 2501 }]);
+}
+
+/// Every piece of history had the store's revision in its header, so a client that resumed from there lost events.
+#[test]
+fn a_header_is_not_ahead_of_events_in_a_later_piece() {
+    let mut bench = Bench::new();
+    bench.put("a", "1");
+    bench.apply(&vec![("other", Some("")); crate::history::RECORDS_MAX]);
+    bench.put("a", "2");
+    bench.put("other", "");
+    bench.watch(1, "a", 2);
+    bench.catch_up();
+    assert_eq!(bench.seen(), [events(0, 3, &["put a=1 @2"]), events(0, 5, &["put a=2 @4"])]);
 }
 
 /// WA-040.

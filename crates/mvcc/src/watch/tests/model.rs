@@ -179,7 +179,9 @@ impl Run {
             let HubOutput { stream, watch_ids, kind } = output;
             match kind {
                 Kind::Events { revision, events, .. } => {
-                    self.check_header(stream, revision);
+                    // Watchers that read history are behind the others of their stream, but progress is not.
+                    let newest = self.headers.entry(stream).or_default();
+                    *newest = revision.max(*newest);
                     for id in watch_ids.iter() {
                         self.check_events((stream, *id), revision, &events);
                     }
@@ -235,7 +237,7 @@ impl Run {
         }
         assert!(last <= header);
         let rest = self.known[watcher.passed..].iter().find(|known| watcher.wants(known));
-        assert!(rest.is_none_or(|known| known.revision > last), "revision {last} was split");
+        assert!(rest.is_none_or(|known| known.revision > header), "header {header} overtook an event");
     }
 
     fn check_progress(&self, name: (u64, i64), revision: i64) {
