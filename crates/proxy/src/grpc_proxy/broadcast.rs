@@ -1,8 +1,8 @@
-//! The proxy's own watches of the cluster. Each serves all client watchers of the same keys.
+//! The proxy's own watches of the cluster. Each serves all client watchers of the same keys and user.
 //!
 //! - A watcher only gets events from its own start revision on, so one watch can serve watchers with
 //!   different start revisions.
-//! - A watch that has caught up with another one of the same keys hands its watchers over and ends.
+//! - A watch that has caught up with another one of the same topic hands its watchers over and ends.
 //! - Nobody waits for a watch that still replays the past for others.
 //! - When the cluster ends a watch, only the watchers that this is about are told. The others get a new one.
 
@@ -21,7 +21,8 @@ use tokio::time::{Instant, timeout};
 
 use super::Proxy;
 use super::cache::Keys;
-use super::watch::{Encoded, Watcher};
+use super::logins::Principal;
+use super::watch::{Encoded, Watcher, revision_of};
 
 /// Wait before watching again while the cluster has no leader.
 const LEADER_WAIT: Duration = Duration::from_millis(500);
@@ -32,22 +33,33 @@ const LEADER_LOST: Duration = Duration::from_secs(3);
 const SILENCE: Duration = Duration::from_secs(1);
 /// Other requests are served after this many responses.
 const SLICE_RESPONSES: usize = 512;
+/// An upstream member cuts history after 1,000 revisions, of which [`Watch::with_idle_progress`] may drop one.
+const CUT_HISTORY_EVENTS: usize = 999;
+
+/// What watchers must have in common to share a watch.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Topic {
+    pub(super) keys: Keys,
+    pub(super) principal: Principal,
+}
 
 /// All watches of the proxy.
 #[derive(Default)]
 pub(super) struct Watches {
-    by_keys: RefCell<BTreeMap<Keys, Vec<Rc<Broadcast>>>>,
+    by_topic: RefCell<BTreeMap<Topic, Vec<Rc<Broadcast>>>>,
     next_number: Cell<u64>,
     /// The responses of the current slice.
     told: Cell<usize>,
 }
 
 struct Broadcast {
-    keys: Keys,
+    topic: Topic,
     /// The lowest revision that the watchers were not told of yet.
     next: Cell<i64>,
     /// Whether it has reached the present. Before that, it replays the past.
     is_current: Cell<bool>,
+    /// The store's revision when the watch began. The headers of past events do not tell it.
+    began_at: i64,
     watchers: RefCell<BTreeMap<u64, Rc<Watcher>>>,
     task: RefCell<Option<AbortHandle>>,
     /// Asks the cluster for the progress of this watch.
@@ -56,19 +68,20 @@ struct Broadcast {
 
 impl Watches {
     /// Lets a watcher join an existing watch, or starts a new one. Returns the watcher's number.
-    pub(super) fn add(&self, proxy: &Rc<Proxy>, keys: &Keys, watcher: Rc<Watcher>) -> u64 {
+    pub(super) fn add(&self, proxy: &Rc<Proxy>, topic: &Topic, watcher: Rc<Watcher>) -> u64 {
         let number = self.next_number.replace(self.next_number.get() + 1);
-        let mut by_keys = self.by_keys.borrow_mut();
-        let known = by_keys.entry(keys.clone()).or_default();
+        let mut by_topic = self.by_topic.borrow_mut();
+        let known = by_topic.entry(topic.clone()).or_default();
         let place = watcher.next.get();
         if let Some(broadcast) = known.iter().find(|broadcast| broadcast.suits(place)) {
             broadcast.watchers.borrow_mut().insert(number, watcher);
             return number;
         }
         let broadcast = Rc::new(Broadcast {
-            keys: keys.clone(),
+            topic: topic.clone(),
             next: Cell::new(place),
             is_current: Cell::new(watcher.is_current()),
+            began_at: watcher.header().revision,
             watchers: RefCell::new(BTreeMap::from([(number, watcher)])),
             task: RefCell::default(),
             progress: RefCell::default(),
@@ -80,29 +93,29 @@ impl Watches {
     }
 
     /// Removes a watcher. A watch without watchers ends.
-    pub(super) fn remove(&self, keys: &Keys, number: u64) -> Option<Rc<Watcher>> {
-        let mut by_keys = self.by_keys.borrow_mut();
-        let known = by_keys.get_mut(keys)?;
+    pub(super) fn remove(&self, topic: &Topic, number: u64) -> Option<Rc<Watcher>> {
+        let mut by_topic = self.by_topic.borrow_mut();
+        let known = by_topic.get_mut(topic)?;
         let watcher = known.iter().find_map(|broadcast| broadcast.watchers.borrow_mut().remove(&number));
         known.retain(|broadcast| broadcast.is_wanted());
         if known.is_empty() {
-            by_keys.remove(keys);
+            by_topic.remove(topic);
         }
         watcher
     }
 
-    /// Asks the cluster for the progress of the watches of these keys, once for each.
-    pub(super) fn request_progress<'a>(&self, keys: impl Iterator<Item = &'a Keys>) {
-        let by_keys = self.by_keys.borrow();
-        let distinct: BTreeSet<&Keys> = keys.collect();
-        let watches = distinct.into_iter().filter_map(|keys| by_keys.get(keys)).flatten();
+    /// Asks the cluster for the progress of the watches of these topics, once for each.
+    pub(super) fn request_progress<'a>(&self, topics: impl Iterator<Item = &'a Topic>) {
+        let by_topic = self.by_topic.borrow();
+        let distinct: BTreeSet<&Topic> = topics.collect();
+        let watches = distinct.into_iter().filter_map(|topic| by_topic.get(topic)).flatten();
         watches.for_each(|broadcast| broadcast.request_progress());
     }
 
-    /// Hands the watchers of a watch to another one of the same keys, if one suits them.
+    /// Hands the watchers of a watch to another one of the same topic, if one suits them.
     fn merge(&self, broadcast: &Rc<Broadcast>) {
-        let mut by_keys = self.by_keys.borrow_mut();
-        let Some(known) = by_keys.get_mut(&broadcast.keys) else { return };
+        let mut by_topic = self.by_topic.borrow_mut();
+        let Some(known) = by_topic.get_mut(&broadcast.topic) else { return };
         let place = broadcast.next.get();
         let other = known.iter().find(|other| !Rc::ptr_eq(other, broadcast) && other.suits(place));
         if let Some(other) = other {
@@ -119,7 +132,9 @@ impl Watches {
         let place = broadcast.next.get();
         let mut watchers = broadcast.watchers.borrow_mut();
         watchers.values().for_each(|watcher| watcher.told_before(place));
+        let is_denied = over.cancel_reason.ends_with(ErrorCode::PermissionDenied.message());
         let is_over = |watcher: &Watcher| match over.compact_revision {
+            0 if is_denied => true,
             0 => watcher.token() == token,
             compacted => watcher.next.get() < compacted,
         };
@@ -129,11 +144,11 @@ impl Watches {
             broadcast.next.set(next);
             return parted;
         }
-        let mut by_keys = self.by_keys.borrow_mut();
-        if let Some(known) = by_keys.get_mut(&broadcast.keys) {
+        let mut by_topic = self.by_topic.borrow_mut();
+        if let Some(known) = by_topic.get_mut(&broadcast.topic) {
             known.retain(|other| !Rc::ptr_eq(other, broadcast));
             if known.is_empty() {
-                by_keys.remove(&broadcast.keys);
+                by_topic.remove(&broadcast.topic);
             }
         }
         parted
@@ -141,8 +156,8 @@ impl Watches {
 
     /// The number of watchers beyond the first of each watch.
     pub(super) fn shared(&self) -> usize {
-        let by_keys = self.by_keys.borrow();
-        by_keys.values().flatten().map(|broadcast| broadcast.watchers.borrow().len().saturating_sub(1)).sum()
+        let by_topic = self.by_topic.borrow();
+        by_topic.values().flatten().map(|broadcast| broadcast.watchers.borrow().len().saturating_sub(1)).sum()
     }
 }
 
@@ -179,7 +194,7 @@ impl Broadcast {
         let revision = answer.header.map_or(0, |header| header.revision);
         let last = answer.events.last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
         self.next.set(self.next.get().max(last.unwrap_or(revision) + 1));
-        if self.next.get() > revision {
+        if self.next.get() > revision.max(self.began_at) {
             self.is_current.set(true);
         }
         let mut encoded = Encoded::default();
@@ -204,6 +219,15 @@ impl Broadcast {
 fn tell<'a>(watchers: impl IntoIterator<Item = &'a Rc<Watcher>>, answer: &WatchResponse) {
     let mut encoded = Encoded::default();
     watchers.into_iter().for_each(|watcher| watcher.tell(answer, &mut encoded));
+}
+
+/// Upstream members put the store's revision into the header even if more history follows.
+fn correct_header(answer: &mut WatchResponse) {
+    if answer.events.len() >= CUT_HISTORY_EVENTS
+        && let (Some(header), Some(last)) = (&mut answer.header, answer.events.last())
+    {
+        header.revision = revision_of(last);
+    }
 }
 
 /// Whether the cluster refuses a watch for the token of its user. Members that were restarted do not know the tokens
@@ -235,7 +259,7 @@ async fn run(proxy: Rc<Proxy>, broadcast: Rc<Broadcast>) {
     loop {
         let opener = broadcast.watchers.borrow().values().next().cloned();
         let Some((client, token)) = opener.map(|watcher| watcher.identity()) else { return };
-        let (mut key, mut range_end) = broadcast.keys.clone();
+        let (mut key, mut range_end) = broadcast.topic.keys.clone();
         proxy.namespace.enter(&mut key, &mut range_end);
         let create = WatchCreateRequest {
             key,
@@ -263,6 +287,7 @@ async fn run(proxy: Rc<Proxy>, broadcast: Rc<Broadcast>) {
                 Ok(Some(answer)) if answer.canceled => break answer,
                 Ok(Some(mut answer)) => {
                     proxy.namespace.leave_events(&mut answer.events);
+                    correct_header(&mut answer);
                     broadcast.tell(&proxy, &answer).await;
                     proxy.watches.merge(&broadcast);
                 }

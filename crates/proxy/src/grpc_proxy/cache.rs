@@ -2,14 +2,20 @@
 //!
 //! - An answer that is not for a fixed revision is dropped when a write through this proxy touches its keys.
 //!   It may miss writes that were made without the proxy, which a serializable read allows.
+//! - After [`FRESH_FOR`], an answer must be revalidated, because keys and users also change without the proxy.
+//! - As in etcd, once a compaction has passed through the proxy, only answers for later fixed revisions are cached.
 //! - An answer that was on its way during such a write is not cached, because nobody knows which of the two
 //!   came first. Nor is a later one of a member that had not yet seen the write.
 //! - The number of entries and their bytes are bounded. The least recently read ones are dropped first.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
+/// How long an answer is returned without a request to the cluster.
+const FRESH_FOR: Duration = Duration::from_secs(5);
 /// Most cached answers, as in etcd.
 const ENTRIES_MAX: usize = 2048;
 /// Most bytes of cached answers and their requests.
@@ -34,6 +40,7 @@ struct Entry {
     keys: Keys,
     /// When it was last read.
     used: u64,
+    validated: Instant,
 }
 
 /// What an answer counts for. Its keys stand in the request too, which is its name.
@@ -61,7 +68,7 @@ pub(super) struct Cache {
     of_ranges: BTreeMap<Bytes, Keys>,
     bytes: usize,
     clock: u64,
-    compacted: i64,
+    compacted: Option<i64>,
     writes: VecDeque<Write>,
     /// Time and revision of the newest writes that are no longer remembered.
     forgotten: (u64, i64),
@@ -82,7 +89,7 @@ impl Cache {
 
     /// Looks for an answer of at least revision `newest`; `revision` is the one requested, or 0.
     pub(super) fn get(&mut self, name: &Bytes, revision: i64, newest: i64) -> Found {
-        if revision > 0 && revision < self.compacted {
+        if revision > 0 && Some(revision) < self.compacted {
             self.remove(name);
             return Found::Compacted;
         }
@@ -97,22 +104,41 @@ impl Cache {
         Found::Answer(entry.answer.clone())
     }
 
+    /// The revision of an answer that is due for revalidation.
+    pub(super) fn expired(&self, name: &Bytes) -> Option<i64> {
+        self.entries
+            .get(name)
+            .filter(|entry| entry.validated.elapsed() >= FRESH_FOR)
+            .map(|entry| entry.revision)
+    }
+
+    pub(super) fn renew(&mut self, name: &Bytes) {
+        if let Some(entry) = self.entries.get_mut(name) {
+            entry.validated = Instant::now();
+        }
+    }
+
     /// The time now, for [`Cache::add`].
     pub(super) fn time(&self) -> u64 {
         self.clock
     }
 
-    /// Caches an answer to a request that was sent at `asked`. If the request had a fixed revision
-    /// (`is_fixed`), writes do not change the answer.
+    /// Caches an answer to a request that was sent at `asked`. If the `requested` revision is above 0, writes
+    /// do not change the answer.
     pub(super) fn add(
         &mut self,
         name: Bytes,
         keys: Keys,
-        is_fixed: bool,
+        requested: i64,
         asked: u64,
         answer: Bytes,
         revision: i64,
     ) {
+        self.remove(&name);
+        if requested < 0 || Some(requested) <= self.compacted {
+            return;
+        }
+        let is_fixed = requested > 0;
         let is_outdated = |at: u64, written: i64| at > asked || revision < written;
         let was_written = is_outdated(self.forgotten.0, self.forgotten.1)
             || self
@@ -122,7 +148,6 @@ impl Cache {
         if size(&name, &answer) > BYTES_MAX / 8 || !is_fixed && was_written {
             return;
         }
-        self.remove(&name);
         self.clock += 1;
         self.bytes += size(&name, &answer);
         if !is_fixed && keys.1.is_empty() {
@@ -131,7 +156,8 @@ impl Cache {
             self.of_ranges.insert(name.clone(), keys.clone());
         }
         self.by_use.insert(self.clock, name.clone());
-        self.entries.insert(name, Entry { answer, revision, keys, used: self.clock });
+        self.entries
+            .insert(name, Entry { answer, revision, keys, used: self.clock, validated: Instant::now() });
         while self.entries.len() > ENTRIES_MAX || self.bytes > BYTES_MAX {
             let Some((_, oldest)) = self.by_use.first_key_value() else { return };
             let oldest = oldest.clone();
@@ -159,16 +185,26 @@ impl Cache {
         if self.writes.len() > WRITES_MAX
             && let Some(oldest) = self.writes.pop_front()
         {
-            self.forgotten = (oldest.at, oldest.revision.max(self.forgotten.1));
+            self.forgotten = (oldest.at.max(self.forgotten.0), oldest.revision.max(self.forgotten.1));
         }
     }
 
     /// Notes that everything before this revision was compacted.
     pub(super) fn compacted(&mut self, revision: i64) {
-        self.compacted = self.compacted.max(revision);
+        self.compacted = self.compacted.max(Some(revision));
+        self.written((Bytes::new(), Bytes::from_static(b"\0")), 0);
     }
 
-    fn remove(&mut self, name: &Bytes) {
+    /// Drops all answers, and those for the latest revision that are on their way.
+    pub(super) fn clear(&mut self) {
+        while let Some(name) = self.entries.keys().next().cloned() {
+            self.remove(&name);
+        }
+        self.clock += 1;
+        self.forgotten.0 = self.clock;
+    }
+
+    pub(super) fn remove(&mut self, name: &Bytes) {
         let Some(entry) = self.entries.remove(name) else { return };
         self.bytes -= size(name, &entry.answer);
         self.by_use.remove(&entry.used);
@@ -190,9 +226,9 @@ mod tests {
         (Bytes::from_static(from.as_bytes()), Bytes::from_static(end.as_bytes()))
     }
 
-    fn add(cache: &mut Cache, name: &'static str, keys: Keys, is_fixed: bool) {
+    fn add(cache: &mut Cache, name: &'static str, keys: Keys, requested: i64) {
         let asked = cache.time();
-        cache.add(name.into(), keys, is_fixed, asked, Bytes::from_static(b"answer"), 5);
+        cache.add(name.into(), keys, requested, asked, Bytes::from_static(b"answer"), 5);
     }
 
     fn has(cache: &mut Cache, name: &'static str) -> bool {
@@ -209,11 +245,11 @@ mod tests {
             (keys("0", "a"), "abcd"),
         ] {
             let mut cache = Cache::default();
-            add(&mut cache, "a", keys("a", ""), false);
-            add(&mut cache, "b", keys("b", ""), false);
-            add(&mut cache, "c", keys("b", "\0"), false);
-            add(&mut cache, "d", keys("d", ""), false);
-            add(&mut cache, "fixed", keys("b", ""), true);
+            add(&mut cache, "a", keys("a", ""), 0);
+            add(&mut cache, "b", keys("b", ""), 0);
+            add(&mut cache, "c", keys("b", "\0"), 0);
+            add(&mut cache, "d", keys("d", ""), 0);
+            add(&mut cache, "fixed", keys("b", ""), 5);
             cache.written(written.clone(), 0);
             for name in ["a", "b", "c", "d"] {
                 assert_eq!(has(&mut cache, name), left.contains(name), "{name} after {written:?}");
@@ -227,13 +263,13 @@ mod tests {
         let mut cache = Cache::default();
         let asked = cache.time();
         cache.written(keys("a", ""), 0);
-        cache.add("a".into(), keys("a", ""), false, asked, Bytes::new(), 1);
-        cache.add("b".into(), keys("b", ""), false, asked, Bytes::new(), 1);
+        cache.add("a".into(), keys("a", ""), 0, asked, Bytes::new(), 1);
+        cache.add("b".into(), keys("b", ""), 0, asked, Bytes::new(), 1);
         assert!(!has(&mut cache, "a") && has(&mut cache, "b"));
         for _ in 0..=WRITES_MAX {
             cache.written(keys("x", ""), 0);
         }
-        cache.add("c".into(), keys("c", ""), false, asked, Bytes::new(), 1);
+        cache.add("c".into(), keys("c", ""), 0, asked, Bytes::new(), 1);
         assert!(!has(&mut cache, "c"), "nobody remembers all writes since");
     }
 
@@ -248,7 +284,7 @@ mod tests {
                 (0..WRITES_MAX).for_each(|_| cache.written(keys("x", ""), 0));
             }
             let asked = cache.time();
-            cache.add(name.into(), keys(read, ""), false, asked, Bytes::new(), revision);
+            cache.add(name.into(), keys(read, ""), 0, asked, Bytes::new(), revision);
             assert_eq!(has(&mut cache, name), is_kept, "{name} of revision {revision}");
         }
     }
@@ -258,10 +294,10 @@ mod tests {
         let mut cache = Cache::default();
         let name = |n: usize| Bytes::from(n.to_string());
         for n in 0..ENTRIES_MAX {
-            cache.add(name(n), (name(n), Bytes::new()), false, cache.time(), Bytes::new(), 1);
+            cache.add(name(n), (name(n), Bytes::new()), 0, cache.time(), Bytes::new(), 1);
         }
         assert_ne!(cache.get(&name(0), 0, 0), Found::Nothing);
-        cache.add(name(9999), (name(9999), Bytes::new()), false, cache.time(), Bytes::new(), 1);
+        cache.add(name(9999), (name(9999), Bytes::new()), 0, cache.time(), Bytes::new(), 1);
         assert_eq!(cache.len(), ENTRIES_MAX);
         assert_ne!(cache.get(&name(0), 0, 0), Found::Nothing);
         assert_eq!(cache.get(&name(1), 0, 0), Found::Nothing);
@@ -276,7 +312,7 @@ mod tests {
         let mut cache = Cache::default();
         for n in 0..20 {
             let name = long.slice(n..);
-            cache.add(name.clone(), (name, Bytes::new()), false, cache.time(), Bytes::new(), 1);
+            cache.add(name.clone(), (name, Bytes::new()), 0, cache.time(), Bytes::new(), 1);
         }
         assert_eq!(cache.len(), 16);
         cache.written(("".into(), "\0".into()), 0);
@@ -284,9 +320,21 @@ mod tests {
     }
 
     #[test]
+    fn negative_revisions_are_never_cached_and_the_latest_only_until_a_compaction() {
+        let mut cache = Cache::default();
+        add(&mut cache, "negative", keys("a", ""), -1);
+        assert_eq!(cache.len(), 0);
+        add(&mut cache, "before", keys("a", ""), 0);
+        cache.compacted(4);
+        add(&mut cache, "after", keys("a", ""), 0);
+        add(&mut cache, "fixed", keys("a", ""), 5);
+        assert_eq!(["before", "after", "fixed"].map(|name| has(&mut cache, name)), [false, false, true]);
+    }
+
+    #[test]
     fn outdated_and_compacted_answers_are_not_given() {
         let mut cache = Cache::default();
-        add(&mut cache, "a", keys("a", ""), false);
+        add(&mut cache, "a", keys("a", ""), 0);
         assert_eq!(cache.get(&"a".into(), 0, 6), Found::Nothing);
         cache.compacted(4);
         assert_eq!(cache.get(&"a".into(), 3, 0), Found::Compacted);

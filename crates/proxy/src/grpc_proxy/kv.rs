@@ -1,7 +1,10 @@
 //! Calls about keys. They use the cache, and add and remove the prefix of the namespace.
 
+use std::time::Duration;
+
 use api::ErrorCode;
 use api::Status;
+use api::error::Code;
 use api::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
     RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse, request_op,
@@ -15,10 +18,14 @@ use super::cache::{Found, Keys};
 use super::link::Caller;
 use super::service::{without_code, write};
 
+/// How long a read waits for the revalidation of a cached answer.
+const REVALIDATION_WAIT: Duration = Duration::from_millis(500);
+
 pub(super) async fn range(caller: &Caller, request: RangeRequest) -> Result<Bytes, Status> {
     let proxy = caller.proxy();
     let name = name_of(caller, &request);
     if request.serializable {
+        revalidate(caller, &name, &request).await;
         let newest = if proxy.is_ordered { proxy.newest.get() } else { 0 };
         let found = proxy.cache.borrow_mut().get(&name, request.revision, newest);
         match found {
@@ -34,7 +41,7 @@ pub(super) async fn range(caller: &Caller, request: RangeRequest) -> Result<Byte
         }
     }
     let (asked, keys) = (proxy.cache.borrow().time(), (request.key.clone(), request.range_end.clone()));
-    let is_fixed = request.revision != 0;
+    let requested = request.revision;
     let leased = match &proxy.leasing {
         Some(leasing) => leasing.read(caller, &request).await,
         None => None,
@@ -46,8 +53,32 @@ pub(super) async fn range(caller: &Caller, request: RangeRequest) -> Result<Byte
     let revision = answer.header.map_or(0, |header| header.revision);
     proxy.saw(revision);
     let encoded = write(caller, &answer);
-    proxy.cache.borrow_mut().add(name, keys, is_fixed, asked, encoded.clone(), revision);
+    proxy.cache.borrow_mut().add(name, keys, requested, asked, encoded.clone(), revision);
     Ok(encoded)
+}
+
+/// Drops an expired answer if the store has changed or the caller may no longer read it. While the cluster does not
+/// respond, the answer stays, so that the cache bridges an outage as upstream's does.
+async fn revalidate(caller: &Caller, name: &Bytes, request: &RangeRequest) {
+    let proxy = caller.proxy();
+    let Some(cached) = proxy.cache.borrow().expired(name) else { return };
+    let (proxy, client, name) = (proxy.clone(), caller.client.clone(), name.clone());
+    let probe = RangeRequest { count_only: true, ..request.clone() };
+    let is_fixed = request.revision > 0;
+    // The task outlives a caller with a short deadline, whose next read then need not wait.
+    let task = tokio::task::spawn_local(async move {
+        let stays = match read(&proxy, &client, probe, Context::timeout(REVALIDATION_WAIT)).await {
+            Ok(answer) => is_fixed || answer.revision() == cached,
+            Err(error) => matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded),
+        };
+        let mut cache = proxy.cache.borrow_mut();
+        if stays {
+            cache.renew(&name);
+        } else {
+            cache.remove(&name);
+        }
+    });
+    task.await.expect("nothing aborts the task");
 }
 
 /// The cache key of an answer: the caller's token, and the request as if it were serializable.

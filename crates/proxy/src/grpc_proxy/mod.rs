@@ -6,7 +6,8 @@
 //!
 //! Reading order: this file (flags, and what all connections share), `checks.rs`, `start.rs`, `link.rs` (a
 //! client's connection), `service.rs` (calls by method), `kv.rs` with `cache.rs`, `namespace.rs` and
-//! `leasing`, `watch.rs` with `broadcast.rs`, `backlog.rs` and `progress.rs`, `lease.rs`, `members.rs`, `http.rs`.
+//! `leasing`, `watch.rs` with `broadcast.rs`, `logins.rs`, `backlog.rs` and `progress.rs`, `lease.rs`,
+//! `members.rs`, `http.rs`.
 
 mod backlog;
 mod broadcast;
@@ -17,6 +18,7 @@ mod kv;
 mod lease;
 mod leasing;
 mod link;
+mod logins;
 mod members;
 mod namespace;
 mod progress;
@@ -91,6 +93,7 @@ struct Proxy {
     cache: RefCell<cache::Cache>,
     /// `--experimental-leasing-prefix`.
     leasing: Option<leasing::Leasing>,
+    logins: RefCell<logins::Logins>,
     watches: broadcast::Watches,
     backlog: backlog::Backlog,
     members: members::Members,

@@ -117,6 +117,6 @@ impl Round {
         self.retry_at = now + RETRY_INTERVAL;
         let goal = outlet.held_after().unwrap_or(self.newest);
         let is_awaited = |watcher: &&Rc<Watcher>| !watcher.is_confirmed.get() || watcher.position() < goal;
-        proxy.watches.request_progress(watchers.iter().filter(is_awaited).map(|watcher| &watcher.keys));
+        proxy.watches.request_progress(watchers.iter().filter(is_awaited).map(|watcher| &watcher.topic));
     }
 }

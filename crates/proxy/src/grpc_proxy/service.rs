@@ -65,6 +65,7 @@ async fn unary(caller: &Caller, message: Bytes) -> Result<Bytes, Status> {
         Method::KvTxn => return kv::txn(caller, read(caller, message)?).await,
         Method::KvCompact => return kv::compact(caller, read(caller, message)?).await,
         Method::LeaseTimeToLive => return lease::time_to_live(caller, read(caller, message)?).await,
+        Method::Authenticate => return log_in(caller, read(caller, message)?).await,
         Method::MemberPromote => return Err(Status::unknown("not implemented")),
         Method::MemberList => {
             if let Some(answer) = caller.proxy().members.list() {
@@ -91,7 +92,6 @@ async fn unary(caller: &Caller, message: Bytes) -> Result<Bytes, Status> {
         AuthEnable: pb::AuthEnableRequest,
         AuthDisable: pb::AuthDisableRequest,
         AuthStatus: pb::AuthStatusRequest,
-        Authenticate: pb::AuthenticateRequest,
         AuthUserAdd: pb::AuthUserAddRequest,
         AuthUserGet: pb::AuthUserGetRequest,
         AuthUserList: pb::AuthUserListRequest,
@@ -117,7 +117,31 @@ async fn unary(caller: &Caller, message: Bytes) -> Result<Bytes, Status> {
 async fn pass<R: Rpc + Default>(caller: &Caller, message: Bytes) -> Result<Bytes, Status> {
     let request: R = read(caller, message)?;
     let answer = caller.client.call(request, caller.context).await;
-    Ok(write(caller, &answer.map_err(|error| refusal(caller.method, error))?))
+    let answer = answer.map_err(|error| refusal(caller.method, error))?;
+    if may_revoke_access(caller.method) {
+        caller.proxy().cache.borrow_mut().clear();
+    }
+    Ok(write(caller, &answer))
+}
+
+fn may_revoke_access(method: Method) -> bool {
+    matches!(
+        method,
+        Method::AuthEnable
+            | Method::AuthUserDelete
+            | Method::AuthUserChangePassword
+            | Method::AuthUserRevokeRole
+            | Method::AuthRoleDelete
+            | Method::AuthRoleGrantPermission
+            | Method::AuthRoleRevokePermission
+    )
+}
+
+async fn log_in(caller: &Caller, request: pb::AuthenticateRequest) -> Result<Bytes, Status> {
+    let user = request.name.clone();
+    let answer = caller.client.call(request, caller.context).await.map_err(with_code)?;
+    caller.proxy().logins.borrow_mut().insert(&answer.token, &user);
+    Ok(write(caller, &answer))
 }
 
 /// The error of a call that is passed on. etcd makes new requests for these two.

@@ -308,6 +308,7 @@ async fn connect(
         own_client,
         namespace: Namespace::new(given.text("namespace")),
         cache: RefCell::default(),
+        logins: RefCell::default(),
         leasing: Leasing::new(given.text("experimental-leasing-prefix")),
         backlog: super::backlog::Backlog::within(telemetry::system::memory::limit()),
         watches: Default::default(),

@@ -1,7 +1,7 @@
 //! Clients' watches: the stream of a client, and each watcher on it.
 //!
 //! - Every watcher has a start revision. For "from now on" it is one more than the revision of the read that
-//!   checks the caller's permission. So a watcher can join any watch of the same keys that is not past its
+//!   checks the caller's permission. So a watcher can join any watch of the same topic that is not past its
 //!   start revision (`broadcast.rs`).
 //! - A client that does not read what it is sent loses its stream. It can ask for the rest on the next one.
 
@@ -24,7 +24,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
 use super::backlog::{Backlog, NOT_READING};
-use super::cache::Keys;
+use super::broadcast::Topic;
 use super::kv;
 use super::link::{Caller, Inbox};
 use super::progress::{Progress, WHOLE_STREAM};
@@ -62,7 +62,7 @@ struct Held {
 pub(super) struct Watcher {
     pub(super) outlet: Rc<Outlet>,
     id: i64,
-    pub(super) keys: Keys,
+    pub(super) topic: Topic,
     /// As the client gave it. Like a member, the proxy reports no progress before the store has reached it.
     start_revision: i64,
     /// The highest revision that the cluster has reported as this watcher's progress.
@@ -98,7 +98,7 @@ struct Stream {
 
 /// Where a watcher is found among the proxy's watches.
 struct Registration {
-    keys: Keys,
+    topic: Topic,
     number: u64,
     /// Dangles once the cluster has cancelled the watcher.
     watcher: Weak<Watcher>,
@@ -195,11 +195,13 @@ impl Stream {
         }
         let has = |filter: FilterType| create.filters.contains(&(filter as i32));
         let next = if start_revision == 0 { header.revision + 1 } else { start_revision };
-        let keys = (key, range_end);
+        let proxy = self.outlet.caller.proxy();
+        let principal = proxy.logins.borrow().principal(&self.outlet.caller.token);
+        let topic = Topic { keys: (key, range_end), principal };
         let watcher = Rc::new(Watcher {
             outlet: self.outlet.clone(),
             id: self.next_id,
-            keys: keys.clone(),
+            topic: topic.clone(),
             start_revision,
             progressed: Cell::new(0),
             is_confirmed: Cell::new(false),
@@ -215,9 +217,8 @@ impl Stream {
         self.next_id += 1;
         let (header, watch_id) = (Some(header), watcher.id);
         self.outlet.send(&WatchResponse { header, watch_id, created: true, ..Default::default() });
-        let proxy = self.outlet.caller.proxy();
-        let number = proxy.watches.add(proxy, &keys, watcher.clone());
-        self.watchers.insert(watch_id, Registration { keys, number, watcher: Rc::downgrade(&watcher) });
+        let number = proxy.watches.add(proxy, &topic, watcher.clone());
+        self.watchers.insert(watch_id, Registration { topic, number, watcher: Rc::downgrade(&watcher) });
     }
 
     /// Checks whether the caller may read the keys. Returns the header of the read that shows it.
@@ -241,9 +242,9 @@ impl Stream {
     }
 
     fn cancel(&mut self, watch_id: i64) {
-        let Some(Registration { keys, number, .. }) = self.watchers.remove(&watch_id) else { return };
+        let Some(Registration { topic, number, .. }) = self.watchers.remove(&watch_id) else { return };
         // If the cluster has cancelled the watcher, it is already gone and its client was told.
-        if let Some(watcher) = self.outlet.caller.proxy().watches.remove(&keys, number) {
+        if let Some(watcher) = self.outlet.caller.proxy().watches.remove(&topic, number) {
             let header = watcher.header.get();
             self.outlet.send(&WatchResponse { header, watch_id, canceled: true, ..Default::default() });
         }
@@ -252,8 +253,8 @@ impl Stream {
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        for Registration { keys, number, .. } in self.watchers.values() {
-            self.outlet.caller.proxy().watches.remove(keys, *number);
+        for Registration { topic, number, .. } in self.watchers.values() {
+            self.outlet.caller.proxy().watches.remove(topic, *number);
         }
     }
 }
@@ -424,7 +425,11 @@ impl Watcher {
         let due = answer.events.iter().take_while(|event| revision_of(event) <= limit).cloned().collect();
         let due = WatchResponse { events: due, ..Default::default() };
         if let Some(events) = Encoded::default().events(&due, self.wants, from, backlog) {
-            self.outlet.send_pieces([head(), events]);
+            // The header must not cover the events that are held back.
+            let header =
+                answer.header.map(|header| ResponseHeader { revision: header.revision.min(limit), ..header });
+            let head = WatchResponse { header, ..self.head(answer) };
+            self.outlet.send_pieces([head.encode_to_vec().into(), events]);
         }
         if let Some(events) = encoded.events(answer, self.wants, from.max(limit + 1), backlog) {
             self.outlet.send_later([head(), events]);
@@ -432,7 +437,7 @@ impl Watcher {
     }
 }
 
-fn revision_of(event: &Event) -> i64 {
+pub(super) fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 

@@ -4,11 +4,12 @@
 //!
 //! Reading order: this file, then the cases `PX-*`: `cases.rs` (which there are), `json.rs` (the JSON gateway),
 //! `keys.rs`, `watches.rs`, `others.rs` (behind `etcd grpc-proxy`), `tcp.rs` (behind `etcd gateway`). Then `leasing.rs`,
-//! `neighbours.rs`, `cluster.rs`, `guides.rs`, `growth.rs`, `progress.rs`, `outages.rs`. Independent of these are
-//! `variables.rs` (`HTTPS_PROXY` and its relatives) and `http_forms.rs`.
+//! `neighbours.rs`, `cluster.rs`, `guides.rs`, `growth.rs`, `progress.rs`, `outages.rs`, `freshness.rs`.
+//! Independent of these are `variables.rs` (`HTTPS_PROXY` and its relatives) and `http_forms.rs`.
 
 mod cases;
 mod cluster;
+mod freshness;
 mod growth;
 mod guides;
 mod http_forms;

@@ -144,6 +144,7 @@ fn under_load_progress_separates_earlier_events_from_later_ones() {
         });
         // Every revision from `start` on has exactly one event.
         let mut events = BTreeSet::new();
+        let mut headers = std::collections::BTreeMap::new();
         let (mut answered, mut announced) = (0, start - 1);
         stream.ask_progress();
         let (began, mut asked) = (Instant::now(), Instant::now());
@@ -155,7 +156,9 @@ fn under_load_progress_separates_earlier_events_from_later_ones() {
                 asked = Instant::now();
             }
             let response = next(&mut stream).await;
+            let header = headers.insert(response.watch_id, rev(&response.header)).unwrap_or(0);
             for kv in response.events.iter().filter_map(|event| event.kv.as_ref()) {
+                assert!(kv.mod_revision > header, "event {} after header {header}", kv.mod_revision);
                 assert!(kv.mod_revision > announced, "event {} after progress {announced}", kv.mod_revision);
                 assert!(events.insert(kv.mod_revision), "event {} came twice", kv.mod_revision);
             }
