@@ -8,8 +8,8 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use api::Status;
-use api::error::ErrorCode;
-use api::etcdserverpb::{LeaseRevokeRequest, Member};
+use api::error::{Code, ErrorCode};
+use api::etcdserverpb::{AuthRoleGrantPermissionRequest, LeaseRevokeRequest, Member};
 use api::version::{Minor, Version};
 use api::wire;
 use bytes::Bytes;
@@ -81,6 +81,10 @@ pub struct Served {
 pub(crate) fn status(failure: Failure) -> Status {
     match failure {
         Failure::Refused(error) => error.into(),
+        // Another member can serve it, and clients repeat a read only after this code.
+        Failure::Fatal(
+            error @ crate::apply::Error::Store(mvcc::Error::File(_) | mvcc::Error::Corrupt(_)),
+        ) => Status::new(api::error::Code::Unavailable, error.to_string()),
         Failure::Fatal(error) => Status::unknown(error.to_string()),
     }
 }
@@ -199,8 +203,16 @@ pub fn may_lack_checks(published: &Published) -> bool {
         && (published.alarms.any(NOSPACE) || published.alarms.any(CORRUPT))
 }
 
+/// The error for a change of a permission that would not take effect.
+const GRANT_KEEPS_ACCESS: Status = Status::fixed(
+    Code::FailedPrecondition,
+    "etcdserver: the role would keep its current access to this range, because several of its permissions start at \
+     the same key; run 'etcdctl role revoke-permission' for the same range, then grant the permission again",
+);
+
 /// Checks whether a request would be refused if it were applied to this state: a transaction for any reason, others
-/// for a missing permission. Then it must not be proposed. `kind` is its field in `InternalRaftRequest`.
+/// for a missing permission. Then it must not be proposed, nor must a grant that would not take effect.
+/// `kind` is its field in `InternalRaftRequest`.
 pub fn try_request(
     published: &Published,
     caller: Caller<'_>,
@@ -214,6 +226,13 @@ pub fn try_request(
         field::LEASE_REVOKE => {
             let revoke: LeaseRevokeRequest = wire::decode(request.clone())?;
             check(Need::LeaseKeys(revoke.id))?;
+        }
+        field::ROLE_GRANT_PERMISSION => {
+            published.auth.check_admin(caller)?;
+            let grant: AuthRoleGrantPermissionRequest = wire::decode(request.clone())?;
+            if grant.perm.is_some_and(|new| published.auth.grant_keeps_other_access(&grant.name, &new)) {
+                return Err(GRANT_KEEPS_ACCESS);
+            }
         }
         _ if policy_of(kind).is_some_and(|policy| policy.right == Right::Root) => {
             published.auth.check_admin(caller)?;
@@ -367,7 +386,8 @@ impl RangeStream {
     }
 
     /// Without an order, an answer of one message is sorted by the target, like that of a plain range. If another
-    /// message follows, all are in key order: the next one begins behind the last key of the one before.
+    /// message follows, all are in key order: the next one begins behind the last key of the one before. If the limit
+    /// leaves keys out, only sorting tells which, so there is one message.
     fn settle_order(&mut self, published: &Published) -> Result<(), Status> {
         let query = &mut self.query;
         let is_last = query.limit <= 0 || !query.uncounted;
@@ -376,7 +396,9 @@ impl RangeStream {
         }
         let all = RangeQuery { count_only: true, ..query.clone() };
         let counted = published.view.range(&all, &mut |_| ()).map_err(|error| status(error.into()))?;
-        if counted.count > query.limit {
+        if (1..counted.count).contains(&self.limit) {
+            (query.limit, query.uncounted) = (self.limit, false);
+        } else if counted.count > query.limit {
             // Keys without values show their leases if they are sorted by value.
             query.keys_only_lease |= query.target == SortTarget::Value;
             query.target = SortTarget::Key;

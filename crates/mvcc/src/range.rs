@@ -3,7 +3,7 @@
 //! 1. future revision, then compacted revision
 //! 2. the interval at the revision; its size is `count`, whatever follows
 //! 3. the four revision filters
-//! 4. order; without one the limit has been applied first, so that only `limit + 1` keys are looked at
+//! 4. order, of all keys; without an explicit direction, upstream sorts only the first `limit + 1`
 //! 5. limit; `more` tells that something was cut
 //! 6. what is shown of each key: all of it, or all but its value
 //!
@@ -23,7 +23,7 @@ use std::cmp::Ordering;
 /// In which direction results are sorted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SortOrder {
-    /// Key order, or ascending if the target is not the key; the limit is applied before sorting.
+    /// The same as `Ascend`.
     #[default]
     None,
     /// Smallest first.
@@ -248,29 +248,19 @@ impl<'a> Source<'a> {
     fn sort(&self, query: &RangeQuery, at: i64, visit: &mut Visit<'_>) -> Result<(usize, bool)> {
         let limit = query.limit();
         let shown = query.shown();
-        let fetch = match query.order {
-            SortOrder::None if !query.is_filtered() => limit.saturating_add(1),
-            _ => usize::MAX,
-        };
         let (mut found, began) = (Found::default(), self.budget.spent());
-        let (mut walked, mut fetched) = (0, 0);
-        let complete = self.index.range(&query.key, &query.end, at, &mut |key, state| {
-            if fetched == fetch {
-                return false;
-            }
-            walked += 1;
-            if walked == FORECAST_KEYS && !self.may_finish(query, fetch, began) {
+        let mut count = 0;
+        self.index.range(&query.key, &query.end, at, &mut |key, state| {
+            count += 1;
+            if count == FORECAST_KEYS && !self.may_finish(query, usize::MAX, began) {
                 return false;
             }
             if query.passes(&state) {
-                fetched += 1;
                 found.push(key, state, shown);
             }
             true
         });
         self.budget.check()?;
-        let is_known = complete || query.uncounted;
-        let count = if is_known { walked } else { self.index.count(&query.key, &query.end, at) };
         self.budget.spend(found.items.len() as u64 * SORT_WORK);
         self.budget.check()?;
         self.order(query, &mut found)?;

@@ -85,7 +85,10 @@ impl Handler<'_> {
             Method::AuthRoleDelete => (field::ROLE_DELETE, checked::<pb::AuthRoleDeleteRequest>(message)?),
             Method::AuthRoleGrantPermission => {
                 let may_grant = || rights::check(&self.services.shared, &self.who, true).map(drop);
-                (field::ROLE_GRANT_PERMISSION, checked_grant(message, may_grant)?)
+                let body = checked_grant(message, may_grant)?;
+                self.propose(call, field::ROLE_GRANT_PERMISSION, body)?;
+                // Whether it would take effect depends on the role's current permissions.
+                return self.doubt_last(call);
             }
             Method::AuthRoleRevokePermission => {
                 (field::ROLE_REVOKE_PERMISSION, checked::<pb::AuthRoleRevokePermissionRequest>(message)?)

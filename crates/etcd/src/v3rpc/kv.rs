@@ -130,7 +130,7 @@ impl Handler<'_> {
 
     /// Takes the last request out of the batch again, because Go's members could crash on it, or carry it
     /// out although the others refuse it. It is only proposed after a check that it would not be refused.
-    fn doubt_last(&mut self, call: u32) -> Result<(), Status> {
+    pub(super) fn doubt_last(&mut self, call: u32) -> Result<(), Status> {
         let Some(proposal) = self.services.turn.proposals.pop() else { return Ok(()) };
         let state = self.state();
         if state.store.reads_are_local {

@@ -96,6 +96,15 @@ impl AuthState {
         Ok(role.key_permission.clone())
     }
 
+    /// Whether the role would keep access that this grant is meant to remove. A grant can leave an earlier permission for
+    /// the same range in place: see [`AuthStore::role_grant_permission`].
+    pub(crate) fn grant_keeps_other_access(&self, role: &str, new: &Permission) -> bool {
+        let held = self.role(role).into_iter().flat_map(|role| &role.key_permission);
+        let mut never_replaced = held.filter(|held| held.key == new.key).skip(1);
+        new.perm_type != i32::from(permission::Type::Readwrite)
+            && never_replaced.any(|held| held.range_end == new.range_end && held.perm_type != new.perm_type)
+    }
+
     /// The roles of a user.
     pub fn roles_of(&self, user: &str) -> Result<Vec<String>, ErrorCode> {
         Ok(self.user(user).ok_or(ErrorCode::UserNotFound)?.roles.clone())

@@ -145,7 +145,7 @@ fn streamed_ranges_come_in_chunks_and_respect_limits() {
 fn a_stream_with_a_sort_target_has_every_key_once() {
     let mut lane = twenty_five();
     lane.p("k00", "again");
-    let target = pb::range_request::SortTarget::Version as i32;
+    let target = pb::range_request::SortTarget::Mod as i32;
     let mut run = |end: &str, limit| {
         let request = pb::RangeRequest { sort_target: target, limit, ..list("k", end) };
         let messages = stream(&mut lane, &request, |_| ()).unwrap();
@@ -155,8 +155,9 @@ fn a_stream_with_a_sort_target_has_every_key_once() {
     };
     let names = |numbers: std::ops::Range<i32>| numbers.map(|at| format!("k{at:02}")).collect::<Vec<_>>();
     assert_eq!(run("l", 0), (names(0..25), (vec![10, 15], 25, false)));
-    assert_eq!(run("l", 12), (names(0..12), (vec![10, 2], 25, true)));
-    // Like plain ranges: those of version 1 come first.
+    assert_eq!(run("l", 25), (names(0..25), (vec![10, 15], 25, false)));
+    assert_eq!(run("l", 12), (names(1..13), (vec![12], 25, true)));
+    // Like plain ranges: the key that was written last comes last.
     let sorted = [names(1..4), names(0..1)].concat();
     assert_eq!(run("k04", 0), (sorted, (vec![4], 4, false)));
     assert_eq!(run("l", 5), (names(1..6), (vec![5], 25, true)));

@@ -133,10 +133,6 @@ impl Model {
         if query.count_only {
             return Ok((vec![], count, false));
         }
-        let filtered = [query.min_mod, query.max_mod, query.min_create, query.max_create] != [0; 4];
-        if query.limit > 0 && query.order == SortOrder::None && !filtered {
-            found.truncate(query.limit as usize + 1);
-        }
         found.retain(|record| {
             let kv = KeyValue::decode(record).unwrap();
             !(query.min_mod != 0 && kv.mod_revision < query.min_mod

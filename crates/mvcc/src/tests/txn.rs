@@ -47,8 +47,9 @@ fn sorting_and_limits_work_together_as_in_etcd() {
     assert_eq!(sorted(Ascend, Value, 0), ("ab a abc b c".into(), false));
     assert_eq!(sorted(Descend, Value, 0), ("c b abc a ab".into(), false));
     assert_eq!(sorted(None, Mod, 0), ("abc b c a ab".into(), false));
-    // Without an order the limit comes first: only a, ab and abc are looked at.
-    assert_eq!(sorted(None, Mod, 2), ("abc a".into(), true));
+    for target in [Key, Version, Create, Mod, Value] {
+        (1..6).for_each(|limit| assert_eq!(sorted(None, target, limit), sorted(Ascend, target, limit)));
+    }
     assert_eq!(sorted(Ascend, Mod, 2), ("abc b".into(), true));
     assert_eq!(sorted(Descend, Key, 2), ("c b".into(), true));
     assert_eq!(sorted(None, Key, 5), ("a ab abc b c".into(), false));
@@ -68,7 +69,7 @@ fn keys_beyond_the_limit_need_not_be_counted() {
         (count < 5, more)
     };
     for target in [SortTarget::Key, SortTarget::Mod] {
-        assert_eq!(found(2, target), (true, true));
+        assert_eq!(found(2, target), (target == SortTarget::Key, true), "sorting visits every key");
         assert_eq!(found(5, target), (false, false));
         assert_eq!(found(0, target), (false, false));
     }

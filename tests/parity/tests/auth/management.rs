@@ -11,6 +11,7 @@ use api::etcdserverpb::{
 };
 use parity::semantics::answer::text;
 use parity::semantics::request::{b, put, range};
+use parity::semantics::target::Side;
 use parity::semantics::{Group, Status, Target, same};
 
 use super::{
@@ -159,8 +160,10 @@ fn permissions() -> Group {
             for end in ["", "z", "p"] {
                 t.ok(allow("k", Type::Read, "k", end)).await?;
             }
-            t.ok(allow("k", Type::Write, "k", "z")).await?;
+            t.ok(allow("k", Type::Readwrite, "k", "z")).await?;
             same("permissions", t.ok(role_get("k")).await?.perm.len(), 4)?;
+            // Upstream reports success, although the role can still read.
+            same("narrowed", t.ask(allow("k", Type::Write, "k", "z")).await.is_ok(), t.side() == Side::Go)?;
             t.ok(forbid("k", "k", "z")).await?;
             same("permissions", shown(&t.ok(role_get("k")).await?), vec!["0 k..", "0 k..p"])
         })

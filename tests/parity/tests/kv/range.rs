@@ -7,6 +7,7 @@ use parity::semantics::answer::{keys, kv, range_at, rev, values};
 use parity::semantics::request::{
     Op, PutOptions, RangeOptions, compact, compact_physical, everything, grant, put, range, span, then,
 };
+use parity::semantics::target::Side;
 use parity::semantics::{Group, Outcome, Target, same};
 
 use super::{eight_keys, eight_keys_and_three_again};
@@ -100,7 +101,14 @@ fn orders() -> Group {
         })
         .case("KV-025", async |t| sorted(t, Sort::Mod, Order::None, ["abc", "b", "c", "a", "ab"]).await)
         .case("KV-026", async |t| {
-            finds(t, five().sort(Sort::Mod, Order::None).limit(2), &["abc", "a"], 5, true).await
+            // Upstream sorts only the first three keys.
+            let found = if t.side() == Side::Go { ["abc", "a"] } else { ["abc", "b"] };
+            let request = five().sort(Sort::Mod, Order::None).limit(2);
+            // A nested transaction goes through the raft log.
+            for ops in [vec![request.clone().op()], vec![request.clone().op(), then([]).op()]] {
+                same("in a transaction", keys(&range_at(&t.ok(then(ops)).await?, 0)?.kvs), found)?;
+            }
+            finds(t, request, &found, 5, true).await
         })
         .case("KV-027", async |t| {
             finds(t, five().sort(Sort::Mod, Order::Ascend).limit(2), &["abc", "b"], 5, true).await

@@ -129,7 +129,7 @@ fn ranges_are_sorted_and_filtered() {
         (1, 4, 0, "ab a abc b c"),
         (2, 4, 0, "c b abc a ab"),
         (0, 3, 0, "abc b c a ab"),
-        (0, 3, 2, "abc a"),
+        (0, 3, 2, "abc b"),
         (1, 3, 2, "abc b"),
         (2, 0, 2, "c b"),
     ];

@@ -179,13 +179,6 @@ impl Model {
         if r.count_only {
             return Ok(response);
         }
-        let filtered = [r.min_mod_revision, r.max_mod_revision, r.min_create_revision, r.max_create_revision]
-            .iter()
-            .any(|v| *v != 0);
-        let natural = r.sort_order == 0 || (r.sort_target == 0 && r.sort_order == 1);
-        if natural && !filtered && r.limit > 0 && r.limit < i64::MAX {
-            kvs.truncate(usize::try_from(r.limit + 1).unwrap());
-        }
         kvs.retain(|kv| {
             (r.max_mod_revision == 0 || kv.mod_revision <= r.max_mod_revision)
                 && (r.min_mod_revision == 0 || kv.mod_revision >= r.min_mod_revision)
