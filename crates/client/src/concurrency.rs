@@ -127,21 +127,8 @@ impl Mutex {
         if answer.is_owner {
             return Ok(());
         }
-        let waited = self.wait(session).await;
-        if waited.is_err() {
-            leave(&session.client, &self.key).await;
-        }
-        waited
-    }
-
-    async fn wait(&mut self, session: &Session) -> Result<(), Error> {
-        wait_deletes(&session.client, &self.prefix, self.revision - 1).await?;
-        // The lease may have expired while waiting, and the key with it.
-        let own = range_one(&session.client, &self.key).await?;
-        if own.kvs.is_empty() {
-            return Err(Error::SessionExpired);
-        }
-        self.header = own.header;
+        let own = wait_for_turn(&session.client, &self.prefix, &self.key, self.revision).await?;
+        self.header = own.ok_or(Error::SessionExpired)?.header;
         Ok(())
     }
 
@@ -184,7 +171,7 @@ impl Election {
     /// Proposes a value, and waits until the candidate is elected.
     ///
     /// # Errors
-    /// A call failed.
+    /// A call failed, or the candidate's key was deleted while it waited.
     pub async fn campaign(&mut self, session: &Session, value: &[u8]) -> Result<(), Error> {
         self.key = own_key(&self.prefix, session);
         let answer = enter(&session.client, &self.prefix, &self.key, value, session.lease).await?;
@@ -192,11 +179,8 @@ impl Election {
         if answer.is_owner {
             return Ok(());
         }
-        let waited = wait_deletes(&session.client, &self.prefix, self.revision - 1).await;
-        if waited.is_err() {
-            leave(&session.client, &self.key).await;
-        }
-        waited
+        let own = wait_for_turn(&session.client, &self.prefix, &self.key, self.revision).await?;
+        own.map(drop).ok_or(Error::NotLeader)
     }
 
     /// The candidate's key.
@@ -388,6 +372,25 @@ async fn range_one(client: &Client, key: &[u8]) -> Result<RangeResponse, Error> 
 async fn delete(client: &Client, key: &[u8]) -> Result<(), Error> {
     let request = DeleteRangeRequest { key: Bytes::copy_from_slice(key), ..Default::default() };
     client.call(request, Context::none()).await.map(|_| ())
+}
+
+/// Waits until the key that was created at this revision is the oldest, and reads it. `None` if it was deleted meanwhile,
+/// usually with its lease. A key of the same name that was created since is behind those of others.
+async fn wait_for_turn(
+    client: &Client,
+    prefix: &[u8],
+    key: &[u8],
+    created: i64,
+) -> Result<Option<RangeResponse>, Error> {
+    let own = async {
+        wait_deletes(client, prefix, created - 1).await?;
+        range_one(client, key).await
+    };
+    let own = own.await;
+    if own.is_err() {
+        leave(client, key).await;
+    }
+    Ok(Some(own?).filter(|own| own.kvs.first().is_some_and(|kv| kv.create_revision == created)))
 }
 
 /// Deletes the key of somebody whose wait has failed. It would block those behind it until its lease ends. If

@@ -72,6 +72,9 @@ fn run(invocation: &Invocation) -> Outcome {
         }
         let request = RangeRequest { key: election.key().to_vec().into(), ..Default::default() };
         let answer = client.call(request, Context::none()).await.map_err(Exit::error)?;
+        if answer.kvs.is_empty() {
+            return Err(Exit::error(Error::NotLeader));
+        }
         session.printer.get(&answer)?;
         tokio::select! {
             () = signals.any() => give_back(resign(&election, lease)).await,
