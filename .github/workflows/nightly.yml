@@ -55,6 +55,30 @@ jobs:
           name: drill-logs
           path: target/drills
 
+  comparisons:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-go@v5
+        with:
+          go-version: stable
+          cache: false
+      - run: rustup default 1.95
+      - run: sudo apt-get update -q && sudo apt-get install -y -q nftables
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      # Waiting times are compared with those of upstream's optimized binaries.
+      - run: cargo build --release --workspace --bin etcd --bin etcdctl --bin etcdutl
+      - name: Compare 200 seeds that no earlier night has run with upstream etcd
+        run: |
+          first=$((1000000 + GITHUB_RUN_NUMBER * 200))
+          cargo xtask drill --compare --seeds "$first..$((first + 200))" --binaries target/release --jobs 4
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: comparison-logs
+          path: target/drills
+
   # The project's own node needs cgroup v1, which these runners lack, so the tests of kubeadm and its API server do not run here.
   chart:
     runs-on: ubuntu-24.04

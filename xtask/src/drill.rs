@@ -8,7 +8,7 @@ use crate::shell::{Cmd, Doing, Result, target_dir};
 use crate::test::OPTIMIZED_BINARIES;
 
 /// The commit that drills upgrade from.
-const PREVIOUS: &str = "3067819e";
+const PREVIOUS: &str = "9ff8d226";
 
 pub(crate) fn run(arguments: &[String]) -> Result<()> {
     let has = |flag: &str| arguments.iter().any(|argument| argument.split('=').next() == Some(flag));
@@ -22,6 +22,11 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
         peers::ensure("3.7.5")?;
         let sequences =
             Cmd::new(target_dir().join("debug/drill")).args(arguments).args(["--print"]).output()?;
+        for (setting, version) in [("+peer-3.5", "3.5.35"), ("+peer-3.6", "3.6.18")] {
+            if sequences.contains(setting) {
+                peers::ensure(version)?;
+            }
+        }
         if sequences.contains("+from-previous") && !has("--previous") {
             drill = drill.args(["--previous"]).args([previous_release()?]);
         }

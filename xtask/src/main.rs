@@ -41,7 +41,8 @@ usage: cargo xtask VERB
   bench --quick --write docs/bench.md
                    write the complete page from shorter measurements, in about 15 minutes
   sim [ARGS]       run the simulator: --seed N, --seeds A..B, --mutants, --mutant NAME --seed N
-  drill [ARGS]     run random procedures and faults on real binaries: --seed N, --seeds A..B, --replay SEQUENCE
+  drill [ARGS]     run random procedures and faults on real binaries: --seed N, --seeds A..B, --replay SEQUENCE;
+                   with --compare, check that clients do no worse than with upstream etcd
   fuzz [ARGS]      fuzz the parsers of external input with AFL++: [--minutes N] [TARGET...] (default: an hour each)
   profile          record a profile of the release binaries for profile-guided optimization
   dist             build the tarball, container image, SBOM and packages of a release, in target/dist

@@ -9,6 +9,7 @@ mod survey;
 use std::time::{Duration, Instant};
 
 use self::survey::Survey;
+use crate::exemption::Exemption;
 use crate::ledger::{self, Doubt};
 use crate::machine::{Harm, Machine, Release};
 use crate::plan::{Action, MACHINES, Setting};
@@ -100,28 +101,40 @@ impl World<'_> {
         Ok(survey)
     }
 
+    /// Why the member cannot be expected to count towards a quorum.
+    fn quorum_exemption(&self, machine: &Machine) -> Option<Exemption> {
+        let is_source =
+            |i: usize| self.machines[i].is_sound() && self.machines[i].release == self.newest_release();
+        match machine.harm {
+            _ if !machine.is_up() => Some(Exemption::NoQuorum),
+            Harm::Intact => None,
+            Harm::Log => Some(Exemption::LostLog),
+            Harm::RandomPage => Some(Exemption::RandomDamage),
+            _ if !machine.can_repair() => Some(Exemption::RepairDisabled),
+            // The member needs no source for what a compaction discards.
+            Harm::History if self.plan.steps.iter().any(|step| step.action == Action::Compact) => None,
+            _ if self.voters().into_iter().any(is_source) => None,
+            Harm::History | Harm::Database => Some(Exemption::NoRepairSource),
+        }
+    }
+
     fn comparison(&self) -> Comparison {
-        // Without an intact source, refusing to serve corrupt data is right, even if no client would have read it.
-        let has_source = self
-            .voters()
-            .into_iter()
-            .any(|i| self.machines[i].is_sound() && self.machines[i].release == self.newest_release());
-        let repairable = self.select(|machine| {
-            machine.is_sound()
-                || (machine.is_up() && machine.harm == Harm::Database && has_source && machine.can_repair())
-        });
-        // Upstream can serve here only by applying the old WAL, which silently undoes the restore.
+        let has_quorum = self.is_quorum(&self.select(|machine| self.quorum_exemption(machine).is_none()));
+        let exemption =
+            self.voters().into_iter().filter_map(|i| self.quorum_exemption(&self.machines[i])).max();
         let has_two_wals =
             |i: usize| self.plan.has(Setting::WalDir) && self.machines[i].file("data/member/wal").exists();
-        // A listed difference: such a copy cannot be told from a WAL that has lost entries.
+        // Such a copy cannot be told from a WAL that has lost entries.
         let has_newer_copy = |i: usize| {
             self.plan.steps.iter().any(|step| step.action == Action::CloneDb)
                 && self.machines[i].log().contains(r#""error":"applied("#)
         };
-        if !self.is_quorum(&repairable)
-            || self.voters().into_iter().any(|i| has_two_wals(i) || has_newer_copy(i))
-        {
-            Comparison::Pointless
+        if let Some(exemption) = exemption.filter(|_| !has_quorum) {
+            Comparison::Exempt(exemption)
+        } else if self.voters().into_iter().any(has_two_wals) {
+            Comparison::Exempt(Exemption::OldWal)
+        } else if self.voters().into_iter().any(has_newer_copy) {
+            Comparison::Exempt(Exemption::DatabaseAhead)
         } else if self.is_forked() {
             Comparison::Racy
         } else {
@@ -131,7 +144,7 @@ impl World<'_> {
 
     fn await_service(&mut self) -> Checked<(Outcome, Survey)> {
         let limit = match self.comparison() {
-            Comparison::Pointless => Duration::ZERO,
+            Comparison::Exempt(_) => Duration::ZERO,
             Comparison::Fair if self.job.subject == Subject::Mainstay => MUST_HAPPEN,
             _ => MAY_HAPPEN,
         };

@@ -196,7 +196,8 @@ mod tests {
 
     #[test]
     fn three_hundred_seeds_use_every_action_and_setting() {
-        let plans: Vec<Plan> = (0..300).map(plan).collect();
+        let plans: Vec<Plan> =
+            (0..300).map(plan).chain((0..300).map(crate::compare::generate::plan)).collect();
         assert_eq!(plans[7], plan(7));
         for action in Action::value_variants() {
             assert!(

@@ -27,9 +27,15 @@ pub(crate) struct Releases {
     upstream: PathBuf,
 }
 
+fn upstream_dir(version: &str) -> Checked<PathBuf> {
+    match harness::go_release(version) {
+        Some(binaries) => Ok(binaries.etcd.with_file_name("")),
+        None => Check::Setup.fail(format!("drills need upstream etcd {version}; run `cargo xtask peers`")),
+    }
+}
+
 impl Releases {
     pub(crate) fn find(current: Option<PathBuf>, previous: Option<PathBuf>) -> Checked<Releases> {
-        let dir_of = |binaries: Binaries| binaries.etcd.with_file_name("");
         let checked = |dir: PathBuf| match ["etcd", "etcdctl", "etcdutl"]
             .iter()
             .find(|name| !dir.join(name).exists())
@@ -37,14 +43,15 @@ impl Releases {
             Some(name) => Check::Setup.fail(format!("{} does not contain {name}", dir.display())),
             None => Ok(dir.canonicalize()?),
         };
-        let Some(upstream) = harness::go_release("3.7") else {
-            return Check::Setup.fail("drills need upstream etcd; run `cargo xtask peers`");
-        };
         Ok(Releases {
-            current: checked(current.unwrap_or_else(|| dir_of(harness::ours())))?,
+            current: checked(current.unwrap_or_else(|| harness::ours().etcd.with_file_name("")))?,
             previous: previous.map(checked).transpose()?,
-            upstream: checked(dir_of(upstream))?,
+            upstream: checked(upstream_dir("3.7")?)?,
         })
+    }
+
+    pub(crate) fn with_upstream(&self, version: &str) -> Checked<Releases> {
+        Ok(Releases { upstream: upstream_dir(version)?, ..self.clone() })
     }
 
     pub(crate) fn dir(&self, release: Release) -> &Path {
@@ -81,6 +88,8 @@ pub(crate) enum Outage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Harm {
     Intact,
+    /// An old revision, which a compaction discards.
+    History,
     Database,
     /// At a random offset, where another implementation stores something else.
     RandomPage,
@@ -112,8 +121,6 @@ pub(crate) struct Machine {
     pub(crate) restarts_left: u32,
 }
 
-/// Background checks run often enough to act within a drill. Upstream etcd ignores these variables.
-const INTERVALS: [(&str, &str); 2] = [("ETCD_HASH_CHECK_INTERVAL", "1500ms"), ("ETCD_SCRUB_INTERVAL", "3s")];
 const AUTOPILOT: [(&str, &str); 3] = [
     ("ETCD_AUTOPILOT", "true"),
     ("ETCD_AUTOPILOT_ALLOW_INSECURE", "true"),
@@ -151,8 +158,13 @@ impl Machine {
         self.url(2379)
     }
 
+    pub(crate) fn host_name(&self) -> String {
+        format!("{}.drill.test", self.name)
+    }
+
     pub(crate) fn peer_url(&self) -> String {
-        self.url(2380)
+        let url = self.url(2380);
+        if self.has(Setting::Names) { url.replace(&self.address, &self.host_name()) } else { url }
     }
 
     /// Where the deployment sends its probes.
@@ -233,8 +245,9 @@ impl Machine {
         let (name, client, peer) = (&self.name, self.client_url(), self.peer_url());
         let mut lines = vec![format!(
             "--name={name} --data-dir={} --listen-client-urls={client} --advertise-client-urls={client} \
-             --listen-peer-urls={peer} --initial-advertise-peer-urls={peer}",
-            self.data_dir()
+             --listen-peer-urls={} --initial-advertise-peer-urls={peer}",
+            self.data_dir(),
+            self.url(2380)
         )];
         if let Some(pki) = self.pki.as_deref().map(Path::display) {
             lines.extend(["--", "--peer-"].map(|side| {
@@ -247,9 +260,8 @@ impl Machine {
         lines.extend(self.settings.iter().map(|setting| self.flags_of(*setting)));
         let is_known = |flag: &&String| self.release != Release::Upstream || !flag.starts_with("--join");
         lines.extend(self.cluster_flags.iter().filter(is_known).cloned());
-        let mut environment = INTERVALS.to_vec();
-        // Production hosts run several, and the default on a small test machine is one.
-        environment.push(("ETCD_NETWORK_THREADS", "3"));
+        let versions = self.settings.iter().copied().filter_map(Setting::peer_version);
+        let mut environment: Vec<_> = versions.map(|version| ("ETCD_EMULATED_VERSION", version)).collect();
         environment.extend(AUTOPILOT.iter().filter(|_| self.has(Setting::Autopilot)));
         environment.extend(self.has(Setting::NoAutoRepair).then_some(("ETCD_AUTO_REPAIR", "false")));
         environment.extend(self.has(Setting::LimitsFile).then_some(("ETCD_LIMITS_FILE", LIMITS_FILE)));

@@ -2,9 +2,12 @@
 //!
 //! Reading order: `plan.rs` and `generate.rs` (what to do), `runner.rs` and `shrink.rs` (one process per drill), and
 //! within that process `world.rs`, `machine.rs`, `volume.rs`, `load.rs`, `ledger.rs`, `steps.rs` and `checks.rs`.
+//! `compare.rs` is the mode that compares what clients experience, and `exemption.rs` lists what is not compared.
 #![allow(clippy::disallowed_methods, reason = "processes are waited for")]
 
 mod checks;
+mod compare;
+mod exemption;
 mod generate;
 mod ledger;
 mod load;
@@ -26,13 +29,16 @@ use std::time::Instant;
 
 use clap::{ArgGroup, Parser};
 
+use crate::compare::Comparer;
 use crate::machine::Releases;
-use crate::plan::Plan;
+use crate::plan::{Action, Plan};
 use crate::runner::Runner;
 use crate::verdict::{Check, Failure};
 
 /// Drills mostly wait.
 const JOBS_PER_CORE: usize = 6;
+/// A comparison has two clusters, and measures times.
+const COMPARISONS_PER_CORE: usize = 2;
 
 /// Runs random operator procedures and faults on real binaries, and shrinks a sequence that fails.
 #[derive(Parser)]
@@ -47,7 +53,12 @@ struct Arguments {
     /// Run a sequence as a drill prints it; can be repeated
     #[arg(long, group = "drills", value_name = "SEQUENCE")]
     replay: Vec<Plan>,
-    /// Drills that run at the same time [default: 6 per core]
+    /// Leave these steps out of every sequence
+    #[arg(long, value_name = "STEP,...", value_delimiter = ',', hide_possible_values = true)]
+    without: Vec<Action>,
+    #[command(flatten)]
+    compare: compare::Options,
+    /// Drills that run at the same time [default: 6 per core, or 2 with --compare]
     #[arg(long, value_name = "N")]
     jobs: Option<NonZeroUsize>,
     /// Directory of the binaries under test [default: those of this tree]
@@ -86,8 +97,12 @@ fn main() -> ExitCode {
     }
     let seeds = arguments.seed.iter().copied().chain(arguments.seeds.clone().unwrap_or_default());
     let replays = arguments.replay.iter().enumerate().map(|(i, plan)| (format!("replay-{i}"), plan.clone()));
-    let drills: Vec<(String, Plan)> =
-        seeds.map(|seed| (format!("seed-{seed}"), generate::plan(seed))).chain(replays).collect();
+    let generate = if arguments.compare.is_enabled { compare::generate::plan } else { generate::plan };
+    let mut drills: Vec<(String, Plan)> =
+        seeds.map(|seed| (format!("seed-{seed}"), generate(seed))).chain(replays).collect();
+    for (_, plan) in &mut drills {
+        plan.steps.retain(|step| !arguments.without.contains(&step.action));
+    }
     if arguments.print {
         drills.iter().for_each(|(name, plan)| println!("{name}: {plan}"));
         return ExitCode::SUCCESS;
@@ -100,10 +115,12 @@ fn main() -> ExitCode {
 
 fn run(arguments: Arguments, drills: &[(String, Plan)]) -> Result<ExitCode, Failure> {
     let cores = std::thread::available_parallelism()?.get();
+    let per_core = if arguments.compare.is_enabled { COMPARISONS_PER_CORE } else { JOBS_PER_CORE };
     let runner = Runner {
         releases: Releases::find(arguments.binaries, arguments.previous)?,
         logs: std::path::absolute(arguments.logs)?,
-        jobs: arguments.jobs.map_or(JOBS_PER_CORE * cores, NonZeroUsize::get),
+        jobs: arguments.jobs.map_or(per_core * cores, NonZeroUsize::get),
+        comparer: arguments.compare.is_enabled.then(|| Comparer::new(arguments.compare)).transpose()?,
     };
     let started = Instant::now();
     let results = runner.in_parallel(drills, |(name, plan)| {

@@ -27,6 +27,13 @@ pub(crate) enum Setting {
     MaxTxnOps,
     LimitsFile,
     NoAutoRepair,
+    Restored,
+    Names,
+    SmallMemory,
+    #[value(name = "peer-3.5")]
+    Peer35,
+    #[value(name = "peer-3.6")]
+    Peer36,
 }
 
 impl Setting {
@@ -39,6 +46,15 @@ impl Setting {
         Setting::LimitsFile,
         Setting::NoAutoRepair,
     ];
+
+    /// The upstream release that the last voter runs.
+    pub(crate) fn peer_version(self) -> Option<&'static str> {
+        match self {
+            Setting::Peer35 => Some("3.5"),
+            Setting::Peer36 => Some("3.6"),
+            _ => None,
+        }
+    }
 }
 
 /// What a step does. `docs/drills.md` describes each.
@@ -92,6 +108,24 @@ pub(crate) enum Action {
     Wait,
     Heal,
     Check,
+    Idle,
+    Stall,
+    Blip,
+    Unplug,
+    LimitBandwidth,
+    LosePackets,
+    SlowSyncs,
+    StopDns,
+    LimitMemory,
+    LargePuts,
+    BulkLoad,
+    BulkDelete,
+    Lists,
+    SlowLists,
+    Watchers,
+    SlowFanOut,
+    Mirror,
+    Poll,
 }
 
 /// Written as `ACTION[-interrupted][:MEMBER,...][@FLAG or NUMBER]`.
@@ -102,7 +136,8 @@ pub(crate) struct Step {
     pub(crate) members: Vec<usize>,
     pub(crate) is_interrupted: bool,
     pub(crate) flag: Option<Setting>,
-    /// Seeds the step's own choices, so that they stay the same when other steps are removed.
+    /// Seeds the step's own choices, so that they stay the same when other steps are removed. For the steps that
+    /// only comparisons have, it is a size or a duration.
     pub(crate) seed: u64,
 }
 
@@ -207,7 +242,9 @@ mod tests {
 
     #[test]
     fn a_printed_sequence_is_read_back() {
-        for plan in (0..500).map(crate::generate::plan) {
+        for plan in
+            (0..500).flat_map(|seed| [crate::generate::plan(seed), crate::compare::generate::plan(seed)])
+        {
             assert_eq!(plan.to_string().parse(), Ok(plan));
         }
     }

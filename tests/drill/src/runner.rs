@@ -11,9 +11,11 @@ use std::time::Duration;
 
 use harness::Fabric;
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
+use crate::compare::{self, Comparer};
 use crate::machine::Releases;
 use crate::plan::{MACHINES, Plan, Setting};
 use crate::verdict::{Check, Checked, Comparison, Outcomes, STAGES, Service};
@@ -26,10 +28,12 @@ const REPLAYS: usize = 2;
 /// What a child process does.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Job {
-    plan: String,
+    pub(crate) plan: String,
     pub(crate) releases: Releases,
     pub(crate) subject: Subject,
     pub(crate) dir: PathBuf,
+    /// The program that runs the clients, if this is one side of a comparison.
+    pub(crate) clients: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +47,7 @@ pub(crate) struct Runner {
     pub(crate) releases: Releases,
     pub(crate) logs: PathBuf,
     pub(crate) jobs: usize,
+    pub(crate) comparer: Option<Comparer>,
 }
 
 impl Runner {
@@ -70,6 +75,12 @@ impl Runner {
 
     /// Runs a drill. If it passes, returns how it ended.
     pub(crate) fn judge(&self, plan: &Plan, logs: &Path) -> Checked<String> {
+        if let Some(comparer) = &self.comparer {
+            return comparer.judge(self, plan, logs);
+        }
+        if compare::generate::is_comparison(plan) {
+            return Check::Setup.fail("this sequence needs --compare");
+        }
         if plan.has(Setting::FromPrevious) && self.releases.previous.is_none() {
             return Check::Setup.fail("this drill starts on the previous release; pass --previous DIR");
         }
@@ -77,7 +88,7 @@ impl Runner {
         let mut summary = format!("{:?}, then {:?}", ours[0].service, ours[1].service);
         let mut worse: Vec<usize> = (0..STAGES.len()).collect();
         worse.retain(|at| {
-            ours[*at].service != Service::Correct && ours[*at].comparison != Comparison::Pointless
+            ours[*at].service != Service::Correct && !matches!(ours[*at].comparison, Comparison::Exempt(_))
         });
         for replay in 0..REPLAYS {
             if worse.is_empty() {
@@ -93,7 +104,12 @@ impl Runner {
                 });
             }
         }
-        let summary = summary.to_lowercase();
+        let mut summary = summary.to_lowercase();
+        for (outcome, stage) in ours.iter().zip(STAGES).filter(|(one, _)| one.service != Service::Correct) {
+            if let Comparison::Exempt(exemption) = outcome.comparison {
+                summary += &format!("; exempt {stage}: {exemption}");
+            }
+        }
         match worse.first() {
             Some(at) => {
                 Check::Upstream.fail(format!("upstream etcd does better {} ({summary})", STAGES[*at]))
@@ -103,18 +119,23 @@ impl Runner {
     }
 
     fn spawn(&self, plan: &Plan, subject: Subject, dir: PathBuf) -> Checked<Outcomes> {
-        std::fs::create_dir(&dir)?;
-        let trace = dir.join("drill.log");
-        let job = Job { plan: plan.to_string(), releases: self.releases.clone(), subject, dir };
+        Job { plan: plan.to_string(), releases: self.releases.clone(), subject, dir, clients: None }.spawn()
+    }
+}
+
+impl Job {
+    pub(crate) fn spawn<T: DeserializeOwned>(&self) -> Checked<T> {
+        std::fs::create_dir_all(&self.dir)?;
+        let trace = self.dir.join("drill.log");
         let mut command = Command::new("unshare");
         if std::fs::metadata("/proc/self")?.uid() != 0 {
             command.arg("--map-root-user");
         }
         command.args(["--pid", "--fork", "--kill-child", "--mount-proc"]).arg(std::env::current_exe()?);
-        command.arg("--execute").arg(serde_json::to_string(&job).map_err(std::io::Error::from)?);
+        command.arg("--execute").arg(serde_json::to_string(self).map_err(std::io::Error::from)?);
         // Variables for proxies or for etcd must not reach the members and tools.
         command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
-        let output = command.current_dir(&job.dir).stderr(File::create(&trace)?).output()?;
+        let output = command.current_dir(&self.dir).stderr(File::create(&trace)?).output()?;
         serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
             let trace = std::fs::read_to_string(trace)?;
             let last = trace.lines().rfind(|line| !line.starts_with("note:")).unwrap_or_default();
@@ -128,19 +149,22 @@ pub(crate) fn execute(job: &str) {
     let job: Job = serde_json::from_str(job).expect("the parent process wrote the job");
     let plan: Plan = job.plan.parse().expect("a printed plan is valid");
     // A panic in a client or a volume must not pass for an outage.
-    std::panic::set_hook(Box::new(|panic| finish(&Check::Setup.fail(panic.to_string()))));
+    std::panic::set_hook(Box::new(|panic| finish::<()>(&Check::Setup.fail(panic.to_string()))));
     std::thread::spawn(|| {
         std::thread::sleep(TIME_LIMIT);
-        finish(&Check::Setup.fail(format!("the drill has not ended after {TIME_LIMIT:?}")));
+        finish::<()>(&Check::Setup.fail(format!("the drill has not ended after {TIME_LIMIT:?}")));
     });
     Fabric::with(MACHINES, move |fabric| match World::new(&job, &plan, fabric) {
-        Ok(mut world) => finish(&world.run()),
-        Err(failure) => finish(&Err(failure)),
+        Ok(mut world) => match &job.clients {
+            Some(program) => finish(&compare::side::run(&mut world, program)),
+            None => finish(&world.run()),
+        },
+        Err(failure) => finish::<()>(&Err(failure)),
     });
 }
 
 /// This is process 1 of its namespace, so the kernel kills the members.
-fn finish(result: &Checked<Outcomes>) {
+fn finish<T: Serialize>(result: &Checked<T>) {
     println!("{}", serde_json::json!(result));
     std::process::exit(0);
 }

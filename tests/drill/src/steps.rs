@@ -56,6 +56,7 @@ impl World<'_> {
             Wait => self.pass(BACKGROUND_CHECKS),
             Heal => self.heal(),
             Check => self.check().map(drop),
+            _ => unreachable!("the runner accepts {step} only with --compare"),
         }
     }
 

@@ -5,6 +5,8 @@ use std::fmt;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
+use crate::exemption::Exemption;
+
 /// The promise that was broken. `docs/drills.md` describes each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 pub(crate) enum Check {
@@ -21,6 +23,7 @@ pub(crate) enum Check {
     Crash,
     Tool,
     Upstream,
+    Clients,
     /// The drill itself could not run.
     Setup,
 }
@@ -56,7 +59,7 @@ pub(crate) type Checked<T = ()> = Result<T, Failure>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Service {
     Correct,
-    /// A member that no fault affects does not serve.
+    /// A member does not serve, and no exemption applies to it.
     Degraded,
     Divergent,
     Unavailable,
@@ -68,8 +71,7 @@ pub(crate) enum Comparison {
     Fair,
     /// Members have different raft logs, so the result depends on who wins an election.
     Racy,
-    /// No quorum is left, or it depends on where random damage has landed.
-    Pointless,
+    Exempt(Exemption),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

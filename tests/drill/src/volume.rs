@@ -22,7 +22,7 @@ const BLOCK: u64 = 4096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DiskFault {
-    /// Files cannot be created or grow.
+    /// Files cannot be created or grow, and their sparse ends cannot be written.
     Full,
     /// Syncs do not return.
     Hung,
@@ -33,6 +33,7 @@ pub(crate) enum DiskFault {
 #[derive(Default)]
 struct Faults {
     current: Option<DiskFault>,
+    sync_delay: Duration,
     /// The ids of hung requests, and when they arrived. There is at most one for each thread of the member.
     held: Vec<(u64, Instant)>,
     /// Inode and block numbers. As with a bad sector, a write makes the block readable again.
@@ -84,6 +85,10 @@ impl Volume {
         let mut faults = self.faults.lock();
         faults.current = fault;
         faults.held.drain(..).try_for_each(|(id, _)| fuse::send(&self.device, id, 0, &[]))
+    }
+
+    pub(crate) fn delay_syncs(&self, delay: Duration) {
+        self.faults.lock().sync_delay = delay;
     }
 
     /// How long the oldest sync has been waiting.

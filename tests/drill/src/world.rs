@@ -30,6 +30,14 @@ const POLL: Duration = Duration::from_millis(100);
 pub(crate) const RESTARTS: u32 = 2;
 /// A tmpfs that only this drill's mount namespace has. Its path needs no quoting.
 pub(crate) const SCRATCH: &str = "/dev/shm";
+/// Upstream etcd ignores these variables, and a comparison keeps the defaults.
+const TUNING: [(&str, &str); 3] = [
+    // Background checks run often enough to act within a drill.
+    ("ETCD_HASH_CHECK_INTERVAL", "1500ms"),
+    ("ETCD_SCRUB_INTERVAL", "3s"),
+    // Production hosts run several, and the default on a small test machine is one.
+    ("ETCD_NETWORK_THREADS", "3"),
+];
 
 pub(crate) struct World<'a> {
     pub(crate) job: &'a Job,
@@ -81,7 +89,9 @@ impl<'a> World<'a> {
             }
             None => endpoint("http"),
         };
+        let has_old_peer = self.plan.settings.iter().any(|setting| setting.peer_version().is_some());
         let release = match self.newest_release() {
+            _ if has_old_peer && i + 1 == self.plan.voters => Release::Upstream,
             _ if self.plan.has(Setting::FromUpstream) => Release::Upstream,
             Release::Current if self.plan.has(Setting::FromPrevious) => Release::Previous,
             release => release,
@@ -108,8 +118,9 @@ impl<'a> World<'a> {
     }
 
     pub(crate) fn run(&mut self) -> Checked<Outcomes> {
-        self.trace(&self.plan.to_string());
         self.bootstrap()?;
+        self.save_first_backup()?;
+        self.start_load()?;
         for step in &self.plan.steps {
             self.trace(&format!("STEP {step}"));
             self.perform(step)?;
@@ -126,7 +137,8 @@ impl<'a> World<'a> {
         Ok([during, after])
     }
 
-    fn bootstrap(&mut self) -> Checked {
+    pub(crate) fn bootstrap(&mut self) -> Checked {
+        self.trace(&self.plan.to_string());
         self.configure_cluster("new")?;
         self.members().into_iter().for_each(|i| self.start(i));
         if !self.wait(PATIENCE, |world| Ok(world.all_serve()))? {
@@ -144,9 +156,17 @@ impl<'a> World<'a> {
         }
         // With the same leader, a replay is more likely to take the same course.
         self.move_leader(0);
+        Ok(())
+    }
+
+    pub(crate) fn save_first_backup(&mut self) -> Checked {
         if !self.wait(PATIENCE, |world| world.save().map(|()| world.backup.is_some()))? {
             return Check::Setup.fail("no snapshot of the new cluster can be saved");
         }
+        Ok(())
+    }
+
+    fn start_load(&mut self) -> Checked {
         for machine in &self.machines {
             self.runtime.spawn(machine.client.clone().keep_busy());
             self.runtime.spawn(machine.client.clone().keep_watching(WatchPace::Prompt));
@@ -261,7 +281,10 @@ impl<'a> World<'a> {
 
     /// Waits for members that were started, as far as they can be expected to serve.
     pub(crate) fn await_members(&mut self, members: &[usize]) -> Checked {
-        let is_certain = self.has_sound_quorum() && members.iter().all(|i| self.machines[*i].is_sound());
+        // The mild faults of a comparison, such as a DNS outage, are not recorded as outages.
+        let is_certain = self.job.clients.is_none()
+            && self.has_sound_quorum()
+            && members.iter().all(|i| self.machines[*i].is_sound());
         let is_done = |world: &mut Self| {
             let running = world.select(|machine| machine.is_up() && machine.can_respond());
             Ok(!world.is_quorum(&running) || members.iter().all(|i| !running.contains(i) || world.serves(*i)))
@@ -269,7 +292,7 @@ impl<'a> World<'a> {
         self.wait(if is_certain { MUST_HAPPEN } else { MAY_HAPPEN }, is_done).map(drop)
     }
 
-    fn supervise(&mut self) -> Checked {
+    pub(crate) fn supervise(&mut self) -> Checked {
         for i in 0..MACHINES {
             let process = &mut self.machines[i].process;
             if process.is_running() && process.has_exited() {
@@ -295,7 +318,11 @@ impl<'a> World<'a> {
     fn launch(&mut self, i: usize) {
         let machine = &mut self.machines[i];
         machine.refresh_files();
-        machine.process.swap(&self.job.releases.binaries(machine.release), machine.options());
+        let mut options = machine.options();
+        if self.job.clients.is_none() {
+            options.environment.extend(TUNING.map(|(name, value)| (name.into(), value.into())));
+        }
+        machine.process.swap(&self.job.releases.binaries(machine.release), options);
         machine.process.launch();
         self.shared.lock().is_running[i] = true;
     }

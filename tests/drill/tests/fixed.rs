@@ -7,6 +7,8 @@ use std::process::Command;
 use harness::{BUILD_LIMIT, go_release, ours, output, run, skip};
 
 const SEEDS: &str = "3,61,129,770";
+/// No watcher races with a compaction in these, and no load comes near a limit.
+const COMPARED_SEEDS: &str = "19,44,53";
 
 /// Returns the exit code and the output, or `None` if this machine cannot run drills.
 fn drill(arguments: &[&str]) -> Option<(i32, String)> {
@@ -41,6 +43,28 @@ fn binaries_with(replaced: &str, script: &str) -> tempfile::TempDir {
 fn fixed_seeds_are_clean() {
     let Some((code, text)) = drill(&["--seed", SEEDS, "--shrink=0"]) else { return };
     assert_eq!(code, 0, "{text}");
+}
+
+/// Compares only what timing cannot affect.
+fn compare(arguments: &[&str]) -> Option<(i32, String)> {
+    go_release("3.6")?;
+    if run(Path::new("sh"), &["-c", "command -v go && command -v nft"]).code != 0 {
+        skip("comparisons need Go and nftables");
+        return None;
+    }
+    drill(&[&["--compare", "--untimed", "--shrink=0", "--jobs=2"], arguments].concat())
+}
+
+/// This is one test, because two would build the clients at the same time.
+#[test]
+fn comparisons_pass_on_fixed_seeds_and_catch_a_server_that_rejects_more() {
+    let Some((code, text)) = compare(&["--seed", COMPARED_SEEDS]) else { return };
+    assert_eq!(code, 0, "{text}");
+    let strict = binaries_with("etcd", r#"exec "$real" "$@" --max-request-bytes=1500000"#);
+    let plan = "--replay=voters=1 large-puts@1";
+    let (code, text) = compare(&[plan, "--binaries", strict.path().to_str().unwrap()]).unwrap();
+    assert_eq!(code, 1, "{text}");
+    assert!(text.contains("large-puts rejected-calls [1, 1, 1] against [0, 0, 0]"), "{text}");
 }
 
 #[test]

@@ -84,7 +84,7 @@ pub(super) const SECONDS: &[(&str, u32)] = &[
     ("parity/proxy", 60),
     ("etcdctl/side_by_side", 55),
     ("bolt/unit", 55),
-    ("drill/fixed", 50),
+    ("drill/fixed", 100),
     ("e2e/backup", 50),
     ("parity/auth", 50),
     ("e2e/calls", 45),

@@ -1,5 +1,6 @@
 //! What clients and probes get from each member at one moment.
 
+use std::error::Error;
 use std::time::Instant;
 
 use api::etcdserverpb as pb;
@@ -7,12 +8,23 @@ use api::mvccpb::KeyValue;
 use futures_util::future::join_all;
 use tonic::{Code, Status};
 
+use crate::exemption::Exemption;
 use crate::ledger::{self, Doubt, HISTORY_TARGET};
 use crate::load::{REQUEST_LIMIT, all_keys};
-use crate::machine::Role;
+use crate::machine::{Harm, Role};
 use crate::tools::Pki;
 use crate::verdict::{Checked, Service};
+use crate::volume::DiskFault;
 use crate::world::World;
+
+/// After this message, the Go client sends even a write to another member.
+const NOT_SENT: &str = "there is no connection available";
+
+/// Whether a client with several endpoints avoids a member that fails like this.
+fn is_like_down(error: &Status) -> bool {
+    // Only errors of the transport have a source.
+    error.source().is_some() || (error.code() == Code::Unavailable && error.message() == NOT_SENT)
+}
 
 #[derive(PartialEq)]
 pub(super) struct Data {
@@ -133,6 +145,23 @@ impl World<'_> {
             && survey.agreeing_with(&survey.views[0]) == self.members()
     }
 
+    /// Why a member need not work although others do.
+    fn member_exemption(&self, view: &View) -> Option<Exemption> {
+        let machine = &self.machines[view.member];
+        let has_outage = !machine.outages.is_empty() || machine.volume.fault() == Some(DiskFault::Hung);
+        // A learner rejects every write.
+        let write = view.write.as_ref().err().filter(|_| machine.role == Role::Voter);
+        let mut errors = write.into_iter().chain(view.data.as_ref().err());
+        match machine.harm {
+            _ if machine.is_sound() => None,
+            _ if has_outage => Some(Exemption::Outage),
+            _ if machine.release != self.newest_release() => Some(Exemption::OtherRelease),
+            Harm::Log => Some(Exemption::LostLog),
+            Harm::RandomPage => Some(Exemption::RandomDamage),
+            _ => (!machine.can_respond() || errors.all(is_like_down)).then_some(Exemption::ClientsMoveOn),
+        }
+    }
+
     pub(super) fn service(&self, survey: &Survey) -> Service {
         let views = || survey.views.iter();
         // A learner that is cut off serves its local data, and cannot compare it with anybody's.
@@ -142,7 +171,7 @@ impl World<'_> {
             Service::Unavailable
         } else if self.voters_differ(survey) || views().any(is_wrong) {
             Service::Divergent
-        } else if views().any(|view| self.machines[view.member].is_sound() && !self.works(view)) {
+        } else if views().any(|view| !self.works(view) && self.member_exemption(view).is_none()) {
             Service::Degraded
         } else {
             Service::Correct

@@ -61,6 +61,7 @@ impl World<'_> {
             && self.serves(i);
         match step.action {
             Action::DamageDb => self.record_harm(i, Harm::RandomPage, Doubt::Everything),
+            Action::ChangeHistory => self.record_harm(i, Harm::History, Doubt::TargetValues),
             Action::BadBlock => self.record_harm(i, Harm::Database, Doubt::Nothing),
             _ => self.record_harm(i, Harm::Database, Doubt::TargetValues),
         }

@@ -2,6 +2,7 @@
 //!
 //! A node id is the inode number of the backing file, which tmpfs does not reuse. The kernel handles locks itself.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata, Permissions};
@@ -66,6 +67,8 @@ const UNCACHED_BYTES: u64 = 32 << 20;
 struct Node {
     file: File,
     lookups: u64,
+    /// Where the sparse end of the file begins. Upstream etcd extends its database without allocating space.
+    allocated: Cell<u64>,
 }
 
 pub(super) struct Server {
@@ -93,11 +96,11 @@ fn encode(wide: &[u64], narrow: &[u32]) -> Vec<u8> {
     bytes
 }
 
-/// `fuse_attr`. Sparse files are reported as fully allocated.
-fn attributes(of: &Metadata) -> Vec<u8> {
+/// `fuse_attr`.
+fn attributes(of: &Metadata, node: &Node) -> Vec<u8> {
     let (seconds, nanos) = (of.mtime() as u64, of.mtime_nsec() as u32);
     encode(
-        &[of.ino(), of.len(), of.len().div_ceil(512), seconds, seconds, seconds],
+        &[of.ino(), of.len(), of.len().min(node.allocated.get()).div_ceil(512), seconds, seconds, seconds],
         &[nanos, nanos, nanos, of.mode(), of.nlink() as u32, 0, 0, 0, BLOCK as u32, 0],
     )
 }
@@ -130,7 +133,7 @@ pub(super) fn invalidate_tree(device: &File, name: &str) -> io::Result<()> {
 
 impl Server {
     pub(super) fn new(device: Arc<File>, root: File, faults: Arc<Mutex<Faults>>) -> Server {
-        let nodes = BTreeMap::from([(ROOT, Node { file: root, lookups: 1 })]);
+        let nodes = BTreeMap::from([(ROOT, Node { file: root, lookups: 1, allocated: Cell::new(0) })]);
         Server { device, faults, nodes, listings: BTreeMap::new(), can_map_uncached: false }
     }
 
@@ -161,7 +164,15 @@ impl Server {
         match faults.current {
             Some(DiskFault::Hung) => faults.held.push((id, Instant::now())),
             Some(DiskFault::Failing) => send(&self.device, id, -libc::EIO, &[])?,
-            Some(DiskFault::Full) | None => send(&self.device, id, 0, &[])?,
+            _ if faults.sync_delay.is_zero() => send(&self.device, id, 0, &[])?,
+            Some(DiskFault::Full) | None => {
+                // There is at most one such thread for each thread of the member.
+                let (device, delay) = (self.device.clone(), faults.sync_delay);
+                std::thread::spawn(move || {
+                    std::thread::sleep(delay);
+                    send(&device, id, 0, &[]).expect("the volume stays mounted");
+                });
+            }
         }
         Ok(())
     }
@@ -199,7 +210,7 @@ impl Server {
             READ => self.read(node, u64_at(body, 8), u32_at(body, 16)),
             WRITE => self.write(node, u64_at(body, 8), &body[40..]),
             FALLOCATE => match u32_at(body, 24) as i32 {
-                0 => self.grow(node, u64_at(body, 8) + u64_at(body, 16)).map(empty),
+                0 => self.allocate(node, u64_at(body, 8) + u64_at(body, 16)).map(empty),
                 _ => errno(libc::EOPNOTSUPP),
             },
             STATFS => {
@@ -241,8 +252,10 @@ impl Server {
         let path = self.path(parent, name);
         let file = File::options().read(true).write(!path.is_dir()).open(path)?;
         let metadata = file.metadata()?;
-        self.nodes.entry(metadata.ino()).or_insert(Node { file, lookups: 0 }).lookups += 1;
-        Ok([encode(&[metadata.ino(), 0, CACHE_SECONDS, CACHE_SECONDS, 0], &[]), attributes(&metadata)]
+        let allocated = Cell::new(metadata.len());
+        let node = self.nodes.entry(metadata.ino()).or_insert(Node { file, lookups: 0, allocated });
+        node.lookups += 1;
+        Ok([encode(&[metadata.ino(), 0, CACHE_SECONDS, CACHE_SECONDS, 0], &[]), attributes(&metadata, node)]
             .concat())
     }
 
@@ -255,7 +268,8 @@ impl Server {
     }
 
     fn stat(&self, node: u64) -> io::Result<Vec<u8>> {
-        Ok([encode(&[CACHE_SECONDS, 0], &[]), attributes(&self.nodes[&node].file.metadata()?)].concat())
+        let node = &self.nodes[&node];
+        Ok([encode(&[CACHE_SECONDS, 0], &[]), attributes(&node.file.metadata()?, node)].concat())
     }
 
     fn set_attributes(&self, node: u64, body: &[u8]) -> io::Result<Vec<u8>> {
@@ -263,6 +277,7 @@ impl Server {
         if valid & FATTR_SIZE != 0 {
             self.grow(node, u64_at(body, 16))?;
             file.set_len(u64_at(body, 16))?;
+            self.nodes[&node].allocated.update(|allocated| allocated.min(u64_at(body, 16)));
         }
         if valid & FATTR_MODE != 0 {
             file.set_permissions(Permissions::from_mode(u32_at(body, 68)))?;
@@ -278,6 +293,15 @@ impl Server {
         if self.is_full() { errno(libc::ENOSPC) } else { file.set_len(len) }
     }
 
+    fn allocate(&self, node: u64, end: u64) -> io::Result<()> {
+        let allocated = &self.nodes[&node].allocated;
+        if end > allocated.get() && self.is_full() {
+            return errno(libc::ENOSPC);
+        }
+        allocated.set(allocated.get().max(end));
+        self.grow(node, end)
+    }
+
     fn read(&self, node: u64, offset: u64, len: u32) -> io::Result<Vec<u8>> {
         let blocks = (node, offset / BLOCK)..(node, (offset + u64::from(len)).div_ceil(BLOCK));
         if self.faults.lock().bad_blocks.range(blocks).next().is_some() {
@@ -291,7 +315,7 @@ impl Server {
 
     fn write(&self, node: u64, offset: u64, bytes: &[u8]) -> io::Result<Vec<u8>> {
         let end = offset + bytes.len() as u64;
-        self.grow(node, end)?;
+        self.allocate(node, end)?;
         self.nodes[&node].file.write_all_at(bytes, offset)?;
         let rewritten = (node, offset.div_ceil(BLOCK))..(node, end / BLOCK);
         self.faults.lock().bad_blocks.retain(|block| !rewritten.contains(block));

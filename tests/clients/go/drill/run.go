@@ -1,0 +1,161 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// How long watchers may catch up after the last call, and how long the final reads may fail.
+const finishLimit = 6 * time.Second
+
+type grantedLease struct {
+	id        int64
+	requested time.Time
+}
+
+// A run is all clients of one cluster. The drill's time limit bounds what they record.
+type run struct {
+	ctx       context.Context
+	members   []string
+	recorders map[string]*recorder
+	clients   []*client
+	watchers  []*watcher
+	calls     sync.WaitGroup
+	stopCalls context.CancelFunc
+	// For the setup, the workloads and the evaluation.
+	shared goConnection
+	// The keys of the client with all endpoints, which every client watches, and those of the workloads.
+	watched, bulk *feed
+	fixed         map[string]string
+	firstRevision int64
+	// It is never renewed.
+	longLease   grantedLease
+	newestLease atomic.Pointer[grantedLease]
+}
+
+func (r *run) recorder(name string) *recorder {
+	if r.recorders[name] == nil {
+		r.recorders[name] = &recorder{name: name, readings: map[measure]reading{}}
+	}
+	return r.recorders[name]
+}
+
+func (r *run) addClient(name string, interval time.Duration, connections ...connection) *client {
+	c := &client{recorder: r.recorder(name), run: r, connections: connections, interval: interval}
+	c.feed = newFeed(steadyPrefix + name + "/")
+	r.clients = append(r.clients, c)
+	return c
+}
+
+// dialAll returns once the client sends its calls to every member.
+func dialAll(members []string) goConnection {
+	via, seen := dialGo(unlimited, members...), map[uint64]bool{}
+	check(retry(setupLimit, func(ctx context.Context) error {
+		for range members {
+			response, err := via.Get(ctx, "probe")
+			if err != nil {
+				return err
+			}
+			seen[response.Header.MemberId] = true
+		}
+		if len(seen) < len(members) {
+			return errors.New("not all members respond")
+		}
+		return nil
+	}))
+	return via
+}
+
+func start(members []string) *run {
+	r := &run{ctx: context.Background(), members: members, recorders: map[string]*recorder{}}
+	r.shared, r.bulk = dialAll(members), newFeed("bulk/")
+	check(retry(setupLimit, r.writeFixtures))
+	all, balancer := dialAll(members), balance(members)
+	var viaGo, viaJSON []connection
+	for i, member := range members {
+		viaGo, viaJSON = append(viaGo, all.withOwnStreams()), append(viaJSON, dialJSON(unlimited, balancer))
+		r.addClient(fmt.Sprint("go-one-", i), 530*time.Millisecond, dialGo(unlimited, member))
+	}
+	r.watched = r.addClient("go-all", 130*time.Millisecond, viaGo...).feed
+	r.addClient("json", 290*time.Millisecond, viaJSON...)
+	for _, c := range r.clients {
+		c.prepare()
+	}
+	var until context.Context
+	until, r.stopCalls = context.WithCancel(r.ctx)
+	for _, c := range r.clients {
+		r.calls.Go(func() { c.keepBusy(until) })
+	}
+	return r
+}
+
+func (r *run) writeFixtures(ctx context.Context) error {
+	if _, err := r.putBatch(ctx, fixedPrefix+"more/"); err != nil {
+		return err
+	}
+	fixed, err := r.shared.list(ctx, fixedPrefix)
+	if err != nil {
+		return err
+	}
+	r.fixed, r.firstRevision, r.longLease.requested = fixed.values, fixed.revision, time.Now()
+	r.longLease.id, err = r.shared.grant(ctx, longTTL)
+	r.newestLease.Store(&r.longLease)
+	return err
+}
+
+func (r *run) finish() map[string]map[measure]reading {
+	r.stopCalls()
+	r.calls.Wait()
+	cluster := r.recorder("cluster")
+	if err := retry(finishLimit, func(ctx context.Context) error { return r.evaluate(ctx, cluster) }); err != nil {
+		cluster.fail("final read", err)
+		cluster.longest(longestWait, finishLimit, "final read")
+	}
+	for end := time.Now().Add(finishLimit); time.Now().Before(end) && slices.ContainsFunc(r.watchers, (*watcher).isBehind); {
+		time.Sleep(retryPause)
+	}
+	for _, w := range r.watchers {
+		w.evaluate()
+	}
+	report := map[string]map[measure]reading{}
+	for name, recorder := range r.recorders {
+		recorder.mutex.Lock()
+		report[name] = maps.Clone(recorder.readings)
+		recorder.mutex.Unlock()
+	}
+	return report
+}
+
+func (r *run) evaluate(ctx context.Context, cluster *recorder) error {
+	sent := time.Now()
+	ttl, err := r.shared.timeToLive(ctx, r.longLease.id)
+	if err != nil {
+		return err
+	}
+	response, err := r.shared.Get(ctx, steadyPrefix, clientv3.WithPrefix())
+	if err != nil {
+		return err
+	}
+	// The TTL is rounded down.
+	elapsed := time.Duration(longTTL-ttl) * time.Second
+	cluster.longest(leaseOverrun, sent.Sub(r.longLease.requested)-elapsed, "a long lease")
+	if elapsed > time.Since(r.longLease.requested)+time.Second {
+		cluster.count(lostLeases, "a long lease has lost time")
+	}
+	stored := map[string]int64{}
+	for _, kv := range response.Kvs {
+		stored[string(kv.Key)] = kv.ModRevision
+	}
+	for _, c := range r.clients {
+		c.evaluate(stored, sent)
+	}
+	return nil
+}

@@ -1,0 +1,211 @@
+//! Generates a short sequence for a comparison: perhaps a lasting mild fault, and then one or two episodes.
+//!
+//! A measure covers the entire run, so in a long sequence the worst fault would hide the others.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use rand::rngs::SmallRng;
+use rand::seq::{IndexedRandom, SliceRandom};
+use rand::{Rng, SeedableRng};
+
+use crate::plan::Action::{self, *};
+use crate::plan::{Plan, Setting, Step, name};
+
+/// The steps that the clients perform.
+pub(super) const WORKLOADS: &[Action] =
+    &[LargePuts, BulkLoad, BulkDelete, Lists, SlowLists, Watchers, SlowFanOut, Mirror, Poll];
+const HICCUPS: &[Action] = &[Stall, Blip, Unplug];
+/// An action that is listed twice is twice as likely.
+const CONDITIONS: &[Action] = &[LimitBandwidth, LimitBandwidth, LosePackets, SlowSyncs, StopDns];
+const OUTAGES: &[Action] = &[Kill, Pause, Isolate, Cut, FillDisk, FillDisk, HangDisk, FailSyncs];
+const DAMAGE: &[Action] = &[ChangeValue, ChangeHistory, ChangeHistory, BadBlock, ChangeUnchecked, LoseDb];
+const PROCEDURES: &[Action] = &[Restart, Compact, Defrag, MoveLeader];
+const OWN_STEPS: &[&[Action]] = &[WORKLOADS, HICCUPS, CONDITIONS, &[LimitMemory, Idle]];
+const SHARED_STEPS: &[&[Action]] = &[OUTAGES, DAMAGE, PROCEDURES, &[Heal]];
+const SETTINGS: &[Setting] =
+    &[Setting::Restored, Setting::Names, Setting::SmallMemory, Setting::Peer35, Setting::Peer36];
+
+/// A setting or step that only ordinary drills have.
+pub(super) fn unsupported(plan: &Plan) -> Option<String> {
+    let known = [OWN_STEPS, SHARED_STEPS].concat().concat();
+    let step = plan.steps.iter().find(|step| !known.contains(&step.action)).map(Step::to_string);
+    step.or_else(|| plan.settings.iter().find(|setting| !SETTINGS.contains(setting)).map(name))
+}
+
+/// Whether it has a setting or step that only comparisons have.
+pub(crate) fn is_comparison(plan: &Plan) -> bool {
+    SETTINGS.iter().any(|setting| plan.has(*setting))
+        || plan.steps.iter().any(|step| OWN_STEPS.concat().contains(&step.action))
+}
+
+struct Generator {
+    random: SmallRng,
+    plan: Plan,
+}
+
+pub(crate) fn plan(seed: u64) -> Plan {
+    let mut random = SmallRng::seed_from_u64(seed);
+    let voters = match random.random_range(0..100) {
+        0..30 => 1,
+        30..97 => 3,
+        _ => 5,
+    };
+    let mut generator =
+        Generator { random, plan: Plan { voters, settings: BTreeSet::new(), steps: Vec::new() } };
+    if voters == 1 {
+        generator.single_member();
+    } else {
+        generator.cluster();
+    }
+    generator.plan
+}
+
+impl Generator {
+    fn pick<T: Copy>(&mut self, from: &[T]) -> T {
+        *from.choose(&mut self.random).expect("the list is not empty")
+    }
+
+    /// Each order of magnitude is equally likely.
+    fn size(&mut self, range: Range<u64>) -> u64 {
+        (range.start as f64 * (range.end as f64 / range.start as f64).powf(self.random.random())) as u64
+    }
+
+    /// Heavy use costs the least CPU time here.
+    fn single_member(&mut self) {
+        match self.random.random_range(0..10) {
+            0..2 => self.damage(&[ChangeHistory]),
+            2..5 => {
+                self.plan.settings.extend(self.random.random_bool(0.6).then_some(Setting::SmallMemory));
+                self.push(LimitMemory);
+                self.heavy_use();
+            }
+            _ => self.heavy_use(),
+        }
+    }
+
+    fn cluster(&mut self) {
+        let condition = self.random.random_bool(0.45).then(|| self.push_one_of(CONDITIONS));
+        match self.random.random_range(0..20) {
+            // Limited bandwidth matters only under load.
+            _ if condition == Some(LimitBandwidth) => self.heavy_use(),
+            0..7 => self.hiccups(),
+            7..12 => self.outage(),
+            // Upstream peers would not take part in a repair.
+            12..15 => return self.damage(DAMAGE),
+            15..18 => self.heavy_use(),
+            _ => {
+                self.push_one_of(PROCEDURES);
+                self.idle(1000..2000);
+                self.push_one_of(PROCEDURES);
+            }
+        }
+        if self.random.random_bool(0.2) {
+            let peer = self.pick(&[Setting::Peer35, Setting::Peer36]);
+            self.plan.settings.insert(peer);
+        }
+    }
+
+    /// The same fault recurs, which makes a race more likely.
+    fn hiccups(&mut self) {
+        self.push_one_of(HICCUPS);
+        let step = self.plan.steps.last().expect("it was just added").clone();
+        for _ in 0..(1500 / step.seed).min(3) {
+            self.idle(1000..2000);
+            self.plan.steps.push(step.clone());
+        }
+    }
+
+    fn outage(&mut self) {
+        // A full disk matters only once files have to grow.
+        if self.push_one_of(OUTAGES) == FillDisk {
+            self.push_one_of(&[LargePuts, BulkLoad]);
+        }
+        self.idle(3000..7000);
+        if self.random.random_bool(0.25) {
+            self.push_one_of(HICCUPS);
+        }
+    }
+
+    fn damage(&mut self, kinds: &[Action]) {
+        self.plan.settings.extend(self.random.random_bool(0.6).then_some(Setting::Restored));
+        let kind = self.push_one_of(kinds);
+        self.push_one_of(&[Compact, Compact, Defrag]);
+        // Members first compare their hashes a minute after they start.
+        self.idle(if kind == ChangeUnchecked { 70_000..75_000 } else { 3000..5000 });
+    }
+
+    fn heavy_use(&mut self) {
+        let count = self.random.random_range(1..=3);
+        let (mut before, mut after) = (Vec::new(), Vec::new());
+        for &reader in [Lists, SlowLists, Watchers, SlowFanOut, Mirror, Mirror, Poll]
+            .choose_multiple(&mut self.random, count)
+        {
+            let is_early =
+                matches!(reader, Watchers | SlowFanOut) || (reader == Mirror && self.random.random());
+            if is_early { &mut before } else { &mut after }.push(reader);
+        }
+        after.shuffle(&mut self.random);
+        before.into_iter().for_each(|reader| self.push(reader));
+        self.push_one_of(&[LargePuts, BulkLoad]);
+        after.into_iter().for_each(|reader| self.push(reader));
+        if self.random.random_bool(0.6) {
+            self.push_one_of(&[LargePuts, BulkDelete, Compact]);
+        }
+    }
+
+    fn idle(&mut self, millis: Range<u64>) {
+        let seed = self.size(millis);
+        self.plan.steps.push(Step { seed, ..Step::new(Idle, Vec::new()) });
+    }
+
+    fn push_one_of(&mut self, actions: &[Action]) -> Action {
+        let action = self.pick(actions);
+        self.push(action);
+        action
+    }
+
+    fn push(&mut self, action: Action) {
+        let voters = self.plan.voters;
+        let member = if self.random.random_bool(0.4) { 0 } else { self.random.random_range(0..voters) };
+        let members = match action {
+            LimitBandwidth | StopDns | LimitMemory | Compact => Vec::new(),
+            _ if WORKLOADS.contains(&action) => Vec::new(),
+            SlowSyncs | LosePackets | Restart if self.random.random() => Vec::new(),
+            Cut => vec![member, (member + 1) % voters],
+            MoveLeader => vec![1],
+            _ => vec![member],
+        };
+        let seed = match action {
+            Stall | Blip | Unplug => self.size(100..3000),
+            LimitBandwidth => self.size(15..100),
+            LosePackets => self.size(1..6),
+            SlowSyncs => self.size(5..100),
+            LimitMemory => self.pick(&[512, 1024, 2048]),
+            LargePuts => self.size(if voters == 1 { 6..60 } else { 3..7 }),
+            BulkLoad => self.size(if voters == 1 { 4000..20_000 } else { 2000..6000 }),
+            Lists => self.size(1..5),
+            SlowLists => self.size(3..16),
+            Watchers | SlowFanOut => self.size(200..900),
+            Mirror => self.size(2000..8000),
+            _ => 0,
+        };
+        self.plan.settings.extend((action == StopDns).then_some(Setting::Names));
+        self.plan.steps.push(Step { seed, ..Step::new(action, members) });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_mode_accepts_its_own_sequences_only() {
+        for seed in 0..300 {
+            assert_eq!(unsupported(&plan(seed)), None);
+            assert!(!is_comparison(&crate::generate::plan(seed)));
+        }
+        assert_eq!(unsupported(&"voters=3 kill:0 restore".parse().unwrap()).unwrap(), "restore");
+        assert!(is_comparison(&"voters=3 stall:0@300".parse().unwrap()));
+    }
+}

@@ -1,0 +1,169 @@
+//! What clients experienced on one side, and when that is clearly worse than on the other.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
+
+use crate::exemption::Exemption;
+use crate::plan::name;
+
+/// A count, or a time in milliseconds. Less is better. `docs/drills.md` describes each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Measure {
+    FailedCalls,
+    RejectedCalls,
+    WrongAnswers,
+    LongestWait,
+    RevivedWrites,
+    MissedEvents,
+    EventDelay,
+    LostLeases,
+    LeaseOverrun,
+    Elections,
+}
+
+/// A value is clearly worse if it exceeds this many times upstream's by more than the measure's margin.
+const FACTOR: u64 = 2;
+
+impl Measure {
+    /// Chosen with `--calibrate`.
+    fn margin(self) -> u64 {
+        match self {
+            Self::FailedCalls => 4,
+            Self::LongestWait | Self::EventDelay => 700,
+            Self::LeaseOverrun => 2000,
+            _ => 0,
+        }
+    }
+
+    fn is_time(self) -> bool {
+        matches!(self, Self::LongestWait | Self::EventDelay | Self::LeaseOverrun)
+    }
+
+    pub(super) fn depends_on_timing(self) -> bool {
+        !matches!(self, Self::RejectedCalls | Self::WrongAnswers | Self::MissedEvents)
+    }
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Reading {
+    pub(super) value: u64,
+    pub(super) example: String,
+    pub(super) exemption: Option<Exemption>,
+}
+
+/// The readings of each client. One that is absent is 0.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Experience(pub(super) BTreeMap<String, BTreeMap<Measure, Reading>>);
+
+#[derive(Clone)]
+pub(super) struct Finding {
+    client: String,
+    pub(super) measure: Measure,
+    example: String,
+    /// One value for each run.
+    ours: Vec<u64>,
+    theirs: Vec<u64>,
+}
+
+impl Experience {
+    /// Of several clients with one name, the counts are added, and the longest times are kept.
+    pub(super) fn add(&mut self, client: &str, measure: Measure, reading: Reading) {
+        let total = self.0.entry(client.to_owned()).or_default().entry(measure).or_default();
+        if !measure.is_time() {
+            *total = Reading { value: total.value + reading.value, ..reading };
+        } else if reading.value > total.value {
+            *total = reading;
+        }
+    }
+
+    pub(super) fn exemptions(&self) -> BTreeSet<Exemption> {
+        self.0.values().flat_map(BTreeMap::values).filter_map(|reading| reading.exemption).collect()
+    }
+
+    pub(super) fn worse_than(&self, upstream: &Experience) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        for (client, readings) in &self.0 {
+            for (&measure, ours) in readings.iter().filter(|(_, reading)| reading.exemption.is_none()) {
+                let theirs = upstream.0.get(client).and_then(|readings| readings.get(&measure));
+                let theirs = theirs.map_or(0, |reading| reading.value);
+                if ours.value > FACTOR * theirs + measure.margin() {
+                    let (client, example) = (client.clone(), ours.example.clone());
+                    findings.push(Finding {
+                        client,
+                        measure,
+                        example,
+                        ours: vec![ours.value],
+                        theirs: vec![theirs],
+                    });
+                }
+            }
+        }
+        findings
+    }
+}
+
+impl Finding {
+    /// Adds the values of another run, if that has the same finding.
+    pub(super) fn confirmed_by(&self, run: &[Finding]) -> Option<Finding> {
+        let again = run.iter().find(|other| other.client == self.client && other.measure == self.measure)?;
+        let mut finding = self.clone();
+        finding.ours.extend(&again.ours);
+        finding.theirs.extend(&again.theirs);
+        Some(finding)
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Finding { client, measure, example, ours, theirs } = self;
+        let unit = if measure.is_time() { " ms" } else { "" };
+        write!(f, "{client} {} {ours:?} against {theirs:?}{unit}: {example}", name(measure))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn experience(measure: Measure, values: &[u64], exemption: Option<Exemption>) -> Experience {
+        let mut experience = Experience::default();
+        for &value in values {
+            experience.add("json", measure, Reading { value, example: "put".into(), exemption });
+        }
+        experience
+    }
+
+    fn findings(measure: Measure, ours: &[u64], theirs: &[u64]) -> Vec<Finding> {
+        experience(measure, ours, None).worse_than(&experience(measure, theirs, None))
+    }
+
+    #[test]
+    fn only_a_clear_difference_without_an_exemption_is_a_finding() {
+        assert_eq!(findings(Measure::LongestWait, &[2000, 5], &[300]).len(), 1);
+        assert!(findings(Measure::LongestWait, &[2000, 2000], &[1000]).is_empty());
+        assert_eq!(findings(Measure::FailedCalls, &[3, 3], &[]).len(), 1);
+        assert!(findings(Measure::FailedCalls, &[3], &[]).is_empty());
+        let exempt = experience(Measure::Elections, &[1], Some(Exemption::Repair));
+        assert!(exempt.worse_than(&Experience::default()).is_empty());
+    }
+
+    #[test]
+    fn only_the_same_measure_confirms_a_finding() {
+        let first = &findings(Measure::Elections, &[1], &[])[0];
+        assert!(first.confirmed_by(&findings(Measure::LostLeases, &[1], &[])).is_none());
+        let confirmed = first.confirmed_by(&findings(Measure::Elections, &[3], &[1])).unwrap();
+        assert_eq!(confirmed.to_string(), "json elections [1, 3] against [0, 1]: put");
+    }
+
+    #[test]
+    fn the_manual_lists_every_measure_with_its_margin() {
+        for measure in Measure::value_variants() {
+            let row = format!("| `{}` | {} ", name(measure), measure.margin());
+            assert!(include_str!("../../../../docs/drills.md").contains(&row), "{row}");
+        }
+    }
+}

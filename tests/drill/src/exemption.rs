@@ -1,0 +1,79 @@
+//! Everything that is left out of a comparison with upstream etcd, and why.
+
+use std::fmt;
+
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
+pub(crate) enum Exemption {
+    NoQuorum,
+    RandomDamage,
+    LostLog,
+    NoRepairSource,
+    RepairDisabled,
+    OldWal,
+    DatabaseAhead,
+    Outage,
+    OtherRelease,
+    ClientsMoveOn,
+    Repair,
+    Differs,
+    FullDisk,
+}
+
+enum Ground {
+    /// How a row of COMPAT.md begins.
+    Listed(&'static str),
+    Meaningless(&'static str),
+}
+
+impl Exemption {
+    fn ground(self) -> Ground {
+        use Ground::{Listed, Meaningless};
+        match self {
+            Self::NoQuorum => Meaningless("outages affect a quorum, so neither server has to serve"),
+            Self::RandomDamage => Meaningless("random damage hits other data in upstream's file"),
+            Self::LostLog => Meaningless("Raft promises nothing for a member that has forgotten entries"),
+            Self::NoRepairSource => Listed("A member without a source to repair from"),
+            Self::RepairDisabled => Meaningless("the operator has asked a corrupt member to stop"),
+            Self::OldWal => {
+                Meaningless("upstream can serve only by applying the WAL that undoes the restore")
+            }
+            Self::DatabaseAhead => Listed("A member whose database is ahead of its WAL"),
+            Self::Outage => Meaningless("the outage keeps this member from serving with either server"),
+            Self::OtherRelease => Meaningless("the faulty member runs a release that is not under test"),
+            Self::ClientsMoveOn => Meaningless("clients treat this member like one that is down"),
+            Self::Repair => Listed("A member with a corrupt or missing database repairs itself"),
+            Self::Differs => Listed("A member whose data differs from that of a majority"),
+            Self::FullDisk => {
+                Meaningless("when a full disk stops a member depends on the free pages in its file")
+            }
+        }
+    }
+}
+
+impl fmt::Display for Exemption {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.ground() {
+            Ground::Listed(row) => write!(f, "see \"{row}\" in COMPAT.md"),
+            Ground::Meaningless(reason) => f.write_str(reason),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_exemption_is_documented_and_its_row_exists() {
+        for exemption in Exemption::value_variants() {
+            let name = crate::plan::name(exemption);
+            assert!(include_str!("../../../docs/drills.md").contains(&format!("| `{name}` |")), "{name}");
+            if let Ground::Listed(row) = exemption.ground() {
+                assert!(include_str!("../../../COMPAT.md").contains(&format!("| **{row}")), "{row}");
+            }
+        }
+    }
+}
