@@ -158,6 +158,21 @@ fn leadership_moves_where_it_is_sent() {
     cluster.agree();
 }
 
+/// The leader reported a timeout at once, although the target took over through the connections that it had opened.
+#[test]
+fn a_transfer_to_a_member_that_cannot_be_dialed_reports_success() {
+    let scratch = tempfile::tempdir().expect("scratch is writable");
+    let mut cluster = three(scratch.path(), &["--election-timeout=2500"]);
+    let target = (cluster.leader() + 1) % 3;
+    let id = format!("{:x}", cluster.id(target));
+    cluster.retry(&["member", "update", &id, &format!("--peer-urls=http://127.0.0.1:{}", free_port())]);
+    cluster.member_mut(target).kill();
+    cluster.member_mut(target).start_again();
+    cluster.agree();
+    cluster.ctl(&["move-leader", &id, "--command-timeout=30s"]).ok();
+    assert_eq!(cluster.leader(), target);
+}
+
 #[test]
 fn members_come_and_go() {
     let scratch = tempfile::tempdir().expect("scratch is writable");

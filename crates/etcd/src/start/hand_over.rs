@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
@@ -46,7 +46,8 @@ pub(super) async fn hand_over(shared: &Shared) {
         };
         // This fails if that member is stopping too, as when a whole cluster is stopped. The next one is
         // tried then.
-        if shared.move_leader(best, deadline.saturating_duration_since(Instant::now())).await {
+        if shared.move_leader(best, Duration::ZERO..deadline.saturating_duration_since(Instant::now())).await
+        {
             break Ok(());
         }
         tried.insert(best);

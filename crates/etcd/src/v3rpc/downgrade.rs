@@ -1,5 +1,6 @@
 //! `Maintenance.Downgrade` and `MoveLeader`: calls of several steps, which separate tasks answer.
 
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use api::Status;
@@ -69,7 +70,9 @@ impl Handler<'_> {
         }
         let shared = self.services.shared.clone();
         self.task(call, async move {
-            let moved = shared.move_leader(target, TRANSFER_MAX).await;
+            // A target that this member cannot dial may still take over through its own connections. Raft tries for one
+            // election timeout, and the election may take another.
+            let moved = shared.move_leader(target, 2 * shared.config.election..TRANSFER_MAX).await;
             moved.then(Bytes::new).ok_or_else(|| ErrorCode::TimeoutLeaderTransfer.into())
         });
         Ok(())
@@ -78,8 +81,8 @@ impl Handler<'_> {
 
 impl Shared {
     /// Hands leadership over, and waits until the target leads or cannot come to lead in time. Returns
-    /// whether it leads.
-    pub(crate) async fn move_leader(&self, target: u64, limit: Duration) -> bool {
+    /// whether it leads. It gives up on an inactive target after `wait.start`, and on any after `wait.end`.
+    pub(crate) async fn move_leader(&self, target: u64, wait: Range<Duration>) -> bool {
         let (start, from) = (Instant::now(), self.published.load().role.leader);
         let own = ("local-member-id", api::ids::hex(self.member_id).to_string().into());
         self.logger.info(
@@ -92,7 +95,8 @@ impl Shared {
         );
         self.member.push(MemberInput::TransferLeader(target));
         while self.published.load().role.leader != target {
-            if start.elapsed() >= limit || self.transport.active_since(target).is_none() {
+            let limit = if self.transport.active_since(target).is_some() { wait.end } else { wait.start };
+            if start.elapsed() >= limit {
                 return false;
             }
             tokio::time::sleep(self.config.heartbeat).await;
