@@ -304,9 +304,6 @@ pub(super) fn measure(rounds: &Rounds<'_>, binaries: &[Binaries; 2]) -> Results 
     results
 }
 
-/// In its first election timeout, a silent leader is not replaced early. That is not the usual case.
-const LEADER_AGE: Duration = Duration::from_millis(1_500);
-
 fn run(scenario: &Scenario, binaries: &Binaries, options: &Options, meter: &mut Meter) -> Result<Outcome> {
     let mut members = Members::start(binaries, options, scenario.setup)?;
     members.stop_gracefully = false;
@@ -319,9 +316,6 @@ fn run(scenario: &Scenario, binaries: &Binaries, options: &Options, meter: &mut 
     let target = Target { endpoints: endpoint.clone(), pids: Vec::new(), credentials: Vec::new() };
     if let Fault::Noise(Noise { prepare: Some(prepare), .. }) = &scenario.fault {
         finish(target.begin(&format!("{prepare} --warmup 0"))?)?;
-    }
-    if matches!(scenario.fault, Fault::FreezeLeader | Fault::Link { .. }) {
-        std::thread::sleep(LEADER_AGE);
     }
     meter.restart()?;
     let length = Duration::from_secs_f64(options.fault_seconds * if scenario.long { 2.0 } else { 1.0 });

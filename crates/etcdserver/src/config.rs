@@ -135,7 +135,7 @@ impl Default for Config {
             heartbeat_ms: 100,
             election_ms: 1_000,
             pre_vote: true,
-            fast_failover: true,
+            fast_failover: false,
             batching: Batching::default(),
             leader_priority: LeaderPriority::default(),
             snapshot_count: limits::SNAPSHOT_COUNT_DEFAULT,

@@ -6,12 +6,14 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-use sim::{Checker, Counts, Report};
+use sim::{Checker, Counts, Report, Settings};
 
 const USAGE: &str = "\
 usage: sim [--mutant NAME] --seed N        one run, with the last events if a checker finds something
        sim [--mutant NAME] --seeds A..B    the runs of all seeds from A up to, not including, B
        sim --mutants [--limit N]           every bug on purpose, and within how many seeds (of N, 300) it is found
+
+Each seed selects a setting of --fast-failover. To override it, add --fast-failover=true or =false after the seeds.
 ";
 
 /// In this many runs, everything that the simulator must exercise has to happen at least once.
@@ -29,12 +31,19 @@ fn main() -> ExitCode {
         }
         words.drain(..2);
     }
+    let fast_failover = words.last().and_then(|word| word.strip_prefix("--fast-failover=")?.parse().ok());
+    words.pop_if(|_| fast_failover.is_some());
+    let settings = |seed| {
+        let of_seed = Settings::of(seed);
+        Settings { fast_failover: fast_failover.unwrap_or(of_seed.fast_failover), ..of_seed }
+    };
     match words[..] {
-        ["--seed", seed] => seed.parse().map_or_else(|_| usage(), one),
+        ["--seed", seed] => seed.parse().map_or_else(|_| usage(), |seed| one(settings(seed))),
         ["--seeds", range] => match range.split_once("..").map(|(a, b)| (a.parse(), b.parse())) {
-            Some((Ok(from), Ok(to))) => many(from, to),
+            Some((Ok(from), Ok(to))) => many(from, to, settings),
             _ => usage(),
         },
+        _ if fast_failover.is_some() => usage(),
         ["--mutants"] => mutants(MUTANT_SEEDS),
         ["--mutants", "--limit", limit] => limit.parse().map_or_else(|_| usage(), mutants),
         _ => usage(),
@@ -52,19 +61,20 @@ fn choose(name: &str) -> bool {
     fault.is_some()
 }
 
-fn one(seed: u64) -> ExitCode {
-    println!("seed {seed}: {}", sim::Settings::of(seed));
+fn one(settings: Settings) -> ExitCode {
+    let Settings { seed, fast_failover, .. } = settings;
+    println!("seed {seed}: {settings}");
     let began = Instant::now();
-    let report = sim::run(seed);
+    let report = sim::run_with(settings);
     println!("{} ({} ms)", shown(&report.counts), began.elapsed().as_millis());
     let Some(failure) = &report.failure else { return ExitCode::SUCCESS };
     println!("{}", report.last_events);
     println!("seed {seed}: checker {}: {}", failure.checker, failure.text);
-    println!("replay it with: cargo xtask sim --seed {seed}");
+    println!("replay it with: cargo xtask sim --seed {seed} --fast-failover={fast_failover}");
     ExitCode::from(failure.checker.exit_code())
 }
 
-fn many(from: u64, to: u64) -> ExitCode {
+fn many(from: u64, to: u64, settings: impl Fn(u64) -> Settings + Sync) -> ExitCode {
     sim::quiet();
     let began = Instant::now();
     let runs = to.saturating_sub(from);
@@ -72,7 +82,7 @@ fn many(from: u64, to: u64) -> ExitCode {
     let reports = side_by_side(runs as usize, |at| {
         plant(fault);
         let seed = from + at as u64;
-        let report: Report = sim::run(seed);
+        let report: Report = sim::run_with(settings(seed));
         if let Some(failure) = &report.failure {
             println!("seed {seed}: checker {}: {:.600}", failure.checker, failure.text);
         }

@@ -22,6 +22,8 @@ pub struct Settings {
     pub election_ticks: u64,
     /// Whether candidates first ask whether they could win.
     pub pre_vote: bool,
+    /// Whether members run with `--fast-failover`.
+    pub fast_failover: bool,
     /// Entries between snapshots on disk.
     pub snapshot_count: u64,
     /// Entries kept for followers that lag.
@@ -115,6 +117,7 @@ impl Settings {
             heartbeat_ms,
             election_ticks: r.pick(&[5, 8, 10, 10, 20]),
             pre_vote: !r.per_mille(150),
+            fast_failover: Random::new(seed, 25).per_mille(500),
             snapshot_count: r.pick(&[10, 50, 200, 200, 1_000]),
             catch_up: r.pick(&[1, 10, 100, 500]),
             max_learners: r.pick(&[1, 1, 2]),

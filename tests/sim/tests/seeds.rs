@@ -125,6 +125,8 @@ fn seeds_with_a_story_stay_clean() {
 #[test]
 fn fixed_seeds_are_clean() {
     let sum = check(FIXED.iter().copied());
+    let fast = FIXED.iter().filter(|seed| sim::Settings::of(**seed).fast_failover).count();
+    assert!((1..FIXED.len()).contains(&fast), "a setting of --fast-failover is not covered");
     assert!(sum.rejoins > 0, "no member rejoined");
     assert!(sum.calm > 0, "no request was sent while nothing was wrong");
 }

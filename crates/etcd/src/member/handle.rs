@@ -151,7 +151,7 @@ impl Shared {
         let request_timeout = std::time::Duration::from_nanos(parts.core.request_timeout_ns());
         Arc::new(Shared {
             grpc: grpc_settings(&parts.config),
-            request_ids: RequestIds::new(parts.member_id, unix_ms),
+            request_ids: etcdserver::raft::request_ids(parts.member_id, unix_ms),
             config: parts.config,
             logger: parts.logger,
             metrics: parts.metrics,

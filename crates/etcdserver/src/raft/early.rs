@@ -18,6 +18,8 @@
 //! - A candidate waits for its votes as long as in any other election, unless it has a rival. Each vote has to
 //!   be durable on two disks first. On slow ones that takes longer than the time after which members are asked
 //!   again, and each attempt would put an end to the one before.
+//! - Once a candidate has raised its term, the election is completed even if the leader has returned. That leader steps
+//!   down at the candidate's first response, so ignoring the candidate for its sake would leave no leader at all.
 
 use api::raftpb;
 use raft::StateRole;
@@ -32,8 +34,8 @@ struct Lost {
     leader: u64,
     /// It was removed. Messages of it may still be on their way.
     is_removed: bool,
-    /// It still sends heartbeats, but hears nobody.
-    is_deaf: bool,
+    /// Its heartbeats do not count, because it hears nobody or a candidate has a later term.
+    is_disregarded: bool,
     since_ns: u64,
     /// When this member asks for votes next.
     next_ns: u64,
@@ -49,6 +51,8 @@ pub(crate) struct Early {
     is_on: bool,
     pub(super) heard_ns: u64,
     lost: Option<Lost>,
+    /// The last loss that a message of a leader has ended.
+    retracted: Option<Lost>,
 }
 
 impl Early {
@@ -94,7 +98,7 @@ impl Node {
         self.early.lost = Some(Lost {
             leader: id,
             is_removed,
-            is_deaf: false,
+            is_disregarded: false,
             since_ns: now_ns,
             next_ns,
             timer_ns,
@@ -119,7 +123,7 @@ impl Node {
             self.early.lost = None;
             return false;
         }
-        lost.is_removed || lost.is_deaf || self.now.mono_ns >= self.overdue_ns()
+        lost.is_removed || lost.is_disregarded || self.now.mono_ns >= self.overdue_ns()
     }
 
     /// Whether this member was the leader until it was removed.
@@ -154,10 +158,13 @@ impl Node {
                     self.observe_lateness(now_ns.saturating_sub(self.early.heard_ns + self.heartbeat_ns));
                 }
                 self.early.heard_ns = now_ns;
-                self.early.lost = None;
+                self.early.retracted = self.early.lost.take().or(self.early.retracted);
             }
             MessageType::MsgRequestPreVote | MessageType::MsgRequestVote => {
                 let is_pre_vote = message.msg_type == MessageType::MsgRequestPreVote;
+                if !is_pre_vote && message.term > self.raft.raft.term {
+                    self.resume_election();
+                }
                 let has_lost_leader = self.has_lost_leader();
                 // A candidate knows of no leader. Only another candidate is its rival.
                 let is_no_rival = self.raft.raft.state == StateRole::Candidate && is_pre_vote;
@@ -180,10 +187,19 @@ impl Node {
         }
     }
 
+    /// Treats a leader that has just returned as lost again. This member then votes, or campaigns itself if the leader
+    /// has meanwhile given it entries that the candidate lacks.
+    fn resume_election(&mut self) {
+        let leader = self.raft.raft.leader_id;
+        let retracted = self.early.retracted.take().filter(|lost| lost.leader == leader);
+        self.early.lost = self.early.lost.or(retracted.map(|lost| Lost { timer_ns: None, ..lost }));
+        self.disregard_heartbeats();
+    }
+
     /// Lets the election for a lost leader begin although its heartbeats are not overdue.
     pub(super) fn disregard_heartbeats(&mut self) {
         if let Some(lost) = &mut self.early.lost {
-            lost.is_deaf = true;
+            lost.is_disregarded = true;
         }
     }
 

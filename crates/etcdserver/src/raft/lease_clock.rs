@@ -84,7 +84,13 @@ pub(crate) struct LeaseClock {
     blocked_count: usize,
     /// The time of the last call of [`LeaseClock::slept_ns`].
     seen: Now,
+    /// By how much expiry was last delayed, and when.
+    delay_ns: u64,
+    delayed_at_ns: u64,
 }
+
+/// A delay of expiry wears off over this many times its length, during which the backlog of keepalives arrives.
+const DELAY_RECOVERY_FACTOR: u64 = 2;
 
 fn seconds(n: i64) -> u64 {
     u64::try_from(n).unwrap_or(0).saturating_mul(SECOND)
@@ -252,13 +258,30 @@ impl LeaseClock {
         }
     }
 
+    /// Lets leases expire at least this much later, for a while.
+    pub(crate) fn delay_expiry(&mut self, now_ns: u64, delay_ns: u64) {
+        if delay_ns > self.expiry_delay_ns(now_ns) {
+            (self.delay_ns, self.delayed_at_ns) = (delay_ns, now_ns);
+        }
+    }
+
+    fn expiry_delay_ns(&self, now_ns: u64) -> u64 {
+        self.delay_ns.saturating_sub(now_ns.saturating_sub(self.delayed_at_ns) / DELAY_RECOVERY_FACTOR)
+    }
+
+    /// The latest deadline that counts as passed at this time.
+    fn expired_through_ns(&self, now_ns: u64) -> u64 {
+        now_ns.saturating_sub(self.expiry_delay_ns(now_ns))
+    }
+
     /// Renews a lease. Only for a primary. The keepalive came after `heard_ns`, when this member last looked
     /// for any. It may have been in time although the deadline has passed by now.
     pub(crate) fn renew(&mut self, now_ns: u64, heard_ns: u64, id: i64) -> Renewed {
         assert!(self.primary, "leases are renewed by the primary lessor only");
+        let expired_ns = self.expired_through_ns(heard_ns);
         let Some(lease) = self.leases.get_mut(&id) else { return Renewed::Unknown };
         let is_being_revoked = lease.queued_ns > lease.deadline_ns;
-        if is_being_revoked || lease.deadline_ns <= heard_ns {
+        if is_being_revoked || lease.deadline_ns <= expired_ns {
             return Renewed::Expired;
         }
         // The client may ask a former leader next, and be promised more than here.
@@ -296,7 +319,8 @@ impl LeaseClock {
         let left = if lease.deadline_ns >= now_ns {
             i64::try_from((lease.deadline_ns - now_ns) / SECOND).unwrap_or(i64::MAX)
         } else {
-            -i64::try_from((now_ns - lease.deadline_ns) / SECOND).unwrap_or(i64::MAX)
+            let overdue_ns = self.expired_through_ns(now_ns).saturating_sub(lease.deadline_ns);
+            -i64::try_from(overdue_ns / SECOND).unwrap_or(i64::MAX)
         };
         Some((lease.ttl, left))
     }
@@ -314,17 +338,18 @@ impl LeaseClock {
 
     /// Returns up to `max` expired leases. Each is returned again later unless it has been revoked by then.
     pub(crate) fn due(&mut self, now_ns: u64, max: usize) -> Vec<i64> {
+        let expired_ns = self.expired_through_ns(now_ns);
         let mut due = Vec::new();
         while self.primary && due.len() < max {
             let Some(Reverse((queued_ns, id))) = self.queue.peek().copied() else { break };
-            if queued_ns > now_ns {
+            if queued_ns > expired_ns {
                 break;
             }
             self.queue.pop();
             let Some(lease) = self.leases.get_mut(&id).filter(|lease| lease.queued_ns == queued_ns) else {
                 continue;
             };
-            if lease.deadline_ns <= now_ns {
+            if lease.deadline_ns <= expired_ns {
                 due.push(id);
                 lease.queued_ns = now_ns.saturating_add(self.retry_ns);
             } else {

@@ -14,6 +14,9 @@
 //!    successor extends leases by only one election timeout, so it would not honor a later renewal.
 //! 6. An upstream successor drops that extension when it renews a lease itself. So while one is possible, a renewal is
 //!    acknowledged only if no successor can have been elected yet, not even early or by a transfer.
+//! 7. A lease is reported as missing or expired only after a quorum has confirmed this leader. A successor that it does
+//!    not know of yet may have granted or renewed the lease.
+//! 8. While a keepalive waits here, those behind it on its stream cannot arrive. So expiry is delayed by as much.
 
 use std::collections::BTreeSet;
 
@@ -51,6 +54,8 @@ pub(crate) struct LeaseWaiter {
     heard_ns: u64,
     /// The index that must be applied before the answer; 0 until a primary lessor has looked at the request.
     needs_applied: u64,
+    /// The first round of read index that starts after it.
+    round: u64,
     /// Whether the log must clear the checkpoint of the lease before the answer.
     is_clearing: bool,
 }
@@ -121,9 +126,10 @@ impl Node {
     /// Each request comes with the index that must be applied before its answer, or 0.
     fn wait_for_leases(&mut self, asks: impl Iterator<Item = (Ask, u64)>) {
         let (since_ns, heard_ns) = (self.now.mono_ns, self.last_tick_ns);
+        let round = self.reads.next_round();
         let mut refused = Vec::new();
         for (ask, needs_applied) in asks {
-            let waiter = LeaseWaiter { ask, since_ns, heard_ns, needs_applied, is_clearing: false };
+            let waiter = LeaseWaiter { ask, since_ns, heard_ns, needs_applied, round, is_clearing: false };
             if self.lease_waiters.len() < limits::LEASE_WAITING_MAX {
                 self.lease_waiters.push_back(waiter);
             } else {
@@ -150,6 +156,21 @@ impl Node {
                 && !self.has_heard_quorum_within(span_ns))
     }
 
+    /// Whether this member is known to have led when the request arrived (rule 7). If not, it starts to find out.
+    fn confirm_leadership(&mut self, waiter: &LeaseWaiter) -> bool {
+        self.reads_are_local() || self.reads.require_round(waiter.round)
+    }
+
+    /// Rule 8. A leader without a quorum steps down within two election timeouts, which limits the delay.
+    fn delay_expiry(&mut self) {
+        if self.leases.is_primary()
+            && let Some(oldest) = self.lease_waiters.iter().find(|waiter| matches!(waiter.ask, Ask::Renew(_)))
+        {
+            let held_ns = self.now.mono_ns.saturating_sub(oldest.since_ns.max(self.leader_since_ns));
+            self.leases.delay_expiry(self.now.mono_ns, held_ns.min(2 * self.election_ns));
+        }
+    }
+
     /// Lets deadlines begin once this leader has applied an entry of its own term.
     pub(super) fn promote_leases(&mut self) {
         self.notice_sleep();
@@ -174,6 +195,7 @@ impl Node {
         if self.lease_waiters.is_empty() {
             return;
         }
+        self.delay_expiry();
         let mut answers = Answers::default();
         let mut waiters = std::mem::take(&mut self.lease_waiters);
         waiters.retain_mut(|waiter| !self.try_answer(waiter, &mut answers));
@@ -239,6 +261,9 @@ impl Node {
             Ask::Times(_) if !is_current => false,
             Ask::Times(question) => {
                 let times = question.lease.and_then(|id| self.leases.times(now_ns, id));
+                if times.is_none_or(|(_, left)| left <= 0) && !self.confirm_leadership(waiter) {
+                    return false;
+                }
                 let times =
                     times.map_or(LeaseTimes::None, |(granted, left)| LeaseTimes::One { granted, left });
                 answers.times.push((question, times));
@@ -264,7 +289,9 @@ impl Node {
                     {
                         answers.renewed.push((renewal, ttl));
                     }
-                    Renewed::Unknown if is_current => answers.renewed.push((renewal, 0)),
+                    Renewed::Unknown if is_current && self.confirm_leadership(waiter) => {
+                        answers.renewed.push((renewal, 0));
+                    }
                     Renewed::For { .. } | Renewed::Unknown => return false,
                 }
                 true
@@ -304,6 +331,7 @@ impl Node {
         if !self.is_confirmed_primary() || Fault::LeaseNeverEnds.is_on() {
             return;
         }
+        self.delay_expiry();
         self.revoke_expired(limits::LEASE_REVOKES_PER_SWEEP);
         for _ in 0..LEASE_CHECKPOINT_ENTRIES_PER_SWEEP {
             let due = self.leases.due_checkpoints(now_ns, limits::LEASE_CHECKPOINT_BATCH);

@@ -38,7 +38,7 @@ mod window;
 pub use convert::{Dropped, encode_conf_change};
 pub use leases::LentLeases;
 pub use lines::{Line, LineLevel};
-pub use node::Node;
+pub use node::{Node, request_ids};
 pub use placement::SuccessorRank;
 pub use start::{Error, Role, Start, Status};
 

@@ -34,7 +34,7 @@ use super::reads::Reads;
 use super::ready::Held;
 use super::silence::Silence;
 use super::start::{Error, Role, Start, Status, build_log};
-use super::timeouts::Timeouts;
+use super::timeouts::{Timeouts, mix};
 use crate::config::Config;
 use crate::effect::{RaftEffect, RaftInput, RoleChange};
 use crate::limits;
@@ -137,7 +137,7 @@ impl Node {
             has_rejected_learner: false,
             buffers: config.buffers,
             fast_lease_keep_alive: config.fast_lease_keep_alive,
-            ids: RequestIds::new(start.id, now.wall_ns / MILLISECOND),
+            ids: request_ids(start.id, now.wall_ns / MILLISECOND),
             timeouts: Timeouts::new(config.seed, start.id, config.election_ticks())
                 .at(config.leader_priority),
             early: Early::new(config.pre_vote),
@@ -228,6 +228,7 @@ impl Node {
     pub fn drain(&mut self, out: &mut Vec<RaftEffect>) {
         self.repeat_lost_writes();
         while self.raft.has_ready() {
+            self.observe_outgoing();
             self.take_ready();
             self.settle();
         }
@@ -519,6 +520,7 @@ impl Node {
 
     fn depose(&mut self) {
         self.forget_own_log();
+        self.notice_absence();
         let blocked = self.leases.demote();
         self.park_renewals(blocked);
         self.leading = None;
@@ -540,6 +542,15 @@ impl Node {
             self.raft.read_index(context.to_be_bytes().to_vec());
         }
     }
+}
+
+/// The generator of a member's request ids or lease ids.
+///
+/// An id has only the low 16 bits of the member id, followed by a counter that upstream starts at the current time. Two
+/// members that share those bits would take each other's entries for their own. So the other bits of the member id
+/// shift the counter. The shift is the same at every start, which keeps ids unique across restarts.
+pub fn request_ids(member: u64, start_unix_ms: u64) -> RequestIds {
+    RequestIds::new(member, start_unix_ms.wrapping_add(mix(member >> 16)))
 }
 
 /// Raft with etcd's settings. Features that only the crate has stay off.

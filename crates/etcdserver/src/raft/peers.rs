@@ -185,7 +185,7 @@ impl Node {
         }
     }
 
-    /// Sends this follower's status to the other voters except the leader.
+    /// Sends this member's status to the other voters except the leader.
     pub(super) fn send_status_to_followers(&mut self) {
         let (status, leader) = (self.own_status(), self.role.leader);
         for voter in self.other_voters().into_iter().filter(|voter| *voter != leader) {

@@ -39,6 +39,9 @@ pub(crate) struct Reads {
     /// The lane itself wants its leadership confirmed.
     confirm: bool,
     round: Option<Round>,
+    /// The numbers of the last round that was started, and of the last one that was confirmed.
+    last_started: u64,
+    last_confirmed: u64,
     /// What went wrong since it was last asked for.
     troubles: Vec<ReadTrouble>,
 }
@@ -65,6 +68,18 @@ impl Reads {
         self.confirm = true;
     }
 
+    /// The number of the next round to start.
+    pub(crate) fn next_round(&self) -> u64 {
+        self.last_started + 1
+    }
+
+    /// Whether this round or a later one has been confirmed. If not, makes sure that there will be one.
+    pub(crate) fn require_round(&mut self, number: u64) -> bool {
+        let is_confirmed = self.last_confirmed >= number;
+        self.confirm |= !is_confirmed && self.round.is_none();
+        is_confirmed
+    }
+
     /// Drops a round that only confirms leadership. A former leader has no use for it, and reads would queue behind it.
     pub(crate) fn cancel_confirmation(&mut self) {
         self.confirm = false;
@@ -78,6 +93,7 @@ impl Reads {
         }
         let context = context();
         self.confirm = false;
+        self.last_started += 1;
         self.round = Some(Round {
             contexts: vec![context],
             started_ns: now_ns,
@@ -111,6 +127,7 @@ impl Reads {
     pub(crate) fn confirmed(&mut self, context: &[u8], index: u64) -> Option<Confirmed> {
         let context = u64::from_be_bytes(context.try_into().ok()?);
         let round = self.round.take_if(|round| round.contexts.contains(&context))?;
+        self.last_confirmed = self.last_started;
         Some(Confirmed { reads: round.reads, index, started_ns: round.started_ns })
     }
 

@@ -13,6 +13,7 @@ mod full;
 mod group_commit;
 mod harness;
 mod install;
+mod interruptions;
 mod late;
 mod older;
 mod random;

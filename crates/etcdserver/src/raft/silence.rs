@@ -1,4 +1,4 @@
-//! Replaces a leader that hangs or is cut off before the election timeout has passed.
+//! `--fast-failover`: replaces a leader that hangs or is cut off before the election timeout has passed.
 //!
 //! A follower *suspects* its leader when that has been silent for longer than a threshold, or reports that it hears from no
 //! quorum. It tells the other voters, and changes nothing else. Only when a quorum suspects the leader do they hold an
@@ -6,6 +6,7 @@
 //!
 //! Stability comes first:
 //! - The threshold grows with the delays that a member has seen lately. A member that was paused suspects nobody.
+//! - Detection pauses after a large message, because on a slow link heartbeats and their responses wait behind it.
 //! - If the former leader turns out to be alive, the new one suspends detection for the whole cluster.
 //! - The leader allows detection only while all members fence their writes, because an election fails the writes of others.
 
@@ -26,6 +27,10 @@ const DELAY_MARGIN: u64 = 4;
 const WARM_UP_ELECTIONS: u64 = 1;
 const DELAY_MEMORY_ELECTIONS: u64 = 60;
 const SUSPENSION_ELECTIONS: u64 = 900;
+/// Two messages of this size occupy a link of 10 Mbit/s for a default heartbeat interval.
+const LARGE_MESSAGE_BYTES: usize = 64 << 10;
+/// For how many election timeouts a large message pauses detection. Raft itself does not tolerate a longer silence.
+const LARGE_MESSAGE_ELECTIONS: u64 = 2;
 
 /// The part of a member's status that concerns a silent leader.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -51,6 +56,10 @@ pub(crate) struct Silence {
     /// Since when this member has run, and heard its leader, without an interruption.
     awake_ns: u64,
     suspended_until_ns: u64,
+    /// Until when a large message may delay others.
+    congested_until_ns: u64,
+    /// When a forwarded proposal last arrived. Responses may be queued behind further ones.
+    proposal_ns: u64,
     /// What the current leader has last reported.
     of_leader: SilenceStatus,
     /// When each voter last reported that it suspects the current leader, and when this member did.
@@ -77,6 +86,10 @@ impl Silence {
         self.of_leader = SilenceStatus::default();
         self.suspicions.clear();
     }
+}
+
+fn is_large(message: &Message) -> bool {
+    message.entries.iter().map(|entry| entry.data.len()).sum::<usize>() >= LARGE_MESSAGE_BYTES
 }
 
 impl Node {
@@ -118,8 +131,37 @@ impl Node {
         self.now.mono_ns.saturating_sub(self.next_wakeup_ns())
     }
 
+    /// Notes whether a received message shows that the links are busy.
+    pub(super) fn observe_incoming(&mut self, message: &Message) {
+        if message.msg_type == MessageType::MsgPropose {
+            self.silence.proposal_ns = self.now.mono_ns;
+        }
+        if self.silence.is_enabled && is_large(message) {
+            self.expect_congestion();
+        }
+    }
+
+    /// The same for the messages that are about to be sent.
+    pub(super) fn observe_outgoing(&mut self) {
+        if self.silence.is_enabled && self.raft.raft.msgs.iter().any(is_large) {
+            self.expect_congestion();
+        }
+    }
+
+    fn expect_congestion(&mut self) {
+        let was_allowed = self.silence_status().is_allowed;
+        self.silence.congested_until_ns = self.now.mono_ns + LARGE_MESSAGE_ELECTIONS * self.election_ns;
+        if was_allowed {
+            // The followers must learn this ahead of the large message. The next heartbeat would be too late.
+            let pending = self.raft.raft.msgs.len();
+            self.send_status_to_followers();
+            self.raft.raft.msgs.rotate_left(pending);
+        }
+    }
+
     fn may_detect(&self) -> bool {
-        self.silence.is_enabled && self.now.mono_ns >= self.silence.suspended_until_ns
+        let Silence { is_enabled, suspended_until_ns, congested_until_ns, .. } = self.silence;
+        is_enabled && self.now.mono_ns >= suspended_until_ns.max(congested_until_ns)
     }
 
     fn suspects_leader(&self) -> bool {
@@ -130,7 +172,8 @@ impl Node {
             return false;
         }
         if self.role.is_leader {
-            return !self.has_heard_quorum_within(threshold_ns);
+            return !self.has_heard_quorum_within(threshold_ns)
+                && now_ns >= self.silence.proposal_ns + threshold_ns;
         }
         let of_leader = self.silence.of_leader;
         of_leader.is_allowed

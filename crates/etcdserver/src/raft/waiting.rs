@@ -154,9 +154,9 @@ impl Waiting {
         lost
     }
 
-    /// Makes sure that no request that has been proposed is proposed again.
-    pub(crate) fn forget_fences(&mut self) {
-        self.slots.values_mut().for_each(|slot| slot.fence = None);
+    /// Makes sure that no request that arrived before this time and has been proposed is proposed again.
+    pub(crate) fn forget_fences_before(&mut self, time_ns: u64) {
+        self.slots.values_mut().filter(|slot| slot.since_ns < time_ns).for_each(|slot| slot.fence = None);
     }
 
     /// Removes a request whose client has gone.

@@ -27,6 +27,7 @@ impl World {
             heartbeat_ms: settings.heartbeat_ms,
             election_ms: settings.heartbeat_ms * settings.election_ticks,
             pre_vote: settings.pre_vote,
+            fast_failover: settings.fast_failover,
             leader_priority: if settings.has_priorities {
                 LeaderPriority(name.bytes().map(u32::from).sum::<u32>() % 3 * 50)
             } else {

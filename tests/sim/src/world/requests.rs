@@ -188,7 +188,7 @@ impl World {
                 self.clients.lease_renewed(lease);
             }
             (Request::Renew(lease), Answer::Told(Told::Renewed(_))) => {
-                self.check_no_lease(lease, must_see, sent);
+                self.check_no_lease(lease, must_see);
             }
             (Request::Times(lease), Answer::Told(Told::Times(times))) => {
                 self.check_times(lease, must_see, sent, &times);
@@ -297,10 +297,7 @@ impl World {
     }
 
     /// A member said that a lease does not exist. That is wrong if it existed all the time.
-    fn check_no_lease(&self, lease: i64, must_see: u64, sent: u64) {
-        if !self.history.is_settled(lease, sent, self.stale_ns()) {
-            return;
-        }
+    fn check_no_lease(&self, lease: i64, must_see: u64) {
         let lives = self.model.leases.get(&lease).and_then(|lives| lives.last());
         let existed = lives.is_some_and(|lease| lease.granted_at <= must_see && lease.revoked_at.is_none());
         ensure!(
@@ -319,7 +316,7 @@ impl World {
     fn check_times(&self, lease: i64, must_see: u64, sent: u64, times: &LeaseTimes) {
         let is_settled = self.history.is_settled(lease, sent, self.stale_ns());
         match times {
-            LeaseTimes::None => self.check_no_lease(lease, must_see, sent),
+            LeaseTimes::None => self.check_no_lease(lease, must_see),
             LeaseTimes::One { granted, left } => {
                 let known = self.model.leases.get(&lease).and_then(|lives| lives.last());
                 let is_right = !is_settled

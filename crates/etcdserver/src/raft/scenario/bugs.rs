@@ -570,3 +570,16 @@ fn a_leader_that_removes_itself_steps_down() {
     sim.tick(&[1, 2, 3], 30);
     assert_eq!(sim.leader(), Some(now), "the removed member does not disturb");
 }
+
+/// Members whose ids end in the same 16 bits generated the same request ids, and returned each other's results.
+#[test]
+fn request_ids_of_members_with_similar_ids_are_far_apart() {
+    let (member, start_ms) = (0x5267_fd4a_e6eb_ae02, 1_700_000_000_000);
+    let first = |member, start_ms| crate::raft::request_ids(member, start_ms).next();
+    let own = first(member, start_ms);
+    let upstream = api::ids::RequestIds::new(member, start_ms).next();
+    for other in (16..64).map(|bit| first(member ^ (1 << bit), start_ms)).chain([upstream]) {
+        assert!(own >> 48 == other >> 48 && own.abs_diff(other) > 1 << 32, "{own:x} {other:x}");
+    }
+    assert_eq!(first(member, start_ms + 1), own + 256, "a restart continues with later ids");
+}

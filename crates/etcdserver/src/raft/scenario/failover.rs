@@ -1,12 +1,13 @@
 //! A leader that hangs or is cut off, and the requests in flight.
 
-use api::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest};
+use api::etcdserverpb::InternalRaftRequest;
 use api::raftpb::MessageType;
 use prost::Message;
 
 use super::harness::{Sim, Told, put, reply_to};
+use super::late::grant;
 use crate::config::Config;
-use crate::effect::{Proposal, RaftInput, Renewal};
+use crate::effect::{RaftInput, Renewal};
 
 /// A cluster that has run for a while, its leader, and the other members.
 pub(super) fn cluster(config: Config, size: u64, upstream: &[u64]) -> (Sim, u64, Vec<u64>) {
@@ -18,8 +19,12 @@ pub(super) fn cluster(config: Config, size: u64, upstream: &[u64]) -> (Sim, u64,
     (sim, leader, others)
 }
 
+pub(super) fn fast() -> Config {
+    Config { fast_failover: true, ..Config::default() }
+}
+
 fn three() -> (Sim, u64, Vec<u64>) {
-    cluster(Config::default(), 3, &[])
+    cluster(fast(), 3, &[])
 }
 
 fn roles(sim: &Sim) -> (u64, Vec<u64>) {
@@ -27,17 +32,17 @@ fn roles(sim: &Sim) -> (u64, Vec<u64>) {
     (leader, sim.ids().into_iter().filter(|id| *id != leader).collect())
 }
 
-fn isolate(sim: &mut Sim, member: u64) {
+pub(super) fn isolate(sim: &mut Sim, member: u64) {
     sim.cut = sim.ids().into_iter().flat_map(|id| [(member, id), (id, member)]).collect();
 }
 
-fn write(sim: &mut Sim, member: u64) {
+pub(super) fn write(sim: &mut Sim, member: u64) {
     sim.step(member, RaftInput::Propose(vec![put(member, 1)]));
     sim.settle();
 }
 
 /// Whether each write that has a response succeeded.
-fn outcomes(sim: &Sim) -> Vec<bool> {
+pub(super) fn outcomes(sim: &Sim) -> Vec<bool> {
     let outcome = |told: &Told| if let Told::Reply(_, result) = told { Some(result.is_ok()) } else { None };
     sim.told.iter().filter_map(outcome).collect()
 }
@@ -64,7 +69,7 @@ fn requests_survive_a_leader_that_is_mute_deaf_or_both() {
     for (size, is_mute, is_deaf) in
         [3, 5].into_iter().flat_map(|n| [(n, true, false), (n, false, true), (n, true, true)])
     {
-        let (mut sim, leader, others) = cluster(Config::default(), size, &[]);
+        let (mut sim, leader, others) = cluster(fast(), size, &[]);
         isolate(&mut sim, leader);
         sim.cut.retain(|(from, _)| if *from == leader { is_mute } else { is_deaf });
         sim.ids().into_iter().for_each(|id| write(&mut sim, id));
@@ -76,6 +81,38 @@ fn requests_survive_a_leader_that_is_mute_deaf_or_both() {
         sim.cut.clear();
         sim.tick(&sim.ids(), 20);
         assert_eq!((outcomes(&sim), applied_puts(&sim)), (vec![true; size as usize], size as usize));
+    }
+}
+
+#[test]
+fn writes_of_followers_survive_a_silent_leader_with_the_election_timeout() {
+    for seed in 0..24 {
+        let (is_mute, is_deaf) = [(true, false), (false, true), (true, true)][seed as usize % 3];
+        let (mut sim, leader, others) = cluster(Config { seed, ..Config::default() }, 3, &[]);
+        isolate(&mut sim, leader);
+        sim.cut.retain(|(from, _)| if *from == leader { is_mute } else { is_deaf });
+        others.iter().for_each(|id| write(&mut sim, *id));
+        sim.tick(&sim.ids(), 69);
+        assert_eq!((outcomes(&sim), applied_puts(&sim)), (vec![true; 2], 2), "seed {seed}");
+    }
+}
+
+/// The client had given up unnoticed, and the repeated write replaced the value that it had written elsewhere since.
+#[test]
+fn a_member_that_was_cut_off_does_not_repeat_old_writes() {
+    for (was_leader, ticks) in [(true, 12), (true, 50), (false, 30)] {
+        let (mut sim, leader, others) = three();
+        let member = if was_leader { leader } else { others[0] };
+        isolate(&mut sim, member);
+        write(&mut sim, member);
+        if !was_leader {
+            sim.step(leader, RaftInput::TransferLeader { to: others[1] });
+        }
+        sim.tick(&sim.ids(), ticks);
+        assert_ne!(sim.leader(), Some(leader));
+        sim.cut.clear();
+        sim.tick(&sim.ids(), 71 - ticks);
+        assert_eq!((outcomes(&sim), applied_puts(&sim)), (vec![false], 0), "{was_leader} {ticks}");
     }
 }
 
@@ -145,7 +182,7 @@ fn a_write_to_an_upstream_leader_waits_for_the_full_timeout() {
 
 #[test]
 fn a_minority_that_misses_the_leader_changes_nothing() {
-    let (mut sim, leader, others) = cluster(Config::default(), 5, &[]);
+    let (mut sim, leader, others) = cluster(fast(), 5, &[]);
     sim.cut = [(leader, others[0]), (leader, others[1])].into();
     sim.tick(&sim.ids(), 9);
     assert_eq!(sim.told, []);
@@ -153,9 +190,9 @@ fn a_minority_that_misses_the_leader_changes_nothing() {
 
 #[test]
 fn the_election_timeout_applies_without_the_flag_or_beside_upstream() {
-    let (mut sim, ..) = cluster(Config { fast_failover: false, ..Config::default() }, 3, &[]);
+    let (mut sim, ..) = cluster(Config::default(), 3, &[]);
     assert!(!is_replaced_within(&mut sim, 8));
-    let (mut sim, _, others) = cluster(Config::default(), 5, &[]);
+    let (mut sim, _, others) = cluster(fast(), 5, &[]);
     sim.upstream.insert(others[0]);
     sim.tick(&sim.ids(), 15);
     assert!(!is_replaced_within(&mut sim, 8));
@@ -193,10 +230,8 @@ fn a_pause_of_all_members_causes_no_election() {
 /// Cuts off the leader of three members, and sends it a keepalive after `during_partition`. Returns whether the response waited
 /// for the partition to heal.
 fn keepalive_waits(upstream: &[u64], during_partition: impl Fn(&mut Sim, u64)) -> bool {
-    let (mut sim, leader, _) = cluster(Config { fast_failover: false, ..Config::default() }, 3, upstream);
-    let body = LeaseGrantRequest { id: 7, ttl: 5 }.encode_to_vec().into();
-    sim.step(leader, RaftInput::Propose(vec![Proposal { field: 8, body, ..put(leader, 1) }]));
-    sim.settle();
+    let (mut sim, leader, _) = cluster(Config::default(), 3, upstream);
+    grant(&mut sim, leader, 7, 5);
     isolate(&mut sim, leader);
     during_partition(&mut sim, leader);
     sim.told.clear();

@@ -274,13 +274,13 @@ fn a_lease_is_revoked_once() {
 }
 
 /// Grants a lease. Its id and time to live are small numbers.
-fn grant(sim: &mut Sim, at: u64, lease: u8, ttl: u8) {
+pub(super) fn grant(sim: &mut Sim, at: u64, lease: u8, ttl: u8) {
     let body = vec![0x08, ttl, 0x10, lease].into();
     sim.step(at, RaftInput::Propose(vec![Proposal { reply_to: None, identity: None, field: 8, body }]));
     sim.settle();
 }
 
-fn renewal(at: u64, stream: u32, lease: i64) -> Renewal {
+pub(super) fn renewal(at: u64, stream: u32, lease: i64) -> Renewal {
     Renewal { reply_to: reply_to(at, stream), lease }
 }
 

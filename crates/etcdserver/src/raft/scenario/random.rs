@@ -177,7 +177,8 @@ fn run(seed: u64) -> Checker {
     let mut random = Random(seed << 20);
     let members = 1 + random.next(5);
     let with_changes = seed % 2 == 1;
-    let config = Config { seed, catch_up_entries: 5 + random.next(60), ..Config::default() };
+    let fast_failover = seed.is_multiple_of(2);
+    let config = Config { seed, fast_failover, catch_up_entries: 5 + random.next(60), ..Config::default() };
     let mut sim = Sim::new(config, members);
     let mut checker = Checker::default();
     let mut stream = 0;

@@ -155,7 +155,7 @@ fn no_message_makes_a_member_panic() {
     let mut roles = std::collections::BTreeMap::new();
     for seed in property::seeds(0..300) {
         println!("seed {seed}");
-        let mut sim = Sim::new(Config { seed, ..Config::default() }, 3);
+        let mut sim = Sim::new(Config { seed, fast_failover: true, ..Config::default() }, 3);
         sim.crash(2, 0);
         sim.crash(3, 0);
         let mut stranger = Stranger { random: Random(seed << 20), requests: 1 << 32 };
