@@ -93,8 +93,8 @@ const STORIES: &[(u64, &str)] = &[
 ];
 
 /// Seeds with settings that the others lack: seven members, no pre-vote, directories of 3.5, no faults, autopilot, and
-/// each of the hardships (`Settings::add_hardship`).
-const FIXED: &[u64] = &[7, 11, 14, 15, 27, 96];
+/// each of the hardships (`Settings::add_hardship`). They cover both settings of `--fast-failover`.
+const FIXED: &[u64] = &[2, 7, 11, 14, 15, 27, 96];
 
 /// New seeds in each run.
 const NEW: u64 = 2;
