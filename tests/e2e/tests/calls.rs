@@ -390,3 +390,28 @@ fn whoever_is_refused_for_the_quota_finds_the_alarm() {
         }
     }
 }
+
+/// A follower that was catching up returned the keys of a lease without those whose puts had been acknowledged.
+#[test]
+fn a_lagging_follower_returns_all_keys_of_a_lease() {
+    let (scratch, ours) = (scratch(), ours());
+    let cluster = Cluster::start(&[&ours, &ours, &ours], scratch.path(), &[]);
+    runtime().block_on(async {
+        for id in 1..=8 {
+            let leader = cluster.leader();
+            let follower = cluster.member((leader + 1) % 3);
+            let writer = Link::new(&cluster.member(leader).client_url());
+            let reader = Link::new(&follower.client_url());
+            reader.call(pb::LeaseGrantRequest { id, ttl: 600 }).await.expect("the lease is granted");
+            follower.signal(libc::SIGSTOP);
+            for key in ["a", "b", "c", "d"] {
+                let value = vec![0; 500_000].into();
+                let put = pb::PutRequest { key: key.into(), value, lease: id, ..pb::PutRequest::default() };
+                writer.call(put).await.expect("two members are a quorum");
+            }
+            follower.signal(libc::SIGCONT);
+            let lease = reader.call(pb::LeaseTimeToLiveRequest { id, keys: true }).await;
+            assert_eq!(lease.expect("the follower responds").keys.len(), 4);
+        }
+    });
+}

@@ -4,7 +4,7 @@ use api::Status;
 use api::error::ErrorCode;
 use axum::http::StatusCode;
 use etcdserver::apply::reply::Reply;
-use etcdserver::effect::ReplyTo;
+use etcdserver::effect::{LeaseQuestion, ReplyTo};
 use grpc::Replies;
 use transport::http::plain::PlainAnswer;
 
@@ -199,6 +199,10 @@ impl Services {
         let Some(client) = clients.get_mut(&to.connection) else { return };
         let read = match client.calls.remove(&to.stream) {
             Some(Waiting::Read(read)) => read,
+            Some(waiting @ Waiting::TimeToLive { id, .. }) => {
+                client.calls.insert(to.stream, waiting);
+                return self.turn.questions.push(LeaseQuestion { reply_to: to, lease: Some(id) });
+            }
             Some(Waiting::Doubtful(proposal)) => {
                 let tried = super::kv::try_proposal(&self.shared.published.load(), &proposal);
                 match tried {

@@ -47,7 +47,12 @@ impl Handler<'_> {
             state.store.auth.check_lease(caller, Access::Read, request.id, &state.store.leases)?;
         }
         let reply_to = self.reply_to(call);
-        self.services.turn.questions.push(LeaseQuestion { reply_to, lease: Some(request.id) });
+        if request.keys && !self.state().store.reads_are_local {
+            // The keys come from this member's state, which must first include every acknowledged write.
+            self.services.turn.reads.push(reply_to);
+        } else {
+            self.services.turn.questions.push(LeaseQuestion { reply_to, lease: Some(request.id) });
+        }
         self.calls.insert(call, Waiting::TimeToLive { id: request.id, keys: request.keys, identity });
         Ok(())
     }
