@@ -4,6 +4,7 @@
 //! many.
 
 use std::collections::VecDeque;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
@@ -16,7 +17,7 @@ use api::otlp::{
 use client::proxy::{self, Proxy};
 use config::{Config, value};
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::client::Grpc;
@@ -103,8 +104,10 @@ impl Exporter {
             return Ok(None);
         }
         let address = raw.text("distributed-tracing-address");
-        let channel = channel(address).ok_or_else(|| {
-            SetupError::Tracing(format!("--distributed-tracing-address {address:?} must be host:port"))
+        let collector = Collector::parse(address).ok_or_else(|| {
+            SetupError::Tracing(format!(
+                "--distributed-tracing-address {address:?} must be host:port or unix://path"
+            ))
         })?;
         // The bounds were checked with the rest of the configuration.
         let rate = value::parse_int(raw.text("distributed-tracing-sampling-rate"))
@@ -126,11 +129,7 @@ impl Exporter {
         let runtime = runtime::of_one_thread()?;
         let run = move || {
             runtime.block_on(async {
-                let sender = Sender {
-                    channel: channel.connect_with_connector_lazy(tower::service_fn(connect)),
-                    resource,
-                    lost,
-                };
+                let sender = Sender { channel: collector.channel(), resource, lost };
                 sender.run(spans, stopped).await;
             });
         };
@@ -152,12 +151,46 @@ impl Exporter {
     }
 }
 
-/// The address of the collector; `None` without a port. The connection is made when it is needed.
-fn channel(address: &str) -> Option<Endpoint> {
-    let address = address.strip_prefix("http://").unwrap_or(address);
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
-    endpoint.uri().port_u16()?;
-    Some(endpoint.connect_timeout(TRY_TIMEOUT).timeout(TRY_TIMEOUT))
+/// The address of the collector.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Collector {
+    Tcp(hyper::Uri),
+    Unix(PathBuf),
+}
+
+impl Collector {
+    /// Upstream passes the address to grpc-go, so it is a gRPC target, whose default port is 443.
+    fn parse(target: &str) -> Option<Collector> {
+        if let Some(path) = target.strip_prefix("unix:").filter(|rest| rest.parse::<u16>().is_err()) {
+            let path = path.strip_prefix("//").unwrap_or(path);
+            return (!path.is_empty()).then(|| Collector::Unix(path.into()));
+        }
+        let schemes = ["http://", "dns:///", "passthrough:///"];
+        let address = schemes.iter().find_map(|scheme| target.strip_prefix(scheme)).unwrap_or(target);
+        let uri: hyper::Uri = format!("http://{address}").parse().ok()?;
+        if uri.host() == Some(address) {
+            return format!("http://{address}:443").parse().ok().map(Collector::Tcp);
+        }
+        uri.port_u16().is_some().then_some(Collector::Tcp(uri))
+    }
+
+    /// A channel that connects when it is first used.
+    fn channel(self) -> Channel {
+        let with_timeouts = |endpoint: Endpoint| endpoint.connect_timeout(TRY_TIMEOUT).timeout(TRY_TIMEOUT);
+        match self {
+            Collector::Tcp(uri) => {
+                with_timeouts(Endpoint::from(uri)).connect_with_connector_lazy(tower::service_fn(connect))
+            }
+            Collector::Unix(path) => {
+                let connector = tower::service_fn(move |_: hyper::Uri| {
+                    let connecting = UnixStream::connect(path.clone());
+                    async { connecting.await.map(TokioIo::new) }
+                });
+                with_timeouts(Endpoint::from_static("http://localhost"))
+                    .connect_with_connector_lazy(connector)
+            }
+        }
+    }
 }
 
 /// Connects to the collector, through `HTTPS_PROXY` like every gRPC client.
@@ -320,12 +353,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_collector_has_host_and_port() {
-        for address in ["localhost:4317", "127.0.0.1:1", "[::1]:4317", "http://collector:4317"] {
-            assert!(channel(address).is_some(), "{address}");
+    fn the_address_of_a_collector_is_a_grpc_target() {
+        for (target, uri) in [
+            ("127.0.0.1:1", "http://127.0.0.1:1"),
+            ("[::1]:4317", "http://[::1]:4317"),
+            ("[::1]", "http://[::1]:443"),
+            ("collector", "http://collector:443"),
+            ("unix:4317", "http://unix:4317"),
+            ("http://collector:4317", "http://collector:4317"),
+            ("dns:///collector:4317", "http://collector:4317"),
+            ("passthrough:///collector:4317", "http://collector:4317"),
+        ] {
+            assert_eq!(Collector::parse(target), Some(Collector::Tcp(hyper::Uri::from_static(uri))));
         }
-        for address in ["", "collector", "a b:1", ":", "host:port"] {
-            assert!(channel(address).is_none(), "{address}");
+        for target in ["unix:/run/otel", "unix:///run/otel"] {
+            assert_eq!(Collector::parse(target), Some(Collector::Unix("/run/otel".into())));
+        }
+        for target in ["", "a b:1", ":", "host:port", "unix://", "dns:///"] {
+            assert_eq!(Collector::parse(target), None, "{target}");
         }
     }
 
