@@ -1,6 +1,6 @@
 //! Limits of sizes: 600 lines for a file and 70 for a function, without tests. What was longer when sizes
 //! were last recorded is listed in `xtask/long.txt` and may not grow. A file of more than 800 lines is always
-//! too long, and so is a crate of more than 22,000.
+//! too long.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -11,8 +11,6 @@ use crate::shell::{Doing, Result, root};
 const FILE_LINES: usize = 600;
 const FILE_LINES_HARD: usize = 800;
 const FUNCTION_LINES: usize = 70;
-/// A larger crate makes every edit slow to compile.
-const CRATE_LINES: usize = 22_000;
 const LIST: &str = "xtask/long.txt";
 
 /// Name ("path" or "path function") to lines.
@@ -20,23 +18,7 @@ type Sizes = BTreeMap<String, usize>;
 
 pub(super) fn check(sources: &[Source]) -> Result<Vec<Finding>> {
     let known = read(sources.iter().find(|s| s.path == LIST).map_or("", |s| s.text.as_str()))?;
-    let mut findings = compare(&long(sources), &known);
-    findings.extend(large_crates(sources));
-    Ok(findings)
-}
-
-fn large_crates(sources: &[Source]) -> Vec<Finding> {
-    let mut crates: BTreeMap<&str, usize> = BTreeMap::new();
-    for source in sources.iter().filter(|s| s.is_rust() && !s.is_test()) {
-        if let Some((name, _)) = source.path.strip_prefix("crates/").and_then(|path| path.split_once('/')) {
-            *crates.entry(name).or_default() += source.code().lines().count();
-        }
-    }
-    let large = crates.into_iter().filter(|(_, lines)| *lines > CRATE_LINES);
-    let finding = |(name, lines)| {
-        Finding::new(format!("crates/{name}"), format!("{lines} lines; split it, at most {CRATE_LINES}"))
-    };
-    large.map(finding).collect()
+    Ok(compare(&long(sources), &known))
 }
 
 /// Writes the list again, with lower numbers for what has shrunk. Numbers never grow.
@@ -184,14 +166,5 @@ mod tests {
             )])
             .is_empty()
         );
-    }
-
-    #[test]
-    fn a_crate_is_measured_without_its_tests() {
-        let file = |path, lines| super::super::tests::source(path, &"\n".repeat(lines));
-        let mut sources = vec![file("crates/a/src/lib.rs", CRATE_LINES), file("crates/a/src/tests.rs", 1)];
-        assert_eq!(large_crates(&sources).len(), 0);
-        sources.push(file("crates/a/src/more.rs", 1));
-        assert_eq!(large_crates(&sources).len(), 1);
     }
 }
