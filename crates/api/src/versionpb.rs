@@ -13,6 +13,20 @@ use crate::wire::{Fields, Malformed, Value, get_varint};
 /// # Errors
 /// The bytes are not a message.
 pub fn minimal_version(message: &Message, bytes: &[u8]) -> Result<Option<Minor>, Malformed> {
+    // No recursion: an entry can hold transactions of any depth.
+    let (mut minimum, mut pending) = (None, vec![(message, bytes)]);
+    while let Some((message, bytes)) = pending.pop() {
+        minimum = minimum.max(of_fields(message, bytes, &mut pending)?);
+    }
+    Ok(minimum)
+}
+
+/// The version that a message needs without the messages in it, which are appended to `nested`.
+fn of_fields<'a>(
+    message: &Message,
+    bytes: &'a [u8],
+    nested: &mut Vec<(&Message, &'a [u8])>,
+) -> Result<Option<Minor>, Malformed> {
     let mut minimum = message.since;
     for field in Fields::new(bytes) {
         let field = field?;
@@ -20,7 +34,8 @@ pub fn minimal_version(message: &Message, bytes: &[u8]) -> Result<Option<Minor>,
         let inner = match (known.kind, field.value) {
             (Kind::Message(_), Value::Bytes(inner)) => {
                 let inner_type = known.kind.message().expect("a field of message type");
-                minimal_version(inner_type, inner)?
+                nested.push((inner_type, inner));
+                None
             }
             (Kind::Enum(_), Value::Varint(number)) if number != 0 || known.presence => {
                 of_value(known.kind, number)

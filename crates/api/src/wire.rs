@@ -215,7 +215,7 @@ impl<'a> Iterator for Fields<'a> {
         if self.rest.is_empty() {
             return None;
         }
-        let field = take_field(&mut self.rest, DEPTH_MAX);
+        let field = take_field(&mut self.rest);
         if field.is_err() {
             self.rest = &[];
         }
@@ -238,7 +238,7 @@ fn take<'a>(rest: &mut &'a [u8], len: u64) -> Result<&'a [u8], Malformed> {
     Ok(value)
 }
 
-fn take_field<'a>(rest: &mut &'a [u8], depth: usize) -> Result<Field<'a>, Malformed> {
+fn take_field<'a>(rest: &mut &'a [u8]) -> Result<Field<'a>, Malformed> {
     let start = *rest;
     let (number, wire_type) = take_tag(rest)?;
     let value = match wire_type {
@@ -248,26 +248,32 @@ fn take_field<'a>(rest: &mut &'a [u8], depth: usize) -> Result<Field<'a>, Malfor
             let len = get_varint(rest)?;
             Value::Bytes(take(rest, len)?)
         }
-        GROUP_START => Value::Group(take_group(rest, number, depth)?),
+        GROUP_START => Value::Group(take_group(rest, number)?),
         FIXED32 => Value::Fixed32(take(rest, 4)?.get_u32_le()),
         _ => return Err(Malformed::Wire),
     };
     Ok(Field { number, value, raw: &start[..start.len() - rest.len()] })
 }
 
-/// Reads a group up to the end tag with its number.
-fn take_group<'a>(rest: &mut &'a [u8], number: u32, depth: usize) -> Result<&'a [u8], Malformed> {
-    let depth = depth.checked_sub(1).ok_or(Malformed::Wire)?;
-    let start = *rest;
+/// Reads a group up to the end tag with its number. Its depth has no limit, because upstream members copy the unknown
+/// fields of a request into the raft log.
+#[cold]
+fn take_group<'a>(rest: &mut &'a [u8], number: u32) -> Result<&'a [u8], Malformed> {
+    let (start, mut open) = (*rest, Vec::new());
     loop {
-        let mut ahead = *rest;
-        let (inner, wire_type) = take_tag(&mut ahead)?;
-        if wire_type == GROUP_END {
-            let content = &start[..start.len() - rest.len()];
-            *rest = ahead;
-            return if inner == number { Ok(content) } else { Err(Malformed::Wire) };
+        let before = *rest;
+        match take_tag(rest)? {
+            (inner, GROUP_START) => open.push(inner),
+            (inner, GROUP_END) => match open.pop() {
+                None if inner == number => return Ok(&start[..start.len() - before.len()]),
+                Some(innermost) if inner == innermost => {}
+                _ => return Err(Malformed::Wire),
+            },
+            _ => {
+                *rest = before;
+                take_field(rest)?;
+            }
         }
-        take_field(rest, depth)?;
     }
 }
 
@@ -276,7 +282,8 @@ fn take_group<'a>(rest: &mut &'a [u8], number: u32, depth: usize) -> Result<&'a 
 pub struct Checked {
     /// The message holds something that Go reads but the decoder of the generated structs refuses, so
     /// [`decode`] must change it first: a known field with a wrong wire type, which Go treats as an unknown
-    /// field and which is left out; or a string of a proto2 message with invalid UTF-8, which is replaced.
+    /// field and which is left out; a group, which may be too deep and is left out too; or a string of a proto2
+    /// message with invalid UTF-8, which is replaced.
     pub odd: bool,
 }
 
@@ -294,6 +301,7 @@ fn check_at(message: &Message, bytes: &[u8], depth: usize, checked: &mut Checked
     let depth = depth.checked_sub(1).ok_or(Malformed::Wire)?;
     for field in Fields::new(bytes) {
         let field = field?;
+        checked.odd |= matches!(field.value, Value::Group(_));
         let Some(known) = message.field(field.number) else { continue };
         match (known.kind, field.value) {
             (Kind::String, Value::Bytes(text)) => {
@@ -337,7 +345,7 @@ fn copy_readable(message: &Message, bytes: &[u8], out: &mut Vec<u8>) -> Result<(
             (Some(known), Value::Varint(_)) if known.kind.wire_type() == VARINT => {
                 out.extend_from_slice(field.raw);
             }
-            (Some(_), _) => {}
+            (Some(_), _) | (None, Value::Group(_)) => {}
             (None, _) => out.extend_from_slice(field.raw),
         }
     }

@@ -96,11 +96,16 @@ fn malformed_is_what_go_calls_malformed() {
 }
 
 #[test]
-fn deep_nesting_is_malformed() {
-    // A group in a group in a group.
+fn unknown_groups_of_any_depth_are_skipped() {
     let mut groups = vec![0x7b; 100_000];
     groups.extend(vec![0x7c; 100_000]);
+    assert_eq!(decode(groups.clone().into()), Ok(PutRequest::default()));
+    groups[150_000] = 0x74;
     assert_eq!(check(schema::of::<PutRequest>(), &groups), Err(Malformed::Wire));
+}
+
+#[test]
+fn deep_nesting_is_malformed() {
     // A transaction in a transaction.
     let nested = |levels: usize| {
         let mut bytes = Vec::new();

@@ -121,7 +121,7 @@ impl NoSpaceRequest {
     /// Reads the data of a normal entry; `None` if it holds anything else.
     pub fn parse(data: &[u8]) -> Option<NoSpaceRequest> {
         let envelope = Envelope::parse(data).ok().filter(|envelope| envelope.field == field::ALARM)?;
-        NoSpaceRequest::new(&pb::AlarmRequest::decode(envelope.body).ok()?, envelope.caller)
+        NoSpaceRequest::new(&envelope.decode().ok()?, envelope.caller)
     }
 
     fn new(request: &pb::AlarmRequest, caller: Caller<'_>) -> Option<NoSpaceRequest> {

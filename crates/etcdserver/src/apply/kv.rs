@@ -11,10 +11,11 @@ use api::etcdserverpb as pb;
 use mvcc::Budget;
 
 use super::deferred::Deferred;
+use super::nesting::LoggedTxn;
 use super::policy::field;
 use super::quota::{put_cost, txn_cost};
 use super::reply::Reply;
-use super::request::{DeleteRange, Put, Range, Txn};
+use super::request::{DeleteRange, Put, Range};
 use super::txn::{Reader, Run, check_lease, delete_needs, for_each_need, put_needs, query, range_body};
 use super::write::{delete_within, put_within};
 use super::{Applier, Context, Failure, Turn, decode};
@@ -85,7 +86,7 @@ impl Applier {
     }
 
     pub(super) fn txn(&mut self, at: Context<'_>, out: &mut Turn<'_>) -> Result<Reply, Failure> {
-        let request = Txn::parse(at.body()).map_err(|error| at.malformed(error))?;
+        let request = LoggedTxn::parse(at.body()).map_err(|error| at.malformed(error))?;
         let cost = txn_cost(&request);
         self.gate(field::TXN, || cost)?;
         let (state, leases) = (self.auth.state(), self.lessor.view());
@@ -105,7 +106,8 @@ impl Applier {
             budget: &budget,
             deferred: Vec::new(),
         };
-        let done = match run.run(&request, self.lessor.view(), at.wanted.then_some(&mut responses)) {
+        let is_wanted = at.wanted && request.may_have_client();
+        let done = match run.run(&request, self.lessor.view(), is_wanted.then_some(&mut responses)) {
             Ok(done) => done,
             Err(failure) => {
                 // A refused transaction has changed nothing, and the store asserts that when it is dropped. A

@@ -10,7 +10,7 @@
 //! - A refused request has changed nothing.
 //!
 //! Reading order: `policy.rs` (a row for each kind of request), `request.rs` (requests parsed in place), this
-//! file, `kv.rs`, `txn.rs`, `deferred.rs`, `lease.rs`, `alarm.rs`, `auth.rs`, `cluster.rs`, `v2.rs`, `quota.rs`; `reply.rs`
+//! file, `kv.rs`, `txn.rs`, `nesting.rs`, `deferred.rs`, `lease.rs`, `alarm.rs`, `auth.rs`, `cluster.rs`, `v2.rs`, `quota.rs`; `reply.rs`
 //! (answers); `validate.rs` (checks before a request is proposed); `learners.rs` (replay under other flags).
 
 use std::fmt;
@@ -46,6 +46,7 @@ pub mod deferred;
 mod kv;
 pub mod learners;
 mod lease;
+pub mod nesting;
 pub mod policy;
 pub mod quota;
 pub mod reply;

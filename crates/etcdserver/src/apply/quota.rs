@@ -47,14 +47,26 @@ pub fn put_cost(put: &Put<'_>) -> u64 {
 /// Cost of a transaction: that of its more expensive branch, including nested transactions. If those were
 /// free, they could fill a store past its quota.
 pub fn txn_cost(txn: &Txn<'_>) -> u64 {
-    branch_cost(&txn.success).max(branch_cost(&txn.failure))
+    let nested: Vec<&Op<'_>> = txn.all_ops().filter(|op| matches!(op, Op::Txn(_))).collect();
+    // In reverse order, each transaction finds the costs of those in it on top of the stack.
+    let mut costs = Vec::new();
+    for op in nested.into_iter().rev() {
+        let Op::Txn(nested) = op else { continue };
+        let cost = level_cost(nested, &mut costs);
+        costs.push(cost);
+    }
+    level_cost(txn, &mut costs)
 }
 
-fn branch_cost(ops: &[Op<'_>]) -> u64 {
+fn level_cost(txn: &Txn<'_>, nested_costs: &mut Vec<u64>) -> u64 {
+    branch_cost(&txn.success, nested_costs).max(branch_cost(&txn.failure, nested_costs))
+}
+
+fn branch_cost(ops: &[Op<'_>], nested_costs: &mut Vec<u64>) -> u64 {
     ops.iter()
         .map(|op| match op {
             Op::Put(put) => put_cost(put),
-            Op::Txn(txn) => txn_cost(txn),
+            Op::Txn(_) => nested_costs.pop().expect("a cost for every nested transaction"),
             Op::Range(_) | Op::DeleteRange(_) | Op::Empty => 0,
         })
         .sum()
@@ -75,6 +87,9 @@ mod tests {
         let inner = Txn { failure: vec![put(b"12345")], ..Txn::default() };
         let txn = Txn { success: vec![put(b""), Op::Txn(inner)], failure: vec![put(b"")], ..Txn::default() };
         assert_eq!(txn_cost(&txn), (256 + 3) + (256 + 8));
+        let cheap = || Op::Txn(Txn { success: vec![put(b"")], ..Txn::default() });
+        let outer = Txn { success: vec![Op::Txn(txn), cheap()], failure: vec![cheap()], ..Txn::default() };
+        assert_eq!(txn_cost(&outer), 2 * (256 + 3) + (256 + 8));
         assert_eq!(txn_cost(&Txn { success: vec![Op::Empty], ..Txn::default() }), 0);
     }
 

@@ -12,18 +12,19 @@ use api::schema;
 use api::wire::{self, Fields, Malformed, Value};
 use bytes::Bytes;
 
+use super::nesting::Walk;
 use super::policy::{field, policy_of};
 use crate::auth::{Caller, names};
 
-/// Transactions nested deeper than this are refused, because parsing them is recursive. For requests of
-/// clients the limit on operations is far lower.
+/// A client's transaction that is nested deeper than this is rejected, because validating it and encoding its response
+/// are recursive. Entries have no limit: see [`LoggedTxn`](super::nesting::LoggedTxn).
 pub const NESTING_MAX: usize = 1_000;
 
 /// The bytes of a received request that go into the log: a copy, or the request encoded anew if it is odd.
 ///
 /// Every member must read the same in an entry. If an empty `range_end` is there, Go's members up to 3.6 take
 /// it for "no upper end", and not for "a single key". If an operation is repeated, they do not merge the two.
-/// A field with a wrong wire type ends them.
+/// A field with a wrong wire type ends them. So does an unknown group that is too deep for a member's decoder.
 ///
 /// # Errors
 /// The request is malformed, or odd and nested more deeply than [`wire::decode`] allows.
@@ -97,6 +98,11 @@ impl<'a> Envelope<'a> {
         *copy = names::copy_entry(data)?;
         let copy: &'a Bytes = copy;
         Ok((copy, Envelope::parse(copy)?))
+    }
+
+    /// Decodes a copy of the request. Unlike `M::decode`, this skips any unknown field that apply skips.
+    pub fn decode<M: prost::Message + prost::Name + Default>(&self) -> Result<M, Malformed> {
+        wire::decode(Bytes::copy_from_slice(self.body))
     }
 
     fn parse_header(&mut self, header: &'a [u8]) -> Result<(), Malformed> {
@@ -182,7 +188,7 @@ impl<'a> Range<'a> {
                 (11, Value::Varint(v)) => self.max_mod = v.cast_signed(),
                 (12, Value::Varint(v)) => self.min_create = v.cast_signed(),
                 (13, Value::Varint(v)) => self.max_create = v.cast_signed(),
-                (1..=13, _) => self.odd = true,
+                (1..=13, _) | (_, Value::Group(_)) => self.odd = true,
                 _ => {}
             }
         }
@@ -242,7 +248,7 @@ impl<'a> Put<'a> {
                 (4, Value::Varint(v)) => self.prev_kv = v != 0,
                 (5, Value::Varint(v)) => self.ignore_value = v != 0,
                 (6, Value::Varint(v)) => self.ignore_lease = v != 0,
-                (1..=6, _) => self.odd = true,
+                (1..=6, _) | (_, Value::Group(_)) => self.odd = true,
                 _ => {}
             }
         }
@@ -286,7 +292,7 @@ impl<'a> DeleteRange<'a> {
                     self.odd |= end.is_empty();
                 }
                 (3, Value::Varint(v)) => self.prev_kv = v != 0,
-                (1..=3, _) => self.odd = true,
+                (1..=3, _) | (_, Value::Group(_)) => self.odd = true,
                 _ => {}
             }
         }
@@ -347,7 +353,7 @@ impl<'a> Compare<'a> {
                     compare.end = end;
                     compare.odd |= end.is_empty();
                 }
-                (1..=8 | 64, _) => compare.odd = true,
+                (1..=8 | 64, _) | (_, Value::Group(_)) => compare.odd = true,
                 _ => {}
             }
         }
@@ -372,35 +378,30 @@ pub enum Op<'a> {
 }
 
 impl<'a> Op<'a> {
-    fn parse(bytes: &'a [u8], depth: usize, odd: &mut bool) -> Result<Op<'a>, Malformed> {
+    fn parse(bytes: &'a [u8], odd: &mut bool) -> Result<Op<'a>, Malformed> {
         let mut op = Op::Empty;
         for f in Fields::new(bytes) {
             let f = f?;
             let is_first = matches!((f.value, &op), (Value::Bytes(_), Op::Empty));
-            *odd |= !is_first && (1..=4).contains(&f.number);
+            *odd |= (!is_first && (1..=4).contains(&f.number)) || matches!(f.value, Value::Group(_));
             // If the same kind of operation is repeated, the two are merged; another kind replaces it.
             match (f.number, f.value, &mut op) {
                 (1, Value::Bytes(body), Op::Range(range)) => range.merge(body)?,
                 (2, Value::Bytes(body), Op::Put(put)) => put.merge(body)?,
                 (3, Value::Bytes(body), Op::DeleteRange(delete)) => delete.merge(body)?,
-                (4, Value::Bytes(body), Op::Txn(txn)) => txn.merge(body, depth)?,
+                (4, Value::Bytes(body), Op::Txn(txn)) => txn.unparsed.push(body),
                 (1, Value::Bytes(body), _) => op = Op::Range(Range::parse(body)?),
                 (2, Value::Bytes(body), _) => op = Op::Put(Put::parse(body)?),
                 (3, Value::Bytes(body), _) => op = Op::DeleteRange(DeleteRange::parse(body)?),
-                (4, Value::Bytes(body), _) => {
-                    let mut txn = Txn::default();
-                    txn.merge(body, depth)?;
-                    op = Op::Txn(txn);
-                }
+                (4, Value::Bytes(body), _) => op = Op::Txn(Txn { unparsed: vec![body], ..Txn::default() }),
                 _ => {}
             }
         }
         *odd |= match &op {
-            Op::Empty => false,
+            Op::Empty | Op::Txn(_) => false,
             Op::Range(range) => range.odd,
             Op::Put(put) => put.odd,
             Op::DeleteRange(delete) => delete.odd,
-            Op::Txn(txn) => txn.odd,
         };
         Ok(op)
     }
@@ -417,18 +418,47 @@ pub struct Txn<'a> {
     pub failure: Vec<Op<'a>>,
     /// Whether older members would read it otherwise: see [`to_propose`].
     pub odd: bool,
+    /// The encoded parts of a nested transaction, until the parser reaches it.
+    pub unparsed: Vec<&'a [u8]>,
 }
 
 impl<'a> Txn<'a> {
-    /// Reads an encoded request.
+    /// Reads the request of a client.
     pub fn parse(bytes: &'a [u8]) -> Result<Txn<'a>, Malformed> {
         let mut txn = Txn::default();
-        txn.merge(bytes, NESTING_MAX)?;
+        txn.parse_levels(bytes, NESTING_MAX)?;
         Ok(txn)
     }
 
-    fn merge(&mut self, bytes: &'a [u8], depth: usize) -> Result<(), Malformed> {
-        let depth = depth.checked_sub(1).ok_or(Malformed::Wire)?;
+    /// Parses one level of nesting after the other, and returns their number.
+    pub(super) fn parse_levels(&mut self, bytes: &'a [u8], levels_max: usize) -> Result<usize, Malformed> {
+        self.merge(bytes)?;
+        let (mut levels, mut odd) = (1, false);
+        let mut level: Vec<&mut Txn<'a>> = self.nested_mut().collect();
+        while !level.is_empty() {
+            if levels == levels_max {
+                return Err(Malformed::Wire);
+            }
+            levels += 1;
+            for txn in std::mem::take(&mut level) {
+                std::mem::take(&mut txn.unparsed).into_iter().try_for_each(|part| txn.merge(part))?;
+                odd |= txn.odd;
+                level.extend(txn.nested_mut());
+            }
+        }
+        self.odd |= odd;
+        Ok(levels)
+    }
+
+    /// The transactions that are directly nested in either branch.
+    pub(super) fn nested_mut(&mut self) -> impl Iterator<Item = &mut Txn<'a>> {
+        self.success.iter_mut().chain(&mut self.failure).filter_map(|op| match op {
+            Op::Txn(nested) => Some(nested),
+            _ => None,
+        })
+    }
+
+    fn merge(&mut self, bytes: &'a [u8]) -> Result<(), Malformed> {
         for f in Fields::new(bytes) {
             let f = f?;
             match (f.number, f.value) {
@@ -437,9 +467,9 @@ impl<'a> Txn<'a> {
                     self.odd |= compare.odd;
                     self.compares.push(compare);
                 }
-                (2, Value::Bytes(body)) => self.success.push(Op::parse(body, depth, &mut self.odd)?),
-                (3, Value::Bytes(body)) => self.failure.push(Op::parse(body, depth, &mut self.odd)?),
-                (1..=3, _) => self.odd = true,
+                (2, Value::Bytes(body)) => self.success.push(Op::parse(body, &mut self.odd)?),
+                (3, Value::Bytes(body)) => self.failure.push(Op::parse(body, &mut self.odd)?),
+                (1..=3, _) | (_, Value::Group(_)) => self.odd = true,
                 _ => {}
             }
         }
@@ -451,17 +481,26 @@ impl<'a> Txn<'a> {
         if succeeded { &self.success } else { &self.failure }
     }
 
-    /// Whether both branches consist of ranges only. Any nested transaction counts as a write.
-    pub fn is_read_only(&self) -> bool {
-        self.success.iter().chain(&self.failure).all(|op| matches!(op, Op::Range(_)))
+    /// The operations of both branches.
+    pub fn ops(&self) -> impl Iterator<Item = &Op<'a>> {
+        self.success.iter().chain(&self.failure)
     }
 
-    /// Whether a local read is enough: both branches consist of serializable ranges only, or are empty.
+    /// The operations of all branches at any depth. A nested transaction is followed by its own.
+    pub fn all_ops(&self) -> impl Iterator<Item = &Op<'a>> {
+        Walk::through(self, Txn::ops)
+    }
+
+    /// Whether both branches consist of ranges only. Any nested transaction counts as a write.
+    pub fn is_read_only(&self) -> bool {
+        self.ops().all(|op| matches!(op, Op::Range(_)))
+    }
+
+    /// Whether a local read is enough: all operations are serializable ranges. Comparisons need at least one such range.
+    /// Without any, upstream confirms them from stale data although the client has not asked for that.
     pub fn is_serializable(&self) -> bool {
-        self.success
-            .iter()
-            .chain(&self.failure)
-            .all(|op| matches!(op, Op::Range(range) if range.serializable))
+        (self.compares.is_empty() || self.ops().next().is_some())
+            && self.ops().all(|op| matches!(op, Op::Range(range) if range.serializable))
     }
 }
 

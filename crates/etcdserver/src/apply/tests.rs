@@ -9,6 +9,7 @@ mod known_bugs;
 mod kv;
 mod leases;
 mod model;
+mod nesting;
 mod replay;
 
 use std::path::Path;

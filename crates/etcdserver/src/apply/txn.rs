@@ -15,6 +15,7 @@ use mvcc::kv::KeyValue;
 use mvcc::{Budget, RangeEnd, RangeQuery, RangeSummary, SortOrder, SortTarget, View, WriteTxn};
 
 use super::deferred::DeferredRange;
+use super::nesting::Walk;
 use super::reply::{HeaderIds, put_bytes, put_header, put_number};
 use super::request::{Compare, DeleteRange, Op, Operand, Put, Range, Txn};
 use super::validate::KeySet;
@@ -81,16 +82,19 @@ pub fn for_each_need<'a>(
     txn: &Txn<'a>,
     each: &mut dyn FnMut(Need<'a>) -> Result<(), ErrorCode>,
 ) -> Result<(), ErrorCode> {
-    for compare in &txn.compares {
-        each(Need::read(compare.key, compare.end))?;
-    }
-    for op in txn.success.iter().chain(&txn.failure) {
+    let compare_need = |compare: &Compare<'a>| Need::read(compare.key, compare.end);
+    txn.compares.iter().map(compare_need).try_for_each(&mut *each)?;
+    let mut walk = Walk::new(txn.ops());
+    while let Some(op) = walk.next_op() {
         match op {
             Op::Range(range) => each(Need::read(range.key, range.end))?,
             Op::Put(put) => put_needs(put).try_for_each(&mut *each)?,
             Op::DeleteRange(delete) => delete_needs(delete).try_for_each(&mut *each)?,
             Op::Txn(_) if Fault::NestedUnchecked.is_on() => {}
-            Op::Txn(nested) => for_each_need(nested, each)?,
+            Op::Txn(nested) => {
+                nested.compares.iter().map(compare_need).try_for_each(&mut *each)?;
+                walk.enter(nested.ops());
+            }
             Op::Empty => {}
         }
     }
@@ -196,40 +200,46 @@ impl Run<'_, '_, '_> {
         leases: &LeasesView,
         out: Option<&mut Vec<u8>>,
     ) -> Result<Outcome, Failure> {
-        let mut path = Vec::new();
-        self.choose(txn, &mut path)?;
-        self.check(txn, leases, &mut path.iter(), &mut KeySet::default())?;
+        let path = self.choose(txn)?;
+        self.check(txn, leases, &path)?;
         if let Reader::Writer(txn) = &mut self.reader {
             txn.settle_counts();
         }
-        self.execute(txn, &mut path.iter(), out)?;
+        match out {
+            Some(out) => self.execute(txn, &mut path.iter(), out)?,
+            None => self.execute_writes(txn, &path)?,
+        }
         Ok(Outcome { succeeded: path[0], revision: self.reader.revision() })
     }
 
     /// Makes the same checks as [`Run::run`], without executing anything.
     pub(crate) fn try_out(&mut self, txn: &Txn<'_>, leases: &LeasesView) -> Result<(), Failure> {
-        let mut path = Vec::new();
-        self.choose(txn, &mut path)?;
-        self.check(txn, leases, &mut path.iter(), &mut KeySet::default())
+        let path = self.choose(txn)?;
+        self.check(txn, leases, &path)
     }
 
     /// Evaluates the comparisons of this transaction, then those of the transactions nested in its chosen
-    /// branch. Appends to `path` whether each of them succeeds.
-    fn choose(&mut self, txn: &Txn<'_>, path: &mut Vec<bool>) -> Result<(), Failure> {
-        let mut succeeded = true;
+    /// branch. Returns the path: whether each of them succeeds.
+    fn choose(&mut self, txn: &Txn<'_>) -> Result<Vec<bool>, Failure> {
+        let mut path = vec![self.succeeds(txn)?];
+        let mut walk = Walk::new(txn.branch(path[0]).iter());
+        while let Some(op) = walk.next_op() {
+            if let Op::Txn(nested) = op {
+                let succeeded = self.succeeds(nested)?;
+                path.push(succeeded);
+                walk.enter(nested.branch(succeeded).iter());
+            }
+        }
+        Ok(path)
+    }
+
+    fn succeeds(&mut self, txn: &Txn<'_>) -> Result<bool, Failure> {
         for compare in &txn.compares {
             if !self.holds(compare)? {
-                succeeded = false;
-                break;
+                return Ok(false);
             }
         }
-        path.push(succeeded);
-        for op in txn.branch(succeeded) {
-            if let Op::Txn(nested) = op {
-                self.choose(nested, path)?;
-            }
-        }
-        Ok(())
+        Ok(true)
     }
 
     /// Whether the comparison holds for every key in its interval. If there is none, it is made with a
@@ -269,15 +279,9 @@ impl Run<'_, '_, '_> {
     }
 
     /// Checks the operations of the chosen branches in order. The first error is the answer.
-    fn check<'a>(
-        &self,
-        txn: &'a Txn<'a>,
-        leases: &LeasesView,
-        path: &mut std::slice::Iter<'_, bool>,
-        deleted: &mut KeySet<'a>,
-    ) -> Result<(), Failure> {
-        let succeeded = *path.next().expect("a decision for every transaction on the way");
-        for op in txn.branch(succeeded) {
+    fn check(&self, txn: &Txn<'_>, leases: &LeasesView, path: &[bool]) -> Result<(), Failure> {
+        let mut deleted = KeySet::default();
+        for op in chosen_ops(txn, path) {
             match op {
                 Op::Range(range) => self.check_revision(range.revision)?,
                 Op::Put(put) => {
@@ -292,8 +296,7 @@ impl Run<'_, '_, '_> {
                     deleted.remove(put.key);
                 }
                 Op::DeleteRange(delete) => deleted.insert_range(delete.key, delete.end),
-                Op::Txn(nested) => self.check(nested, leases, path, deleted)?,
-                Op::Empty => {}
+                Op::Txn(_) | Op::Empty => {}
             }
         }
         Ok(())
@@ -322,19 +325,30 @@ impl Run<'_, '_, '_> {
         }
     }
 
+    /// Executes a transaction for whose response nobody waits.
+    fn execute_writes(&mut self, txn: &Txn<'_>, path: &[bool]) -> Result<(), Failure> {
+        for op in chosen_ops(txn, path) {
+            (self.pulse)();
+            match op {
+                Op::Put(put) => drop(self.put(put, false)?),
+                Op::DeleteRange(delete) => drop(self.delete_range(delete, false)?),
+                Op::Range(_) | Op::Txn(_) | Op::Empty => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Executes the transaction of a client, whose depth is limited, and appends the responses.
     fn execute(
         &mut self,
         txn: &Txn<'_>,
         path: &mut std::slice::Iter<'_, bool>,
-        mut out: Option<&mut Vec<u8>>,
+        out: &mut Vec<u8>,
     ) -> Result<(), Failure> {
         let succeeded = *path.next().expect("a decision for every transaction on the way");
         for op in txn.branch(succeeded) {
             (self.pulse)();
-            match out.as_deref_mut() {
-                None => self.execute_op(op, path, None)?,
-                Some(out) => nest(out, 0x1a, |out| self.execute_op(op, path, Some(out)))?,
-            }
+            nest(out, 0x1a, |out| self.execute_op(op, path, out))?;
         }
         Ok(())
     }
@@ -344,19 +358,17 @@ impl Run<'_, '_, '_> {
         &mut self,
         op: &Op<'_>,
         path: &mut std::slice::Iter<'_, bool>,
-        out: Option<&mut Vec<u8>>,
+        out: &mut Vec<u8>,
     ) -> Result<(), Failure> {
-        match (op, out) {
-            // Nobody waits for the result of the range.
-            (Op::Range(_), None) | (Op::Empty, _) => Ok(()),
-            (Op::Range(range), Some(out)) => nest(out, 0x0a, |out| {
+        match op {
+            Op::Empty => Ok(()),
+            Op::Range(range) => nest(out, 0x0a, |out| {
                 let query = RangeQuery { verifies: true, ..query(self.source, range, self.keys_only_lease) };
                 put_header(out, &HeaderIds::default(), self.reader.revision());
                 self.range_body(query, out)
             }),
-            (Op::Put(put), out) => {
-                let done = self.put(put, out.is_some())?;
-                let Some(out) = out else { return Ok(()) };
+            Op::Put(put) => {
+                let done = self.put(put, true)?;
                 nest(out, 0x12, |out| {
                     put_header(out, &HeaderIds::default(), done.revision);
                     if let Some(prev) = &done.prev {
@@ -365,10 +377,9 @@ impl Run<'_, '_, '_> {
                     Ok(())
                 })
             }
-            (Op::DeleteRange(delete), out) => {
-                let (deleted, prev) = self.delete_range(delete, out.is_some())?;
+            Op::DeleteRange(delete) => {
+                let (deleted, prev) = self.delete_range(delete, true)?;
                 let revision = self.reader.revision();
-                let Some(out) = out else { return Ok(()) };
                 nest(out, 0x1a, |out| {
                     put_header(out, &HeaderIds::default(), revision);
                     put_number(out, 0x10, deleted.cast_unsigned());
@@ -376,13 +387,12 @@ impl Run<'_, '_, '_> {
                     Ok(())
                 })
             }
-            (Op::Txn(nested), None) => self.execute(nested, path, None),
-            (Op::Txn(nested), Some(out)) => nest(out, 0x22, |out| {
+            Op::Txn(nested) => nest(out, 0x22, |out| {
                 put_header(out, &HeaderIds::default(), 0);
                 let succeeded =
                     *path.as_slice().first().expect("a decision for every transaction on the way");
                 put_number(out, 0x10, u64::from(succeeded));
-                self.execute(nested, path, Some(out))
+                self.execute(nested, path, out)
             }),
         }
     }
@@ -402,7 +412,7 @@ impl Run<'_, '_, '_> {
         let Reader::Writer(txn) = &self.reader else { return read.map(|_| ()) };
         match read {
             Ok(_) => self.deferred.push(None),
-            Err(Failure::Fatal(super::Error::Store(mvcc::Error::Interrupted))) => {
+            Err(Failure::Fatal(super::Error::Store(error))) if super::deferred::may_defer(&error) => {
                 out.truncate(start);
                 self.deferred.push(Some(DeferredRange { view: txn.view(), query }));
             }
@@ -429,6 +439,14 @@ impl Run<'_, '_, '_> {
         self.deferred.extend(wanted.then_some(deferred));
         Ok((done.count() as i64, done.previous))
     }
+}
+
+/// The operations of the branches on a path, in the order of their execution.
+fn chosen_ops<'t, 'a>(txn: &'t Txn<'a>, path: &[bool]) -> impl Iterator<Item = &'t Op<'a>> {
+    let mut path = path.iter();
+    Walk::through(txn, move |txn| {
+        txn.branch(*path.next().expect("a decision for every transaction on the way")).iter()
+    })
 }
 
 /// Numbers of the compare targets.

@@ -8,6 +8,8 @@ use api::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, HardState};
 use api::walpb;
 use cli::json::Writer;
 use cli::{Exit, Outcome, out};
+use etcdserver::apply::policy::{field, policy_of};
+use etcdserver::apply::request::Envelope;
 use gotext::quote;
 use prost::Message;
 use wal::decoder::{Decoder, Fault, Frame};
@@ -110,7 +112,12 @@ fn of_entry(entry: &Entry) -> String {
         return "nothing: a leader begins".into();
     }
     let Ok(request) = pb::InternalRaftRequest::decode(data) else {
-        return "a request of the v2 store".into();
+        let kind =
+            Envelope::parse(entry.data()).ok().map(|request| request.field).filter(|kind| *kind != field::V2);
+        return match kind.and_then(policy_of) {
+            Some(policy) => format!("{} request that cannot be displayed", policy.name),
+            None => "a request of the v2 store".into(),
+        };
     };
     let by = request.header.as_ref().map(|header| header.username.clone()).filter(|name| !name.is_empty());
     let by = by.map_or_else(String::new, |name| format!(" by {name}"));

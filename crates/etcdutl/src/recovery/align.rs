@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 
+use etcdserver::apply::nesting::LoggedTxn;
 use etcdserver::apply::policy::field;
 use etcdserver::apply::request::{Op, Put, Txn};
 use mvcc::schema::Bucket;
@@ -67,7 +68,7 @@ impl<'a> Puts<'a> {
                     put,
                     is_unconditional: put.lease == 0 && !put.needs_previous(),
                 });
-            } else if let (field::TXN, Ok(txn)) = (request.field, Txn::parse(request.body)) {
+            } else if let (field::TXN, Ok(txn)) = (request.field, LoggedTxn::parse(request.body)) {
                 puts.push_txn(index, &txn);
             }
         }
@@ -80,11 +81,9 @@ impl<'a> Puts<'a> {
     }
 
     fn push_txn(&mut self, index: u64, txn: &Txn<'a>) {
-        for op in txn.success.iter().chain(&txn.failure) {
-            match op {
-                Op::Put(put) => self.push(LoggedPut { index, put: *put, is_unconditional: false }),
-                Op::Txn(nested) => self.push_txn(index, nested),
-                Op::Empty | Op::Range(_) | Op::DeleteRange(_) => {}
+        for op in txn.all_ops() {
+            if let Op::Put(put) = op {
+                self.push(LoggedPut { index, put: *put, is_unconditional: false });
             }
         }
     }

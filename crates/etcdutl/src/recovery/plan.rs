@@ -9,7 +9,6 @@ use cli::progress::Busy;
 use etcdserver::apply::policy::field;
 use etcdserver::membership::{Member, V2Membership};
 use mvcc::schema::{self, Bucket, StorageVersion};
-use prost::Message;
 use wal::salvage::End;
 
 use super::REVISION_MAX;
@@ -297,7 +296,7 @@ fn members_in_snap_file(directory: &Directory, after: u64) -> Option<Vec<Member>
 /// The highest revision that the database or a compaction request shows.
 fn highest_revision(directory: &Directory) -> i64 {
     let compactions = requests(&directory.log, ..).filter(|(_, request)| request.field == field::COMPACTION);
-    let revisions = compactions.filter_map(|(_, request)| pb::CompactionRequest::decode(request.body).ok());
+    let revisions = compactions.filter_map(|(_, request)| request.decode::<pb::CompactionRequest>().ok());
     let revisions = revisions.map(|request| request.revision).filter(|revision| *revision < REVISION_MAX);
     revisions.chain(directory.database.intact().map(|database| database.revision)).max().unwrap_or(0)
 }

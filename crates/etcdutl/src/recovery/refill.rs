@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::etcdserverpb::alarm_request::AlarmAction;
 use api::etcdserverpb::{AlarmRequest, LeaseGrantRequest, LeaseRevokeRequest};
+use etcdserver::apply::nesting::LoggedTxn;
 use etcdserver::apply::policy::field;
 use etcdserver::apply::request::{DeleteRange, Envelope, Op, Put, Txn};
-use prost::Message;
 use wal::salvage::Salvage;
 
 use super::align::Puts;
@@ -47,13 +47,13 @@ impl<'a> LastWrites<'a> {
         } else if let (field::DELETE_RANGE, Ok(delete)) = (request.field, DeleteRange::parse(request.body)) {
             self.forget_range(&delete);
             self.by_key.extend(delete.end.is_empty().then_some((delete.key, deletion)));
-        } else if let (field::TXN, Ok(txn)) = (request.field, Txn::parse(request.body)) {
+        } else if let (field::TXN, Ok(txn)) = (request.field, LoggedTxn::parse(request.body)) {
             self.forget_txn(&txn);
         } else if request.field == field::LEASE_REVOKE {
             self.revocations
-                .extend(LeaseRevokeRequest::decode(request.body).map(|revoke| (revoke.id, deletion)));
+                .extend(request.decode::<LeaseRevokeRequest>().map(|revoke| (revoke.id, deletion)));
         } else if request.field == field::LEASE_GRANT {
-            self.grants.extend(LeaseGrantRequest::decode(request.body).map(|grant| (grant.id, index)));
+            self.grants.extend(request.decode::<LeaseGrantRequest>().map(|grant| (grant.id, index)));
         } else if request.field == field::ALARM && changes_alarm(request) {
             // Puts before an alarm was cleared may have failed because of it. An active one rejects them again.
             self.by_key.clear();
@@ -87,12 +87,11 @@ impl<'a> LastWrites<'a> {
     }
 
     fn forget_txn(&mut self, txn: &Txn<'a>) {
-        for op in txn.success.iter().chain(&txn.failure) {
+        for op in txn.all_ops() {
             match op {
                 Op::Put(put) => drop(self.by_key.remove(put.key)),
                 Op::DeleteRange(delete) => self.forget_range(delete),
-                Op::Txn(nested) => self.forget_txn(nested),
-                Op::Empty | Op::Range(_) => {}
+                Op::Txn(_) | Op::Empty | Op::Range(_) => {}
             }
         }
     }
@@ -100,7 +99,7 @@ impl<'a> LastWrites<'a> {
 
 /// Listing the alarms is logged too.
 fn changes_alarm(request: Envelope<'_>) -> bool {
-    !AlarmRequest::decode(request.body).is_ok_and(|alarm| alarm.action == AlarmAction::Get as i32)
+    !request.decode::<AlarmRequest>().is_ok_and(|alarm| alarm.action == AlarmAction::Get as i32)
 }
 
 /// What was read from a corrupt database.

@@ -12,6 +12,7 @@ use bolt::{Db, View};
 use cli::Exit;
 use disk::Disk;
 use etcdserver::apply::learners::{MembershipReplay, WalEntry};
+use etcdserver::apply::nesting::{LoggedTxn, Walk};
 use etcdserver::apply::policy::field;
 use etcdserver::apply::request::{Envelope, Op, Txn};
 use etcdserver::apply::{Applier, Settings};
@@ -55,8 +56,8 @@ fn request<'a>(entry: &FoundEntry<'a>) -> Option<Envelope<'a>> {
 }
 
 fn is_conditional(txn: &Txn<'_>) -> bool {
-    let is_nested = |op: &Op<'_>| matches!(op, Op::Txn(nested) if is_conditional(nested));
-    !txn.compares.is_empty() || txn.success.iter().any(is_nested)
+    let is_nested = |op: &Op<'_>| matches!(op, Op::Txn(nested) if !nested.compares.is_empty());
+    !txn.compares.is_empty() || Walk::through(txn, |txn| txn.success.iter()).any(is_nested)
 }
 
 /// What to do with the entries after a base.
@@ -88,7 +89,7 @@ impl<'a> Schedule<'a> {
             if changes_keys && entry.index <= base.keys_applied {
                 continue;
             }
-            let txn = request.filter(|r| r.field == field::TXN).and_then(|r| Txn::parse(r.body).ok());
+            let txn = request.filter(|r| r.field == field::TXN).and_then(|r| LoggedTxn::parse(r.body).ok());
             let is_unsafe =
                 || options.stop_at_gap || txn.is_some_and(|txn| is_conditional(&txn) && !txn.is_read_only());
             if !schedule.gaps.is_empty() && is_unsafe() {

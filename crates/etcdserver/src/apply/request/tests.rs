@@ -123,16 +123,30 @@ fn all_operands_and_operations_of_a_transaction_are_read() {
 }
 
 #[test]
+fn only_its_ranges_make_a_transaction_serializable() {
+    let cases: [(&[bool], bool); 4] =
+        [(&[], false), (&[true], true), (&[false], false), (&[true, false], false)];
+    for (ranges, expected) in cases {
+        let failure = ranges
+            .iter()
+            .map(|&serializable| Op::Range(Range { serializable, ..Range::default() }))
+            .collect();
+        let txn = Txn { compares: vec![Compare::default()], failure, ..Txn::default() };
+        assert_eq!(txn.is_serializable(), expected, "{ranges:?}");
+    }
+}
+
+#[test]
 fn odd_fields_are_read_as_go_reads_them() {
     // A repeated key, a lease with the wrong wire type, and an unknown field.
     let put = Put::parse(b"\x0a\x01a\x0a\x01b\x1a\x01x\xf8\x01\x05").unwrap();
     assert_eq!(put, Put { key: b"b", odd: true, ..Put::default() });
     // Two operations of the same kind are merged; another kind replaces the first.
     let mut odd = false;
-    let merged = Op::parse(b"\x12\x03\x0a\x01k\x12\x03\x12\x01v", 5, &mut odd).unwrap();
+    let merged = Op::parse(b"\x12\x03\x0a\x01k\x12\x03\x12\x01v", &mut odd).unwrap();
     assert_eq!(merged, Op::Put(Put { key: b"k", value: b"v", ..Put::default() }));
     assert!(odd);
-    let replaced = Op::parse(b"\x12\x03\x0a\x01k\x1a\x03\x0a\x01d", 5, &mut odd).unwrap();
+    let replaced = Op::parse(b"\x12\x03\x0a\x01k\x1a\x03\x0a\x01d", &mut odd).unwrap();
     assert_eq!(replaced, Op::DeleteRange(DeleteRange { key: b"d", ..DeleteRange::default() }));
     assert_eq!(Put::parse(b"\x0a\x05a"), Err(Malformed::Wire));
 }
