@@ -37,6 +37,16 @@ pub(crate) fn say_advice(config: &Config, logger: &Logger) {
             &[],
         );
     }
+    let retention = config.raw.text("auto-compaction-retention");
+    if let Ok(AutoCompaction::Revision(revisions)) = config.auto_compaction
+        && retention.parse::<i64>().is_err()
+    {
+        logger.warn(
+            "--auto-compaction-retention is a duration, but revision mode keeps one revision for each nanosecond of it \
+             and may never compact; give a number of revisions, or set --auto-compaction-mode=periodic",
+            &[("auto-compaction-retention", retention.into()), ("retained-revisions", revisions.into())],
+        );
+    }
     if config.name == "default" {
         logger.warn(
             "it isn't recommended to use default name, please set a value for --name. Note that etcd might run into \
