@@ -378,3 +378,19 @@ fn an_offline_repair_replays_entries_that_read_stored_values() {
     let found = cluster.retry(&["get", "key", "--write-out=fields"]);
     assert!(found.contains(r#""Version" : 2"#) && found.contains(r#""Value" : "stored""#), "{found}");
 }
+
+/// The member restarted for a repair that nobody could provide, and then did not start.
+#[test]
+fn a_running_member_without_a_source_keeps_running() {
+    let Some(upstream) = go_release("3.7") else { return };
+    let scratch = tempfile::tempdir().unwrap();
+    let cluster = start_cluster(&[&upstream, &upstream, &ours()], scratch.path());
+    cluster.in_step(VICTIM);
+    let member = cluster.member(VICTIM);
+    flip_stored_value(member, &value(0, 7));
+    assert_ne!(cluster.ctl_on(VICTIM, &["endpoint", "hashkv", "--command-timeout=1s"]).code, 0);
+    cluster.until("it gives up the repair", |_| metric(member, "refused"));
+    write_round(member, 1);
+    assert_has_round(&cluster, VICTIM, 1, &[]);
+    assert!(!metric(member, "quarantined"));
+}

@@ -12,7 +12,7 @@ use disk::Disk;
 use etcdserver::repair::archive::Archive;
 use etcdserver::repair::compare::DatabaseReport;
 use etcdserver::repair::decision::{Action, Agreement, Database, Evidence, Occasion, decide};
-use etcdserver::repair::diagnosis::{Symptom, diagnose};
+use etcdserver::repair::diagnosis::{Symptom, diagnose, wal_can_rebuild};
 use etcdserver::repair::quarantine::{Health, may_quarantine};
 use etcdserver::repair::{Delay, Refusal};
 use futures_util::future::{LocalBoxFuture, join_all};
@@ -309,7 +309,7 @@ pub(crate) fn health(shared: &Shared) -> Health {
 /// Completes when the database is corrupt and this member may stop for a repair. Returns the finding.
 pub(crate) async fn await_quarantine(shared: &Shared) -> String {
     let repairs = &shared.repairs;
-    let (mut is_reported, mut handed_over_in) = (false, None);
+    let (mut is_reported, mut has_source, mut handed_over_in) = (false, false, None);
     loop {
         tokio::time::sleep(if is_reported { POLL_INTERVAL } else { CHECK_INTERVAL }).await;
         // A snapshot from the leader also ends a finding.
@@ -336,9 +336,17 @@ pub(crate) async fn await_quarantine(shared: &Shared) -> String {
                 continue;
             }
         };
-        let peers = poll_peers(shared).await;
+        let reports = poll_peers(shared).await;
+        let peers = reports.iter().map(|(id, report)| (*id, report.health)).collect();
         let needed = may_quarantine(&shared.published.load().store.cluster, &peers).err();
         match decide(&Evidence { obstacle, needed, ..evidence(shared, Occasion::Running) }) {
+            Action::Quarantine
+                if !has_source && !repairs.has_autopilot && reports.values().all(|it| it.is_upstream) =>
+            {
+                // The check takes a while, so the peers are polled again afterwards.
+                has_source = check_wal(shared).await;
+                hand_over(shared, &peers, &mut handed_over_in);
+            }
             Action::Quarantine => {
                 repairs.is_quarantined.store(true, Ordering::Release);
                 repairs.record(Step::Quarantined, &[]);
@@ -353,6 +361,20 @@ pub(crate) async fn await_quarantine(shared: &Shared) -> String {
             _ => {}
         }
     }
+}
+
+/// Whether the WAL can rebuild the database. If not, the repair is refused: upstream peers send no database, so the
+/// member would stop and be unable to start again.
+async fn check_wal(shared: &Shared) -> bool {
+    let (disk, core) = (shared.disk.clone(), shared.core.clone());
+    let (refusal, error) = match tokio::task::spawn_blocking(move || wal_can_rebuild(&*disk, &core)).await {
+        Ok(Ok(true)) => return true,
+        Ok(Ok(false)) => (Refusal::NoCapablePeer, None),
+        Ok(Err(error)) => (Refusal::Failed, Some(error.to_string())),
+        Err(error) => (Refusal::Failed, Some(error.to_string())),
+    };
+    shared.repairs.refuse(refusal, error, &shared.core);
+    false
 }
 
 /// Transfers leadership to a healthy voter, at most once per term. A corrupt leader sends no snapshot, so it would wait
@@ -397,11 +419,11 @@ impl LocalMember for Shared {
     }
 }
 
-/// The health of each other member that responds.
-async fn poll_peers(shared: &Shared) -> BTreeMap<u64, Health> {
+/// The report of each other member that responds.
+async fn poll_peers(shared: &Shared) -> BTreeMap<u64, Report> {
     let (cluster, surveyor) = (shared.published.load().store.cluster.clone(), surveyor(shared));
     let others = cluster.members().filter(|member| member.id != shared.member_id);
-    let polls = others.map(async |member| Some((member.id, surveyor.reach(member).await?.1.health)));
+    let polls = others.map(async |member| Some((member.id, surveyor.reach(member).await?.1)));
     join_all(polls).await.into_iter().flatten().collect()
 }
 

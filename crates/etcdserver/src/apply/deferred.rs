@@ -18,6 +18,20 @@ const RESPONSE_PUT: u32 = 2;
 const RESPONSE_DELETE: u32 = 3;
 const RESPONSE_TXN: u32 = 4;
 
+/// Whether a read that has failed during apply can be left to the response. A corrupt page then fails only that response,
+/// instead of stopping the member.
+pub(super) fn may_defer(error: &mvcc::Error) -> bool {
+    matches!(error, mvcc::Error::Interrupted | mvcc::Error::File(bolt::Error::Corrupt(_)))
+}
+
+/// The write has been applied, so the code is never `Unavailable`, after which some clients repeat it.
+fn status(failure: Failure) -> Status {
+    match failure {
+        Failure::Refused(error) => error.into(),
+        Failure::Fatal(error) => Status::unknown(error.to_string()),
+    }
+}
+
 /// A range that has not been read yet.
 #[derive(Clone, Debug)]
 pub(crate) struct DeferredRange {
@@ -33,7 +47,11 @@ impl DeferredRange {
         budget: &Budget,
     ) -> Result<Option<DeferredRange>, Failure> {
         let query = RangeQuery { verifies: true, ..query };
-        Ok((!txn.affords(&query, budget)?).then(|| DeferredRange { view: txn.view(), query }))
+        match txn.affords(&query, budget) {
+            Ok(true) => Ok(None),
+            Err(error) if !may_defer(&error) => Err(error.into()),
+            Ok(false) | Err(_) => Ok(Some(DeferredRange { view: txn.view(), query })),
+        }
     }
 
     /// Appends the missing fields of the response that has this field number in `ResponseOp`.
@@ -82,15 +100,12 @@ impl Deferred {
     pub fn finish(self, budget: &Budget) -> Result<Reply, Status> {
         let (mut out, mut ranges) = (Vec::new(), self.ranges.into_iter());
         if let Reply::Txn { revision, succeeded, responses } = self.reply {
-            fill_txn(&responses, &mut ranges, budget, &mut out).map_err(crate::read::status)?;
+            fill_txn(&responses, &mut ranges, budget, &mut out).map_err(status)?;
             return Ok(Reply::Txn { revision, succeeded, responses: out.into() });
         }
         self.reply.encode_body(&mut out);
         let response = if matches!(self.reply, Reply::Put { .. }) { RESPONSE_PUT } else { RESPONSE_DELETE };
-        ranges
-            .flatten()
-            .try_for_each(|range| range.read(response, budget, &mut out))
-            .map_err(crate::read::status)?;
+        ranges.flatten().try_for_each(|range| range.read(response, budget, &mut out)).map_err(status)?;
         Ok(Reply::Encoded { revision: self.reply.revision(), body: out.into() })
     }
 }

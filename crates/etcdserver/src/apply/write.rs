@@ -38,13 +38,16 @@ pub(super) fn put_within(
     source: Shared<'_>,
     budget: Option<&Budget>,
 ) -> Result<(PutDone, Option<DeferredRange>), Failure> {
-    let Some(budget) = budget.filter(|_| put.prev_kv) else { return Ok((put_in(txn, put)?, None)) };
-    let query = RangeQuery::new(source.bytes(put.key), RangeEnd::Single);
-    let deferred = DeferredRange::of_previous(txn, query, budget)?;
-    if deferred.is_some() && !put.needs_previous() {
+    let mut deferred = None;
+    if let Some(budget) = budget.filter(|_| put.prev_kv) {
+        let query = RangeQuery::new(source.bytes(put.key), RangeEnd::Single);
+        deferred = DeferredRange::of_previous(txn, query, budget)?;
+    }
+    let prev_kv = put.prev_kv && budget.is_some() && deferred.is_none();
+    if put.prev_kv && !prev_kv && !put.needs_previous() {
         txn.count_range();
     }
-    Ok((put_in(txn, &Put { prev_kv: deferred.is_none(), ..*put })?, deferred))
+    Ok((put_in(txn, &Put { prev_kv, ..*put })?, deferred))
 }
 
 pub(super) fn delete_within(

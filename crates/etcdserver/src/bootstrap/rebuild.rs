@@ -81,9 +81,15 @@ pub(crate) fn complete_history(
     config: &Config,
     survey: &wal::Survey,
 ) -> Result<Option<History>, Error> {
-    if !has_intact_end(disk, config, survey)? {
-        return Ok(None);
-    }
+    if has_intact_end(disk, config, survey)? { history(disk, config, survey) } else { Ok(None) }
+}
+
+/// As [`complete_history`], without checking the end of the WAL, to which a running member is appending.
+pub(crate) fn history(
+    disk: &dyn Disk,
+    config: &Config,
+    survey: &wal::Survey,
+) -> Result<Option<History>, Error> {
     let mut replay = match wal::read(disk, &config.wal_path(), &walpb::Snapshot::default()) {
         Ok(replay) => replay,
         // The survey has read every record, so this is a gap: a purged segment or a snapshot from a leader.

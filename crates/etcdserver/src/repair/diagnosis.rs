@@ -68,6 +68,12 @@ pub fn diagnose(disk: &dyn Disk, config: &Config, symptom: Symptom<'_>) -> disk:
     Ok(Evidence { occasion: Occasion::Starting, database, wal, agreement, ..Evidence::default() })
 }
 
+/// Whether the WAL of a running member could rebuild its database. This reads all segments.
+pub fn wal_can_rebuild(disk: &dyn Disk, config: &Config) -> Result<bool, bootstrap::Error> {
+    Ok(Provenance::load(disk, config)?.allows_rebuild()
+        && bootstrap::rebuild::history(disk, config, &wal::survey(disk, &config.wal_path())?)?.is_some())
+}
+
 impl Evidence {
     /// Adds what a failed step of a repair has shown.
     pub fn add_failure(&mut self, error: &Error) {
