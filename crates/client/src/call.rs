@@ -28,6 +28,9 @@ use crate::error::Error;
 
 /// Maximum number of attempts for one call, including the first.
 const ATTEMPTS_MAX: u32 = 100;
+/// The same if a degraded member declines the call. That suffices for several reconnections through a load balancer, and
+/// returns the member's reason before the default dial timeout.
+const DECLINED_ATTEMPTS_MAX: u32 = 40;
 /// Wait after each quorum of attempts.
 const BACKOFF: Duration = Duration::from_millis(25);
 /// The error of a call that nobody has begun to execute. After this text Go's client repeats writes, too.
@@ -242,7 +245,7 @@ impl Client {
                 return Err(error);
             }
             attempt += 1;
-            if attempt == ATTEMPTS_MAX {
+            if attempt >= if failure.is_declined { DECLINED_ATTEMPTS_MAX } else { ATTEMPTS_MAX } {
                 return Err(error);
             }
         }

@@ -171,6 +171,36 @@ fn a_member_that_the_quorum_needs_survives_a_corrupt_old_revision_and_reads_move
             assert_eq!(cluster.ctl(&["get", "neighbor", TIMEOUTS[1]]).ok(), "neighbor\nintact\n");
         }
     }
+    // Only the responses to these need the page. The member that has no client for the last one does not read it.
+    let conflict = r#"{"compare": [{"key": "YQ=="}], "success": [{"request_put": {"key": "YQ=="}}],
+        "failure": [{"request_range": {"key": "bmVpZ2hib3I="}}]}"#;
+    let url = format!("{}/v3/kv/txn", cluster.member(DEGRADED).client_url());
+    let response = run(Path::new("curl"), &["-s", "-d", conflict, &url]).ok();
+    assert!(response.contains(r#""code":2,"#) && response.contains("its checksum"), "{response}");
+    assert!(cluster.ctl_on(1, &["put", "neighbor", "new", "--prev-kv"]).ok().contains("intact"));
     cluster.until("it takes writes", |it| it.ctl_on(DEGRADED, &["put", "a", "2"]).code == 0);
     assert!(!cluster.member(DEGRADED).log().contains("restarting in place"));
+}
+
+#[test]
+fn a_call_does_not_wait_for_a_token_that_a_full_member_cannot_learn() {
+    const ROOT: &str = "--user=root:secret";
+    let scratch = tempfile::tempdir().unwrap();
+    let Some(disk) = Small::mount(FileSystem::Tmpfs, scratch.path().join("m0"), 160) else { return };
+    let cluster = Cluster::start(&[&ours(); 3], scratch.path(), &["--bcrypt-cost=4"]);
+    cluster.retry(&["user", "add", "root:secret"]);
+    cluster.retry(&["auth", "enable"]);
+    disk.fill_up();
+    runtime().block_on(async {
+        let root = Link::new(&cluster.member(DEGRADED).client_url()).as_user("root", "secret").await;
+        let put = pb::PutRequest { key: "big".into(), value: vec![0; 500_000].into(), ..<_>::default() };
+        while root.call(put.clone()).await.is_ok() {}
+    });
+    cluster.until("the others continue", |it| {
+        is_unready(it, "disk_space") && it.ctl_on(1, &["put", "a", "b", ROOT]).code == 0
+    });
+    for command in ["member", "alarm"].repeat(6) {
+        let output = cluster.ctl(&[command, "list", ROOT, TIMEOUTS[0], TIMEOUTS[1]]);
+        assert!(output.code == 0 && !output.stderr.contains("invalid auth token"), "{output:?}");
+    }
 }

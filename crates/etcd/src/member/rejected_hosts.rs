@@ -1,7 +1,7 @@
 //! Remembers the hosts that a degraded member has just rejected.
 //!
 //! Some clients try their next endpoint only after a connection has failed, such as gRPC's `pick_first` policy and
-//! Patroni. So each rejection makes one further attempt from that host fail in this way. Closing all connections would lock
+//! Patroni. So each rejection makes the next attempt from that host fail in this way. Closing all connections would lock
 //! operators out.
 
 use std::collections::VecDeque;
@@ -11,10 +11,12 @@ use parking_lot::Mutex;
 
 /// Longer than the delay with which those clients retry.
 const RETRY_WINDOW: Duration = Duration::from_secs(2);
+/// How long a rejection still applies after the first attempt, which may have come from another client on that host.
+const SHARED_WINDOW: Duration = Duration::from_millis(200);
 /// Beyond this, the oldest rejection is forgotten, and its client is rejected once more.
 const REJECTIONS_MAX: usize = 1_024;
 
-/// Recent rejections, oldest first.
+/// The hosts of recent rejections, oldest first, and until when each applies.
 #[derive(Default)]
 pub(crate) struct RejectedHosts(Mutex<VecDeque<(String, Instant)>>);
 
@@ -24,15 +26,15 @@ impl RejectedHosts {
         if rejections.len() == REJECTIONS_MAX {
             rejections.pop_front();
         }
-        rejections.push_back((host.to_owned(), now));
+        rejections.push_back((host.to_owned(), now + RETRY_WINDOW));
     }
 
-    /// Whether an attempt from this host follows a rejection, which it then uses up.
+    /// Whether an attempt from this host follows a rejection, which then expires soon.
     pub(crate) fn take(&self, host: &str, now: Instant) -> bool {
         let mut rejections = self.0.lock();
-        rejections.retain(|(_, at)| now < *at + RETRY_WINDOW);
-        let position = rejections.iter().position(|(known, _)| known == host);
-        position.and_then(|position| rejections.remove(position)).is_some()
+        rejections.retain(|(_, until)| now < *until);
+        let latest = rejections.iter_mut().filter(|(known, _)| known == host).map(|(_, until)| until).max();
+        latest.map(|until| *until = (*until).min(now + SHARED_WINDOW)).is_some()
     }
 }
 
@@ -41,10 +43,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rejection_affects_one_prompt_attempt_of_its_host() {
+    fn a_rejection_affects_only_the_next_attempts_of_its_host() {
         let (hosts, now) = (RejectedHosts::default(), Instant::now());
         hosts.record("a", now);
-        assert_eq!(["b", "a", "a"].map(|host| hosts.take(host, now)), [false, true, false]);
+        assert_eq!(["b", "a", "a"].map(|host| hosts.take(host, now)), [false, true, true]);
+        assert!(!hosts.take("a", now + SHARED_WINDOW));
         hosts.record("a", now);
         assert!(!hosts.take("a", now + RETRY_WINDOW));
         (0..=REJECTIONS_MAX).for_each(|host| hosts.record(&host.to_string(), now));

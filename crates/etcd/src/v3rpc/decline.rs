@@ -4,7 +4,7 @@
 
 use api::Status;
 use api::error::Code;
-use api::methods::{Kind, Method};
+use api::methods::{Kind, Method, Right};
 use client::{NOT_TAKEN, REASON_TRAILER};
 use grpc::{Library, Replies};
 
@@ -33,7 +33,7 @@ impl Handler<'_> {
             || (degradation.serves_serializable_reads() && is_serializable_read(method, message));
         // The member would wait in vain for the entry that has created the token.
         let lacks_token = degradation == Degradation::DiskFull
-            && !is_diagnostic(method)
+            && method.row().right != Right::None
             && state.store.auth.enabled()
             && shared.auth.awaits(&self.who).is_some_and(|index| index > state.store.applied);
         if is_served && !lacks_token {
@@ -52,7 +52,10 @@ impl Services {
             replies.finish(call, reason.code, &reason.message);
             return;
         };
+        let serves_most = self.shared.degradation() == Some(Degradation::CorruptPage);
         match (replies.library(), method.row().kind) {
+            // A refusal costs the next connection, and with it the other calls of a client that has one endpoint.
+            (Library::Grpc, _) if serves_most => _ = replies.finish(call, reason.code, &reason.message),
             (Library::Grpc, _) | (Library::EtcdClient, Kind::ServerStream) => replies.refuse(call, REFUSAL),
             // See isSafeRetryMutableRPC in etcd's client/v3/retry.go. Ranges and streams are repeated after any message.
             (Library::EtcdClient, Kind::Unary) if method != Method::KvRange => {
