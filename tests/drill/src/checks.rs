@@ -102,7 +102,7 @@ impl World<'_> {
     }
 
     /// Why the member cannot be expected to count towards a quorum.
-    fn quorum_exemption(&self, machine: &Machine) -> Option<Exemption> {
+    fn quorum_exemption(&self, machine: &Machine, survey: &Survey) -> Option<Exemption> {
         let is_source =
             |i: usize| self.machines[i].is_sound() && self.machines[i].release == self.newest_release();
         match machine.harm {
@@ -111,17 +111,18 @@ impl World<'_> {
             Harm::Log => Some(Exemption::LostLog),
             Harm::RandomPage => Some(Exemption::RandomDamage),
             _ if !machine.can_repair() => Some(Exemption::RepairDisabled),
-            // The member needs no source for what a compaction discards.
-            Harm::History if self.plan.steps.iter().any(|step| step.action == Action::Compact) => None,
+            // It must not stop. But it cannot verify the keys on the same page, so the survey's read may fail.
+            Harm::History if !survey.accepts_writes() => None,
             _ if self.voters().into_iter().any(is_source) => None,
             Harm::History | Harm::Database => Some(Exemption::NoRepairSource),
         }
     }
 
-    fn comparison(&self) -> Comparison {
-        let has_quorum = self.is_quorum(&self.select(|machine| self.quorum_exemption(machine).is_none()));
+    fn comparison(&self, survey: &Survey) -> Comparison {
+        let has_quorum =
+            self.is_quorum(&self.select(|machine| self.quorum_exemption(machine, survey).is_none()));
         let exemption =
-            self.voters().into_iter().filter_map(|i| self.quorum_exemption(&self.machines[i])).max();
+            self.voters().into_iter().filter_map(|i| self.quorum_exemption(&self.machines[i], survey)).max();
         let has_two_wals =
             |i: usize| self.plan.has(Setting::WalDir) && self.machines[i].file("data/member/wal").exists();
         // Such a copy cannot be told from a WAL that has lost entries.
@@ -143,18 +144,19 @@ impl World<'_> {
     }
 
     fn await_service(&mut self) -> Checked<(Outcome, Survey)> {
-        let limit = match self.comparison() {
+        let mut survey = Survey { views: Vec::new() };
+        let limit = match self.comparison(&survey) {
             Comparison::Exempt(_) => Duration::ZERO,
             Comparison::Fair if self.job.subject == Subject::Mainstay => MUST_HAPPEN,
             _ => MAY_HAPPEN,
         };
-        let mut survey = Survey { views: Vec::new() };
         self.wait(limit, |world| {
             survey = world.survey()?;
             Ok(world.service(&survey) == Service::Correct
+                || matches!(world.comparison(&survey), Comparison::Exempt(_))
                 || !world.is_quorum(&world.select(Machine::can_respond)))
         })?;
-        Ok((Outcome { service: self.service(&survey), comparison: self.comparison() }, survey))
+        Ok((Outcome { service: self.service(&survey), comparison: self.comparison(&survey) }, survey))
     }
 
     /// A member whose disk hangs must still respond to a write, if only with an error.

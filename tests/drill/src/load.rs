@@ -91,7 +91,13 @@ pub(crate) fn initial_write(write: u64) -> pb::TxnRequest {
 
 impl Client {
     pub(crate) fn new(member: usize, endpoint: Endpoint, shared: Arc<Mutex<Shared>>) -> Client {
-        Client { member, link: Link::to(endpoint.clone()), endpoint, limit: REQUEST_LIMIT, shared }
+        Client {
+            member,
+            link: Link::to(endpoint.clone()).as_etcd_client(),
+            endpoint,
+            limit: REQUEST_LIMIT,
+            shared,
+        }
     }
 
     pub(crate) fn with_limit(&self, limit: Duration) -> Client {

@@ -88,7 +88,7 @@ pub(crate) enum Outage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Harm {
     Intact,
-    /// An old revision, which a compaction discards.
+    /// An old revision, under a member that has been running since.
     History,
     Database,
     /// At a random offset, where another implementation stores something else.

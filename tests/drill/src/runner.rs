@@ -135,6 +135,8 @@ impl Job {
         command.arg("--execute").arg(serde_json::to_string(self).map_err(std::io::Error::from)?);
         // Variables for proxies or for etcd must not reach the members and tools.
         command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+        // Drills trust only their own CAs, and an unoptimized build takes long to parse those of the system.
+        command.envs([("SSL_CERT_FILE", "/dev/null"), ("SSL_CERT_DIR", "/dev/null")]);
         let output = command.current_dir(&self.dir).stderr(File::create(&trace)?).output()?;
         serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
             let trace = std::fs::read_to_string(trace)?;

@@ -331,6 +331,10 @@ impl<'a> World<'a> {
         self.machines[i].outages.remove(&Outage::Stopped);
         self.machines[i].restarts_left = RESTARTS;
         if !self.machines[i].process.is_running() {
+            // A start reads every page, so it no longer matters that the damaged revision is old.
+            if self.machines[i].harm == Harm::History {
+                self.machines[i].harm = Harm::Database;
+            }
             self.launch(i);
         }
     }

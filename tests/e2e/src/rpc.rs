@@ -26,6 +26,8 @@ pub struct Link {
     channel: Channel,
     /// Whether requests go to a member only while it knows a leader.
     wants_leader: bool,
+    /// Whether requests carry the header by which a member recognizes etcd's Go client.
+    is_etcd_client: bool,
     /// The auth token that requests carry.
     token: Option<MetadataValue<Ascii>>,
 }
@@ -75,12 +77,17 @@ impl Link {
     /// To an endpoint with settings of its own, such as TLS. Needs a runtime.
     pub fn to(endpoint: Endpoint) -> Link {
         let channel = endpoint.connect_timeout(Duration::from_secs(2)).connect_lazy();
-        Link { channel, wants_leader: false, token: None }
+        Link { channel, wants_leader: false, is_etcd_client: false, token: None }
     }
 
     /// The same connection for requests and streams that the member ends when it knows no leader.
     pub fn with_leader(&self) -> Link {
         Link { wants_leader: true, ..self.clone() }
+    }
+
+    /// The same connection for requests that a degraded member rejects as it rejects those of etcd's Go client.
+    pub fn as_etcd_client(&self) -> Link {
+        Link { is_etcd_client: true, ..self.clone() }
     }
 
     /// Logs in, and returns the same connection for requests with the new token.
@@ -94,6 +101,10 @@ impl Link {
         let mut request = Request::new(message);
         if self.wants_leader {
             request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+        }
+        if self.is_etcd_client {
+            let version = MetadataValue::from_static("3.7");
+            request.metadata_mut().insert(api::metadata::CLIENT_API_VERSION, version);
         }
         if let Some(token) = &self.token {
             request.metadata_mut().insert("token", token.clone());

@@ -65,9 +65,11 @@ func isRejection(err error) bool {
 	if known, ok := errors.AsType[rpctypes.EtcdError](err); ok {
 		code, isResponse = known.Code(), true
 	}
-	// Upstream etcd has no code for these two.
-	if strings.Contains(err.Error(), "deadline exceeded") || strings.Contains(err.Error(), "proposal dropped") {
-		return false
+	// Some services, such as that for locks, return these with the code Unknown.
+	for _, text := range []string{"deadline exceeded", "timed out", "canceled", "proposal dropped", "leader"} {
+		if strings.Contains(err.Error(), text) {
+			return false
+		}
 	}
 	return isResponse && code != codes.Unavailable && code != codes.DeadlineExceeded && code != codes.Canceled
 }

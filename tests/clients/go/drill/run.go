@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -34,7 +35,7 @@ type run struct {
 	shared goConnection
 	// The keys of the client with all endpoints, which every client watches, and those of the workloads.
 	watched, bulk *feed
-	fixed         map[string]string
+	fixed, listed map[string]string
 	firstRevision int64
 	// It is never renewed.
 	longLease   grantedLease
@@ -94,11 +95,14 @@ func start(members []string) *run {
 	for _, c := range r.clients {
 		r.calls.Go(func() { c.keepBusy(until) })
 	}
+	scan := &client{recorder: r.recorder("scan"), run: r, interval: time.Second}
+	scan.connections = []connection{dialGo(unlimited, members...)}
+	r.calls.Go(func() { scan.keepScanning(until) })
 	return r
 }
 
 func (r *run) writeFixtures(ctx context.Context) error {
-	if _, err := r.putBatch(ctx, fixedPrefix+"more/"); err != nil {
+	if _, err := r.putBatch(ctx, listedPrefix); err != nil {
 		return err
 	}
 	fixed, err := r.shared.list(ctx, fixedPrefix)
@@ -106,6 +110,8 @@ func (r *run) writeFixtures(ctx context.Context) error {
 		return err
 	}
 	r.fixed, r.firstRevision, r.longLease.requested = fixed.values, fixed.revision, time.Now()
+	r.listed = maps.Clone(r.fixed)
+	maps.DeleteFunc(r.listed, func(key, _ string) bool { return !strings.HasPrefix(key, listedPrefix) })
 	r.longLease.id, err = r.shared.grant(ctx, longTTL)
 	r.newestLease.Store(&r.longLease)
 	return err

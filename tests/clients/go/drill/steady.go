@@ -15,6 +15,8 @@ const (
 	abandonedTTL, heldTTL, longTTL = 3, 5, 1200
 	// The keys that never change. The drill has written some, and its faults damage those.
 	fixedPrefix = "key/"
+	// Those of them that no fault damages.
+	listedPrefix = fixedPrefix + "more/"
 	// The keys of the steady clients.
 	steadyPrefix = "steady/"
 )
@@ -148,7 +150,18 @@ func (c *client) get(ctx context.Context, via connection, _ string) error {
 }
 
 func (c *client) list(ctx context.Context, via connection, _ string) error {
-	return c.read(ctx, via, fixedPrefix, c.run.fixed)
+	return c.read(ctx, via, listedPrefix, c.run.listed)
+}
+
+// keepScanning reads every page that a fault can damage.
+func (c *client) keepScanning(until context.Context) {
+	for sleep(until, c.interval) {
+		c.run.calls.Go(func() {
+			c.call("list", callLimit, func(ctx context.Context) error {
+				return c.read(ctx, c.connections[0], fixedPrefix, c.run.fixed)
+			})
+		})
+	}
 }
 
 func (c *client) lockAndUnlock(ctx context.Context, via connection, name string) error {

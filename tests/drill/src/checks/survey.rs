@@ -17,15 +17,6 @@ use crate::verdict::{Checked, Service};
 use crate::volume::DiskFault;
 use crate::world::World;
 
-/// After this message, the Go client sends even a write to another member.
-const NOT_SENT: &str = "there is no connection available";
-
-/// Whether a client with several endpoints avoids a member that fails like this.
-fn is_like_down(error: &Status) -> bool {
-    // Only errors of the transport have a source.
-    error.source().is_some() || (error.code() == Code::Unavailable && error.message() == NOT_SENT)
-}
-
 #[derive(PartialEq)]
 pub(super) struct Data {
     pub(super) kvs: Vec<KeyValue>,
@@ -40,6 +31,20 @@ pub(super) struct View {
     /// Whether it has returned data, and all of it is right.
     pub(super) is_correct: bool,
     pub(super) list: Option<Vec<pb::Member>>,
+}
+
+impl View {
+    /// Whether the Go client turns to another member after each of these failures.
+    fn sends_clients_away(&self, role: Role) -> bool {
+        // Only errors of the transport have a source.
+        let is_closed = |error: &Status| error.source().is_some();
+        let repeats_read = |error: &Status| is_closed(error) || error.code() == Code::Unavailable;
+        let repeats_write = |error: &Status| {
+            is_closed(error) || (repeats_read(error) && error.message() == client::NOT_TAKEN)
+        };
+        self.data.as_ref().err().is_none_or(repeats_read)
+            && (role == Role::Learner || self.write.as_ref().err().is_none_or(repeats_write))
+    }
 }
 
 pub(super) struct Survey {
@@ -149,16 +154,15 @@ impl World<'_> {
     fn member_exemption(&self, view: &View) -> Option<Exemption> {
         let machine = &self.machines[view.member];
         let has_outage = !machine.outages.is_empty() || machine.volume.fault() == Some(DiskFault::Hung);
-        // A learner rejects every write.
-        let write = view.write.as_ref().err().filter(|_| machine.role == Role::Voter);
-        let mut errors = write.into_iter().chain(view.data.as_ref().err());
         match machine.harm {
             _ if machine.is_sound() => None,
             _ if has_outage => Some(Exemption::Outage),
             _ if machine.release != self.newest_release() => Some(Exemption::OtherRelease),
+            _ if !self.has_sound_quorum() => Some(Exemption::NoAlternative),
             Harm::Log => Some(Exemption::LostLog),
             Harm::RandomPage => Some(Exemption::RandomDamage),
-            _ => (!machine.can_respond() || errors.all(is_like_down)).then_some(Exemption::ClientsMoveOn),
+            _ => (!machine.can_respond() || view.sends_clients_away(machine.role))
+                .then_some(Exemption::ClientsMoveOn),
         }
     }
 

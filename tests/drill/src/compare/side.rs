@@ -105,7 +105,10 @@ impl Side<'_, '_> {
             for (measure, reading) in readings {
                 let exemption = match measure {
                     Measure::WrongAnswers => None,
-                    _ if !has_source => has_corrupt_keys.then_some(Exemption::NoRepairSource),
+                    // An old revision shares its page with keys that only this client reads.
+                    _ if !has_source => {
+                        (has_corrupt_keys || client == "scan").then_some(Exemption::NoRepairSource)
+                    }
                     _ if self.machines.len() == 1 => self.leader_exemption,
                     // A new leader renews every lease.
                     Measure::Elections | Measure::LeaseOverrun => self.leader_exemption,
