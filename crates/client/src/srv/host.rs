@@ -16,7 +16,7 @@ use super::{is_host, order};
 /// Why a lookup has no result. Each variant holds Go's text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LookupError {
-    /// The name does not exist.
+    /// The name does not exist, in at least one of the domains that were searched.
     NotFound(String),
     /// The name servers are unreachable or returned an error, so the name may exist.
     Failed(String),
@@ -132,9 +132,13 @@ fn in_dns(settings: &Settings, host: &str) -> Result<Vec<SocketAddr>, LookupErro
     if !is_host(host) {
         return Err(error);
     }
+    let mut is_missing = false;
     for name in settings.names(host) {
         let mut found = Vec::new();
-        for response in query_both_families(settings, &name) {
+        let [ipv4, ipv6] = query_both_families(settings, &name);
+        // Most hosts have no AAAA record, so its absence proves nothing.
+        is_missing |= ipv4.as_ref().is_err_and(|refusal| !refusal.to_error(host).is_failure());
+        for response in [ipv4, ipv6] {
             match response {
                 Ok(addresses) => found.extend(addresses),
                 Err(refusal) => error = refusal.to_error(host).after(Some(error)),
@@ -144,10 +148,14 @@ fn in_dns(settings: &Settings, host: &str) -> Result<Vec<SocketAddr>, LookupErro
             return Ok(found);
         }
     }
-    Err(error)
+    // A search domain that always fails must not make a deleted name look like an outage. The text keeps the failure.
+    Err(if is_missing { LookupError::NotFound(error.to_string()) } else { error })
 }
 
 fn query_both_families(settings: &Settings, name: &str) -> [Result<Vec<SocketAddr>, Refusal>; 2] {
+    if settings.no_aaaa {
+        return [query::<Ipv4Addr>(settings, name), Ok(Vec::new())];
+    }
     thread::scope(|scope| {
         let query_ipv6 = || query::<Ipv6Addr>(settings, name);
         let spawn = || thread::Builder::new().name("lookup".into()).spawn_scoped(scope, query_ipv6);
@@ -240,12 +248,18 @@ mod tests {
     }
 
     #[test]
-    fn a_failing_server_is_not_reported_as_a_missing_host() {
+    fn a_failing_search_domain_is_reported_but_is_not_an_outage() {
         let settings = server("search failing missing");
         let at = settings.servers[0];
-        let failed = LookupError::Failed(format!("lookup m1 on {at}: server misbehaving"));
+        assert!(in_dns(&server("search refused"), "m1.failing").unwrap_err().is_failure());
+        let failed = LookupError::NotFound(format!("lookup m1 on {at}: server misbehaving"));
         assert_eq!(in_dns(&settings, "m1"), Err(failed));
         let missing = LookupError::NotFound(format!("lookup m1. on {at}: no such host"));
         assert_eq!(in_dns(&settings, "m1."), Err(missing));
+    }
+
+    #[test]
+    fn no_aaaa_omits_the_ipv6_query() {
+        assert_eq!(shown(&in_dns(&server("options no-aaaa"), "m1.dual").unwrap()), "127.0.0.9");
     }
 }

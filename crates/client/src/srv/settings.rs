@@ -39,6 +39,8 @@ pub(super) struct Settings {
     pub(super) rotate: bool,
     /// The queries for A and AAAA records are sent one after the other.
     pub(super) single_request: bool,
+    /// No queries for AAAA records are sent.
+    pub(super) no_aaaa: bool,
 }
 
 impl Settings {
@@ -62,6 +64,7 @@ impl Settings {
             tcp_only: false,
             rotate: false,
             single_request: false,
+            no_aaaa: false,
         };
         for line in text.lines().filter(|line| !line.starts_with([';', '#'])) {
             let mut words = line.split_whitespace();
@@ -97,6 +100,7 @@ impl Settings {
             Some(("attempts", digits)) => self.attempts = (number(digits) as usize).clamp(1, ATTEMPTS_MAX),
             None if matches!(word, "use-vc" | "usevc" | "tcp") => self.tcp_only = true,
             None if word == "rotate" => self.rotate = true,
+            None if word == "no-aaaa" => self.no_aaaa = true,
             None if matches!(word, "single-request" | "single-request-reopen") => self.single_request = true,
             _ => {}
         }

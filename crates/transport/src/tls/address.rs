@@ -1,9 +1,10 @@
 //! Checks that a peer's address matches its certificate: addresses are compared, and host names are looked up
 //! in both directions, as in etcd.
-//! All connections of a peer share the lookup under way. While DNS is failing, the last result for the same address and
-//! names applies.
+//! All connections of a peer share the lookup under way. An earlier match applies for as long as the lookup of the name
+//! that matched is failing.
 
 use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
 
 use client::lookup::Lookups;
 use client::srv::{self, LookupError, Resolver};
@@ -17,10 +18,18 @@ type Found = Result<bool, LookupError>;
 /// An address, and the names in its certificate.
 type Asked = (IpAddr, Vec<String>);
 
+/// The name through which an address matched its certificate.
+#[derive(Clone)]
+struct Match {
+    name: String,
+    /// It came from a reverse lookup.
+    is_reverse: bool,
+}
+
 /// The lookups under way.
 static LOOKUPS: Lookups<Asked, Found> = Lookups::none();
 /// The addresses that matched their names when DNS last responded.
-static MATCHED: LastKnown<Asked, ()> = LastKnown::new();
+static MATCHED: LastKnown<Asked, Match> = LastKnown::new();
 
 /// Checks the certificate of a peer at `remote`; the error is etcd's text. A certificate without names
 /// passes.
@@ -44,56 +53,76 @@ pub(crate) async fn check(leaf: &Leaf, remote: IpAddr) -> Result<(), String> {
     Err(format!("tls: \"{remote}\" does not match any of DNSNames [{}]{why}", names.join(" ")))
 }
 
-fn ask_system((remote, names): &Asked) -> Found {
-    is_host_of(*remote, srv::names_of(*remote), names)
+fn ask_system(asked: &Asked) -> Found {
+    is_host_of(asked, srv::names_of, Resolver::addresses_of)
 }
 
 async fn look_up(asked: Asked, ask: impl FnOnce(&Asked) -> Found + Send + 'static) -> Found {
-    // The lookup records its own result, because it may finish after every caller has stopped waiting.
-    let lookup = LOOKUPS.find(asked.clone(), |asked| {
-        let found = ask(asked);
-        match found {
-            Ok(true) => MATCHED.insert(asked.clone(), (), Instant::now()),
-            Ok(false) | Err(LookupError::NotFound(_)) => MATCHED.remove(asked),
-            Err(LookupError::Failed(_)) => {}
-        }
-        found
-    });
-    if MATCHED.get(&asked, Instant::now()).is_none() {
-        return lookup.await.unwrap_or(Ok(false));
-    }
-    match timeout(LOOKUP_WAIT, lookup).await {
-        Ok(Some(Err(LookupError::Failed(_)))) | Err(_) => Ok(true),
-        Ok(found) => found.unwrap_or(Ok(false)),
+    let is_matched = || MATCHED.get(&asked, Instant::now()).is_some();
+    let mut lookup = pin!(LOOKUPS.find(asked.clone(), ask));
+    let found = match timeout(LOOKUP_WAIT, &mut lookup).await {
+        Ok(found) => found,
+        Err(_) if is_matched() => return Ok(true),
+        Err(_) => lookup.await,
+    };
+    match found {
+        Some(Err(_)) if is_matched() => Ok(true),
+        found => found.unwrap_or(Ok(false)),
     }
 }
 
-/// Whether one of the names in a certificate is that of an address, which has the names `found`.
-fn is_host_of(remote: IpAddr, found: Result<Vec<String>, LookupError>, names: &[String]) -> Found {
+/// Whether one of the names in a certificate is that of an address. Updates [`MATCHED`] after each response, because
+/// callers may not wait for the rest.
+fn is_host_of(
+    asked: &Asked,
+    reverse: impl FnOnce(IpAddr) -> Result<Vec<String>, LookupError>,
+    forward: impl Fn(Resolver, &str) -> Result<Vec<SocketAddr>, LookupError>,
+) -> Found {
+    let (remote, names) = asked;
+    let has_remote = |resolver, name: &str| {
+        forward(resolver, name).map(|found| found.iter().any(|address| address.ip() == *remote))
+    };
+    let accept = |name: &str, is_reverse| {
+        MATCHED.insert(asked.clone(), Match { name: name.to_owned(), is_reverse }, Instant::now());
+        Ok(true)
+    };
+    // The name that matched comes first, so that no unrelated failure can hide that it has moved.
+    let earlier = MATCHED.get(asked, Instant::now());
+    if let Some(Match { name, is_reverse }) = &earlier {
+        let found = match has_remote(Resolver::Builtin, name) {
+            Err(LookupError::Failed(_)) => has_remote(Resolver::System, name),
+            found => found,
+        };
+        match found {
+            Ok(true) if !is_reverse => return accept(name, false),
+            Ok(false) | Err(LookupError::NotFound(_)) => MATCHED.remove(asked),
+            Ok(true) | Err(LookupError::Failed(_)) => {}
+        }
+    }
     let (wildcards, names): (Vec<&str>, Vec<&str>) =
         names.iter().map(String::as_str).partition(|name| name.starts_with("*."));
     let is_named = |found: &String| {
         names.contains(&found.as_str()) || wildcards.iter().any(|pattern| found.ends_with(&pattern[1..]))
     };
-    let mut failed = match found {
-        Ok(found) if found.iter().any(is_named) => return Ok(true),
-        Ok(_) => None,
-        Err(why) => Some(why),
-    };
-    // Many networks have no working reverse zone. That is an outage only for wildcards, which depend on it.
-    if wildcards.is_empty() {
-        failed = failed.map(|error| LookupError::NotFound(error.to_string()));
+    let found = reverse(*remote);
+    if let Some(name) = found.iter().flatten().find(|name| is_named(name)) {
+        return accept(name, true);
     }
-    let has_remote = |addresses: Vec<SocketAddr>| addresses.iter().any(|address| address.ip() == remote);
+    let mut failed = found.err();
+    if earlier.is_some_and(|earlier| earlier.is_reverse)
+        && !failed.as_ref().is_some_and(LookupError::is_failure)
+    {
+        MATCHED.remove(asked);
+    }
     for name in &names {
-        match Resolver::Builtin.addresses_of(name).map(has_remote) {
-            Ok(true) => return Ok(true),
+        match has_remote(Resolver::Builtin, name) {
+            Ok(true) => return accept(name, false),
             Ok(false) => {}
-            Err(error) => failed = Some(error.after(failed)),
+            Err(error) => failed = Some(error),
         }
     }
-    if names.iter().any(|name| Resolver::System.addresses_of(name).is_ok_and(has_remote)) {
-        return Ok(true);
+    if let Some(name) = names.iter().find(|name| has_remote(Resolver::System, name) == Ok(true)) {
+        return accept(name, false);
     }
     failed.map_or(Ok(false), Err)
 }
@@ -159,27 +188,31 @@ mod tests {
         let remote: IpAddr = "192.0.2.1".parse().unwrap();
         let names = |names: &[&str]| names.iter().map(ToString::to_string).collect::<Vec<_>>();
         let found = || Ok(names(&["node-7", "m1.etcd.test"]));
-        assert_eq!(is_host_of(remote, found(), &names(&["*.etcd.test"])), Ok(true));
-        assert_eq!(is_host_of(remote, found(), &names(&["*.x.test", "node-7"])), Ok(true));
-        assert_eq!(is_host_of(remote, found(), &names(&["*.x.test"])), Ok(false));
         let why = LookupError::NotFound("lookup 192.0.2.1: no such host".into());
-        assert_eq!(is_host_of(remote, Err(why.clone()), &names(&["*.x.test"])), Err(why));
+        let check =
+            |found, given: &[&str]| is_host_of(&(remote, names(given)), |_| found, |_, _| Err(why.clone()));
+        assert_eq!(check(found(), &["*.etcd.test"]), Ok(true));
+        assert_eq!(check(found(), &["*.x.test", "node-7"]), Ok(true));
+        assert_eq!(check(found(), &["*.x.test"]), Ok(false));
+        assert_eq!(check(Err(why.clone()), &["*.x.test"]), Err(why.clone()));
     }
 
     #[tokio::test]
-    async fn a_match_outlasts_a_dns_failure_but_not_a_mismatch() {
-        let failure = || Err(LookupError::Failed("server misbehaving".into()));
-        let check = async |address: &str, found: Found| {
-            let asked = (address.parse().unwrap(), vec!["outage.test".to_owned()]);
-            let result = look_up(asked.clone(), |_| found).await;
-            // On a busy machine, the lookup may still be running.
-            LOOKUPS.find(asked, |_| Ok(false)).await;
-            result
+    async fn a_match_outlasts_only_a_failure_of_its_own_name() {
+        let failure = || LookupError::Failed("server misbehaving".into());
+        let at = |address: &str| Ok(vec![SocketAddr::new(address.parse().unwrap(), 0)]);
+        let is_accepted = async |address: &str, own: Result<Vec<SocketAddr>, LookupError>| {
+            let asked = (address.parse().unwrap(), vec!["own.test".into(), "node".into(), "*.test".into()]);
+            let forward = |_, name: &str| if name == "own.test" { own.clone() } else { Err(failure()) };
+            let found = is_host_of(&asked, |_| Err(failure()), forward);
+            look_up(asked, |_| found).await == Ok(true)
         };
-        assert_eq!(check("192.0.2.1", Ok(true)).await, Ok(true));
-        assert_eq!(check("192.0.2.1", failure()).await, Ok(true));
-        assert_eq!(check("192.0.2.2", failure()).await, failure());
-        drop(check("192.0.2.1", Ok(false)).await);
-        assert_eq!(check("192.0.2.1", failure()).await, failure());
+        for change in [at("192.0.2.9"), Err(LookupError::NotFound("no such host".into()))] {
+            assert!(is_accepted("192.0.2.1", at("192.0.2.1")).await);
+            assert!(is_accepted("192.0.2.1", Err(failure())).await);
+            assert!(!is_accepted("192.0.2.2", Err(failure())).await);
+            assert!(!is_accepted("192.0.2.1", change).await);
+            assert!(!is_accepted("192.0.2.1", Err(failure())).await);
+        }
     }
 }
