@@ -245,13 +245,14 @@ pub fn server_name(host: &str) -> Result<ServerName<'static>, InvalidDnsNameErro
     ServerName::try_from(if needs_suffix(bare) { format!("{bare}{NUMERIC_SUFFIX}") } else { host.to_owned() })
 }
 
-/// The inverse of [`server_name`]. No real host has the suffix (RFC 6761, section 6.4).
+/// The inverse of [`server_name`].
 fn host_of(server_name: &str) -> &str {
     server_name.strip_suffix(NUMERIC_SUFFIX).filter(|host| needs_suffix(host)).unwrap_or(server_name)
 }
 
+/// `etcd.1.invalid` gets a second suffix, so that it is not mistaken for `etcd.1`.
 fn needs_suffix(host: &str) -> bool {
-    ServerName::try_from(host).is_err()
+    ServerName::try_from(host.trim_end_matches(NUMERIC_SUFFIX)).is_err()
 }
 
 impl ServerCertVerifier for ServerVerifier {
@@ -300,5 +301,24 @@ impl ServerCertVerifier for ServerVerifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         SCHEMES.to_vec()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_verified_host_is_the_one_that_was_dialed() {
+        for host in [
+            "etcd.1",
+            "etcd.1.invalid",
+            "etcd.1.invalid.invalid",
+            "a.invalid",
+            "10.0.0.1.invalid",
+            "10.0.0.1",
+        ] {
+            assert_eq!(host_of(&server_name(host).unwrap().to_str()), host);
+        }
     }
 }
