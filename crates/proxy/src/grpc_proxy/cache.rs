@@ -3,7 +3,6 @@
 //! - An answer that is not for a fixed revision is dropped when a write through this proxy touches its keys.
 //!   It may miss writes that were made without the proxy, which a serializable read allows.
 //! - After [`FRESH_FOR`], an answer must be revalidated, because keys and users also change without the proxy.
-//! - As in etcd, once a compaction has passed through the proxy, only answers for later fixed revisions are cached.
 //! - An answer that was on its way during such a write is not cached, because nobody knows which of the two
 //!   came first. Nor is a later one of a member that had not yet seen the write.
 //! - The number of entries and their bytes are bounded. The least recently read ones are dropped first.
@@ -69,6 +68,8 @@ pub(super) struct Cache {
     bytes: usize,
     clock: u64,
     compacted: Option<i64>,
+    /// When a revalidation last became overdue, unless the cluster has responded to one since.
+    pub(super) overdue_at: Option<Instant>,
     writes: VecDeque<Write>,
     /// Time and revision of the newest writes that are no longer remembered.
     forgotten: (u64, i64),
@@ -112,6 +113,11 @@ impl Cache {
             .map(|entry| entry.revision)
     }
 
+    /// Whether the cluster has recently failed to respond in time.
+    pub(super) fn is_in_outage(&self) -> bool {
+        self.overdue_at.is_some_and(|at| at.elapsed() < FRESH_FOR)
+    }
+
     pub(super) fn renew(&mut self, name: &Bytes) {
         if let Some(entry) = self.entries.get_mut(name) {
             entry.validated = Instant::now();
@@ -135,7 +141,7 @@ impl Cache {
         revision: i64,
     ) {
         self.remove(&name);
-        if requested < 0 || Some(requested) <= self.compacted {
+        if requested < 0 {
             return;
         }
         let is_fixed = requested > 0;
@@ -192,7 +198,6 @@ impl Cache {
     /// Notes that everything before this revision was compacted.
     pub(super) fn compacted(&mut self, revision: i64) {
         self.compacted = self.compacted.max(Some(revision));
-        self.written((Bytes::new(), Bytes::from_static(b"\0")), 0);
     }
 
     /// Drops all answers, and those for the latest revision that are on their way.
@@ -320,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn negative_revisions_are_never_cached_and_the_latest_only_until_a_compaction() {
+    fn negative_revisions_are_never_cached_and_the_latest_outlasts_a_compaction() {
         let mut cache = Cache::default();
         add(&mut cache, "negative", keys("a", ""), -1);
         assert_eq!(cache.len(), 0);
@@ -328,7 +333,7 @@ mod tests {
         cache.compacted(4);
         add(&mut cache, "after", keys("a", ""), 0);
         add(&mut cache, "fixed", keys("a", ""), 5);
-        assert_eq!(["before", "after", "fixed"].map(|name| has(&mut cache, name)), [false, false, true]);
+        assert_eq!(["before", "after", "fixed"].map(|name| has(&mut cache, name)), [true; 3]);
     }
 
     #[test]

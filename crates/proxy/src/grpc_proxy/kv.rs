@@ -1,5 +1,6 @@
 //! Calls about keys. They use the cache, and add and remove the prefix of the namespace.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use api::ErrorCode;
@@ -12,6 +13,7 @@ use api::etcdserverpb::{
 use bytes::{BufMut, Bytes, BytesMut};
 use client::{Client, Context, Error, Rpc};
 use prost::Message;
+use tokio::time::{Instant, timeout};
 
 use super::Proxy;
 use super::cache::{Found, Keys};
@@ -20,6 +22,8 @@ use super::service::{without_code, write};
 
 /// How long a read waits for the revalidation of a cached answer.
 const REVALIDATION_WAIT: Duration = Duration::from_millis(500);
+/// How long a revalidation may run in the background.
+const REVALIDATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn range(caller: &Caller, request: RangeRequest) -> Result<Bytes, Status> {
     let proxy = caller.proxy();
@@ -65,20 +69,45 @@ async fn revalidate(caller: &Caller, name: &Bytes, request: &RangeRequest) {
     let (proxy, client, name) = (proxy.clone(), caller.client.clone(), name.clone());
     let probe = RangeRequest { count_only: true, ..request.clone() };
     let is_fixed = request.revision > 0;
-    // The task outlives a caller with a short deadline, whose next read then need not wait.
+    let is_in_outage = proxy.cache.borrow().is_in_outage();
+    if is_in_outage {
+        // Otherwise every read would start a probe.
+        proxy.cache.borrow_mut().renew(&name);
+    }
+    // The task outlives the caller's wait, so that a slow response still corrects the cache.
     let task = tokio::task::spawn_local(async move {
-        let stays = match read(&proxy, &client, probe, Context::timeout(REVALIDATION_WAIT)).await {
-            Ok(answer) => is_fixed || answer.revision() == cached,
-            Err(error) => matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded),
+        let mut probe = pin!(read(&proxy, &client, probe, Context::timeout(REVALIDATION_TIMEOUT)));
+        let result = if let Ok(result) = timeout(REVALIDATION_WAIT, &mut probe).await {
+            result
+        } else {
+            proxy.cache.borrow_mut().overdue_at = Some(Instant::now());
+            proxy.cache.borrow_mut().renew(&name);
+            probe.await
         };
         let mut cache = proxy.cache.borrow_mut();
+        let stays = match result {
+            Ok(answer) => {
+                cache.overdue_at = None;
+                is_fixed || answer.revision() == cached
+            }
+            Err(error) => matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded),
+        };
         if stays {
             cache.renew(&name);
         } else {
             cache.remove(&name);
         }
     });
-    task.await.expect("nothing aborts the task");
+    if !is_in_outage
+        && let Ok(joined) = timeout(revalidation_wait(caller.context.deadline, Instant::now()), task).await
+    {
+        joined.expect("nothing aborts the task");
+    }
+}
+
+/// Leaves the caller at least half of its time for the response.
+fn revalidation_wait(deadline: Option<Instant>, now: Instant) -> Duration {
+    deadline.map_or(REVALIDATION_WAIT, |at| REVALIDATION_WAIT.min(at.saturating_duration_since(now) / 2))
 }
 
 /// The cache key of an answer: the caller's token, and the request as if it were serializable.
@@ -318,5 +347,14 @@ mod tests {
         let keys = apart(&(request.slice(..3), Bytes::new()));
         assert_eq!(keys, ("key".into(), Bytes::new()));
         assert!(request.is_unique());
+    }
+
+    #[test]
+    fn a_read_waits_for_at_most_half_of_its_deadline() {
+        let now = Instant::now();
+        let wait = |ms: Option<u64>| {
+            revalidation_wait(ms.map(|ms| now + Duration::from_millis(ms)), now).as_millis()
+        };
+        assert_eq!([None, Some(5000), Some(400), Some(0)].map(wait), [500, 500, 200, 0]);
     }
 }
