@@ -8,8 +8,9 @@
 //! - A leader advertises fencing for one term. If it restarts as upstream etcd or as an older Mainstay, it no longer leads
 //!   that term and knows no other leader of it, so it drops the message too.
 //! - A snapshot hides which writes were applied, so those from before it are never repeated.
-//! - A member that was cut off cannot know whether its clients still wait. They may have given up and written newer values
-//!   through other members. So it repeats only the writes of the last election timeout.
+//! - A leader that was cut off cannot know whether its clients still wait. They may have given up and written newer values
+//!   through other members. So it repeats only very recent writes. A follower repeats all, because upstream etcd would
+//!   deliver them just as late.
 //! - A write that is not repeated waits for the full request timeout, as with upstream etcd. If it failed earlier, a
 //!   former leader could still pass it on, and it would overwrite the client's next write.
 //! - Membership changes and a member's own proposals, such as lease expiries, are neither fenced nor repeated.
@@ -29,21 +30,11 @@ pub(crate) struct Fencing {
     repeated_before: u64,
     /// The index of a snapshot that has been received and not applied yet.
     pub(super) pending_snapshot: Option<u64>,
-    /// When a message of any member last arrived.
-    contact_ns: u64,
     /// Before this time, the cluster may have served clients without this member.
     present_since_ns: u64,
 }
 
 impl Node {
-    /// Notes that a message has arrived. Even without a leader, some member campaigns within two election timeouts.
-    pub(super) fn notice_contact(&mut self) {
-        let before_ns = std::mem::replace(&mut self.fencing.contact_ns, self.now.mono_ns);
-        if self.now.mono_ns > before_ns + self.election_ns * 5 / 2 {
-            self.notice_absence();
-        }
-    }
-
     /// Notes that this member may have been cut off until now. A leader that loses its own entries always was.
     pub(super) fn notice_absence(&mut self) {
         self.fencing.present_since_ns = self.now.mono_ns;
@@ -90,7 +81,9 @@ impl Node {
         let term = if Fault::ProposedAgain.is_on() { self.role.term } else { self.fencing.applied_term };
         if term > self.fencing.repeated_before {
             self.fencing.repeated_before = term;
-            let recent_ns = self.now.mono_ns.saturating_sub(self.election_ns);
+            // Fast failover deposes a leader that would otherwise have had an election timeout to commit them.
+            let age_max_ns = if self.silence.is_enabled { self.election_ns } else { 2 * self.heartbeat_ns };
+            let recent_ns = self.now.mono_ns.saturating_sub(age_max_ns);
             self.proposals.waiting.forget_fences_before(recent_ns.min(self.fencing.present_since_ns));
             self.repeat_fenced_before(term);
             self.flush_proposals();

@@ -49,7 +49,7 @@ pub(super) struct SilenceStatus {
 /// The state of the detector.
 #[derive(Debug, Default)]
 pub(crate) struct Silence {
-    is_enabled: bool,
+    pub(super) is_enabled: bool,
     /// The longest delay in the current period and in the one before, and the end of the current one.
     delays_ns: [u64; 2],
     period_end_ns: u64,

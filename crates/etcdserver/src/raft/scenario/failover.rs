@@ -99,21 +99,37 @@ fn writes_of_followers_survive_a_silent_leader_with_the_election_timeout() {
 
 /// The client had given up unnoticed, and the repeated write replaced the value that it had written elsewhere since.
 #[test]
-fn a_member_that_was_cut_off_does_not_repeat_old_writes() {
-    for (was_leader, ticks) in [(true, 12), (true, 50), (false, 30)] {
-        let (mut sim, leader, others) = three();
-        let member = if was_leader { leader } else { others[0] };
-        isolate(&mut sim, member);
-        write(&mut sim, member);
-        if !was_leader {
-            sim.step(leader, RaftInput::TransferLeader { to: others[1] });
-        }
-        sim.tick(&sim.ids(), ticks);
-        assert_ne!(sim.leader(), Some(leader));
-        sim.cut.clear();
-        sim.tick(&sim.ids(), 71 - ticks);
-        assert_eq!((outcomes(&sim), applied_puts(&sim)), (vec![false], 0), "{was_leader} {ticks}");
+fn a_leader_that_was_cut_off_does_not_repeat_old_writes() {
+    for ticks in [12, 50] {
+        let (mut sim, leader, _) = three();
+        isolate(&mut sim, leader);
+        write(&mut sim, leader);
+        assert!(is_replaced_within(&mut sim, ticks));
+        sim.tick(&sim.ids(), 40);
+        assert_eq!((outcomes(&sim), applied_puts(&sim)), (vec![false], 0), "{ticks}");
     }
+    // The leader is paused until the others have replaced it, and is cut off for a moment longer.
+    let (mut sim, leader, others) = cluster(Config::default(), 3, &[]);
+    isolate(&mut sim, leader);
+    sim.tick(&others, 50);
+    write(&mut sim, leader);
+    sim.tick(&sim.ids(), 3);
+    sim.cut.clear();
+    sim.tick(&sim.ids(), 70);
+    assert_eq!((outcomes(&sim), applied_puts(&sim)), (vec![false], 0));
+}
+
+/// Upstream etcd completes such a write, because the forwarded proposal arrives late.
+#[test]
+fn a_follower_that_was_cut_off_completes_its_write() {
+    let (mut sim, leader, others) = three();
+    isolate(&mut sim, others[0]);
+    write(&mut sim, others[0]);
+    sim.step(leader, RaftInput::TransferLeader { to: others[1] });
+    sim.tick(&sim.ids(), 30);
+    sim.cut.clear();
+    sim.tick(&sim.ids(), 30);
+    assert_eq!((outcomes(&sim), applied_puts(&sim)), (vec![true], 1));
 }
 
 /// A paused leader passed a write on when it resumed, and so undid the client's next write.
