@@ -16,6 +16,9 @@ use crate::apply::reply::HeaderIds;
 /// Keepalives of one stream that are under way. A client with thousands of leases sends all its keepalives at
 /// once, and must not take up all the places that a member has for those of all clients.
 const UNDER_WAY_MAX: usize = 16;
+/// How many more may be under way after responses about missing leases. Each of those takes a round trip to a quorum, so
+/// a backlog of them would otherwise let the live leases behind it expire.
+const EXTRA_MAX: usize = 240;
 /// Keepalives that may wait here. A client's window is smaller. Only calls of the JSON gateway have none.
 const WAITING_MAX: usize = 1 << 18;
 
@@ -29,6 +32,8 @@ pub struct Renewals {
     /// In the order of arrival, each with its answer once that is known.
     under_way: VecDeque<(i64, Header, Option<i64>)>,
     waiting: VecDeque<i64>,
+    /// Missing leases since the stream was last idle, up to [`EXTRA_MAX`].
+    extra: usize,
     /// How the stream ends after the last answer.
     end: Option<Result<(), Status>>,
 }
@@ -50,7 +55,7 @@ impl Renewals {
 
     /// The next one to begin, if there is room for it.
     pub fn next(&self) -> Option<i64> {
-        self.waiting.front().copied().filter(|_| self.under_way.len() < UNDER_WAY_MAX)
+        self.waiting.front().copied().filter(|_| self.under_way.len() < UNDER_WAY_MAX + self.extra)
     }
 
     /// Begins the next one, or ends the stream because of it.
@@ -84,6 +89,8 @@ impl Renewals {
         let (lease, header, answer) = *self.under_way.front()?;
         let ttl = answer?;
         self.under_way.pop_front();
+        let is_idle = self.under_way.is_empty() && self.waiting.is_empty();
+        self.extra = if is_idle { 0 } else { (self.extra + usize::from(ttl == 0)).min(EXTRA_MAX) };
         Some((lease, header, ttl))
     }
 
@@ -128,6 +135,20 @@ mod tests {
             next += begun;
         }
         assert_eq!((next, renewals.take_end()), (100_000, Some(Ok(()))));
+    }
+
+    #[test]
+    fn a_backlog_of_missing_leases_takes_few_round_trips() {
+        let mut renewals = Renewals::default();
+        for _ in 0..2 {
+            (0..1_000).for_each(|_| renewals.push(7));
+            let mut rounds = Vec::new();
+            while let begun @ 1.. = begin_all(&mut renewals, 1) {
+                (0..begun).for_each(|_| renewals.answered(7, 0));
+                rounds.push(std::iter::from_fn(|| renewals.take_answer()).count());
+            }
+            assert_eq!(rounds, [16, 32, 64, 128, 256, 256, 248]);
+        }
     }
 
     #[test]

@@ -85,6 +85,13 @@ impl Services {
                     _ if status == etcdserver::member::FULL => {
                         return services.decline(replies, call, &status);
                     }
+                    // Upstream needs no read index for this call, and reports why it cannot forward it.
+                    Some(Waiting::TimeToLive { .. })
+                        if status == ErrorCode::Timeout.into()
+                            && services.shared.published.load().role.leader == 0 =>
+                    {
+                        ErrorCode::NoLeader.into()
+                    }
                     _ => status,
                 };
                 replies.reply_status(call, status.code, &status.message);

@@ -158,7 +158,7 @@ impl Node {
 
     /// Whether this member is known to have led when the request arrived (rule 7). If not, it starts to find out.
     fn confirm_leadership(&mut self, waiter: &LeaseWaiter) -> bool {
-        self.reads_are_local() || self.reads.require_round(waiter.round)
+        self.reads_are_local() || Fault::PauseUnnoticed.is_on() || self.reads.require_round(waiter.round)
     }
 
     /// Rule 8. A leader without a quorum steps down within two election timeouts, which limits the delay.
@@ -394,7 +394,7 @@ impl Node {
         let revoked = |entry: &Entry| {
             let request =
                 Envelope::parse(&entry.data).ok().filter(|request| request.field == LEASE_REVOKE)?;
-            LeaseRevokeRequest::decode(request.body).ok().map(|revoke| revoke.id)
+            request.decode::<LeaseRevokeRequest>().ok().map(|revoke| revoke.id)
         };
         entries.iter().chain(self.proposals.parked_entries()).filter_map(revoked).collect()
     }
