@@ -13,7 +13,8 @@ const UPSTREAM: &str = "var/lib/etcd";
 /// Redirects relative directories to upstream's working directory, if the process runs in the root of the image and
 /// their data is there. Returns the directories there that have data and are not used.
 pub fn locate(disk: &dyn Disk, data_dir: &mut PathBuf, wal_dir: Option<&mut PathBuf>) -> Vec<PathBuf> {
-    locate_in(disk, Path::new("."), data_dir, wal_dir)
+    // A working directory that has been deleted contains no data.
+    std::path::absolute(".").map_or_else(|_| Vec::new(), |root| locate_in(disk, &root, data_dir, wal_dir))
 }
 
 /// A relative directory, and which of its two locations have data.
@@ -46,12 +47,13 @@ fn locate_in(
         let unused = candidates.iter().filter(|it| it.in_upstream);
         return unused.map(|it| Path::new(UPSTREAM).join(&*it.path)).collect();
     }
-    let has_root_data = candidates.iter().any(|it| it.in_root);
+    // Another directory can look like the image, such as one with an extracted backup.
+    let may_place_new = root == Path::new("/") && !candidates.iter().any(|it| it.in_root);
     for Candidate { path, in_upstream, .. } in candidates {
         // A new directory belongs on a volume. If its first component is in the root, one was mounted for it.
         let first = path.components().find(|component| *component != Component::CurDir);
         let is_mounted = first.is_some_and(|first| may_exist(disk, &root.join(first)));
-        if in_upstream || !(has_root_data || is_mounted) {
+        if in_upstream || (may_place_new && !is_mounted) {
             *path = Path::new(UPSTREAM).join(&*path);
         }
     }
@@ -84,7 +86,11 @@ mod tests {
 
     /// The data directory, the WAL directory and the unused ones. `U` stands for upstream's working directory.
     fn located(existing: &str, data_dir: &str) -> String {
-        let (disk, root) = (MemDisk::new(), Path::new("/image"));
+        located_in("/", existing, data_dir)
+    }
+
+    fn located_in(root: &str, existing: &str, data_dir: &str) -> String {
+        let (disk, root) = (MemDisk::new(), Path::new(root));
         for path in existing.replace('U', UPSTREAM).split(' ') {
             disk.create_dir_all(&root.join(path), 0o700).unwrap();
         }
@@ -118,5 +124,6 @@ mod tests {
     fn nothing_changes_outside_the_image() {
         assert_eq!(located("U/d/member/snap etc/os-release", "d"), "d w");
         assert_eq!(located("other", "d"), "d w");
+        assert_eq!(located_in("/backup", "U/member/snap", "d"), "d w");
     }
 }
