@@ -28,9 +28,9 @@ use crate::error::Error;
 
 /// Maximum number of attempts for one call, including the first.
 const ATTEMPTS_MAX: u32 = 100;
-/// The same if a degraded member declines the call. That suffices for several reconnections through a load balancer, and
+/// For how long a call is repeated that the only endpoint declines. That suffices for several reconnections through a load balancer, and
 /// returns the member's reason before the default dial timeout.
-const DECLINED_ATTEMPTS_MAX: u32 = 40;
+const DECLINED_PATIENCE: Duration = Duration::from_secs(1);
 /// Wait after each quorum of attempts.
 const BACKOFF: Duration = Duration::from_millis(25);
 /// The error of a call that nobody has begun to execute. After this text Go's client repeats writes, too.
@@ -207,6 +207,7 @@ impl Client {
         let limit = self.config().max_request_bytes;
         let mut logins = 0;
         let mut attempt = 0;
+        let mut declined_at = None;
         loop {
             if attempt > 0 {
                 self.back_off(attempt, context).await;
@@ -245,7 +246,10 @@ impl Client {
                 return Err(error);
             }
             attempt += 1;
-            if attempt >= if failure.is_declined { DECLINED_ATTEMPTS_MAX } else { ATTEMPTS_MAX } {
+            let may_move = !failure.is_declined
+                || self.pool().count() > 1
+                || declined_at.get_or_insert_with(Instant::now).elapsed() < DECLINED_PATIENCE;
+            if attempt == ATTEMPTS_MAX || !may_move {
                 return Err(error);
             }
         }

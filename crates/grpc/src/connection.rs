@@ -121,6 +121,7 @@ pub struct Connection {
     pub(crate) decoder: Decoder,
     pub(crate) stage: Stage,
     pub(crate) timers: Timers,
+    pub(crate) fingerprint: crate::Fingerprint,
     /// Fields of the request being decoded.
     pub(crate) meta: Metadata,
     /// Collects a header block that comes in more than one frame.
@@ -171,6 +172,7 @@ impl Connection {
             replies,
             decoder: Decoder::new(),
             stage: Stage::Preface,
+            fingerprint: crate::Fingerprint::default(),
             meta: Metadata::default(),
             block: Vec::new(),
             open_block: None,
@@ -248,6 +250,7 @@ impl Connection {
                 return Err(Error::Protocol("first frame is not SETTINGS"));
             }
             self.stage = Stage::Open;
+            self.fingerprint = crate::Fingerprint::of(payload);
         }
         match head.kind {
             kind::DATA => self.on_data(head, payload, sink),

@@ -40,6 +40,25 @@ impl Library {
     }
 }
 
+/// A digest of a client's first SETTINGS frame, which tells most libraries apart before they make a call.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Fingerprint(u64);
+
+impl Fingerprint {
+    /// Only the identifiers count, because some libraries adapt the values.
+    pub(crate) fn of(settings: &[u8]) -> Fingerprint {
+        let identifiers = settings.chunks_exact(6).map(|entry| u16::from_be_bytes([entry[0], entry[1]]));
+        Fingerprint(identifiers.fold(0, |digest, id| digest.wrapping_mul(31).wrapping_add(id.into())))
+    }
+
+    /// The fingerprint in the first bytes of a connection; `None` while its first frame is incomplete.
+    pub fn of_greeting(greeting: &[u8]) -> Option<Fingerprint> {
+        let (head, rest) =
+            greeting.get(frame::PREFACE.len()..)?.split_first_chunk::<{ frame::HEAD_BYTES }>()?;
+        rest.get(..frame::Head::parse(head).len).map(Fingerprint::of)
+    }
+}
+
 /// A GOAWAY that the next output contains.
 #[derive(Default)]
 pub(crate) struct PendingGoAway {
@@ -99,6 +118,11 @@ pub(crate) struct Declined {
 }
 
 impl Connection {
+    /// The fingerprint of its client.
+    pub fn fingerprint(&self) -> Fingerprint {
+        self.fingerprint
+    }
+
     /// The GOAWAY precedes the resets, so that the client does not repeat the calls on this connection.
     #[cold]
     pub(crate) fn write_go_away(&mut self, PendingGoAway { mut refused, reason }: PendingGoAway) {

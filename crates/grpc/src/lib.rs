@@ -75,7 +75,7 @@ pub mod tally;
 mod timers;
 
 pub use connection::{Connection, Plain, Preface, Settings, preface};
-pub use decline::Library;
+pub use decline::{Fingerprint, Library};
 pub use error::{Error, Reason};
 pub use hpack::huffman::CODES as HUFFMAN_CODES;
 pub use inside::Taken;

@@ -56,8 +56,6 @@ fn assert_writes_move(cluster: &Cluster, dir: &Path) {
             written += 1;
         }
     }
-    // Their connections could be taken for the Python client's second attempt, because all come from one address.
-    drop(proxies);
     let Some(python) = made("python-etcd3-0.12.0-etcd3gw-2.8.0") else {
         return harness::skip("Python's clients are missing: run tests/clients/python/setup");
     };
@@ -202,5 +200,10 @@ fn a_call_does_not_wait_for_a_token_that_a_full_member_cannot_learn() {
     for command in ["member", "alarm"].repeat(6) {
         let output = cluster.ctl(&[command, "list", ROOT, TIMEOUTS[0], TIMEOUTS[1]]);
         assert!(output.code == 0 && !output.stderr.contains("invalid auth token"), "{output:?}");
+    }
+    for doctor in [cluster.ctl(&["doctor", ROOT]), cluster.ctl_on(DEGRADED, &["doctor", ROOT])] {
+        let says =
+            ["disk is full", "member remove", "quorum is lost"].map(|text| doctor.stdout.contains(text));
+        assert_eq!(says, [true, false, false], "{doctor:?}");
     }
 }

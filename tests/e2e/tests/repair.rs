@@ -390,7 +390,11 @@ fn a_running_member_without_a_source_keeps_running() {
     flip_stored_value(member, &value(0, 7));
     assert_ne!(cluster.ctl_on(VICTIM, &["endpoint", "hashkv", "--command-timeout=1s"]).code, 0);
     cluster.until("it gives up the repair", |_| metric(member, "refused"));
-    write_round(member, 1);
-    assert_has_round(&cluster, VICTIM, 1, &[]);
+    // It could send no snapshot as the leader.
+    cluster.until("it hands leadership back", |it| {
+        it.ctl(&["move-leader", &format!("{:x}", it.id(VICTIM))]);
+        member.log().contains("transferring leadership, because the database is corrupt")
+    });
+    cluster.until("it takes writes", |it| it.ctl_on(VICTIM, &["put", "after", "1"]).code == 0);
     assert!(!metric(member, "quarantined"));
 }

@@ -42,7 +42,10 @@ fn service(cluster: &Cluster, Responder { member, seen }: Responder<'_>) -> Opti
         _ if !seen.has_leader() => {
             error(Kind::NoLeader, "it has no leader, so it cannot accept writes".into())
         }
-        _ if seen.denial == Some(Denial::LoginUnavailable) && !seen.status.is_learner => {
+        _ if seen.denial == Some(Denial::LoginUnavailable)
+            && !seen.status.is_learner
+            && !space::is_disk_full(seen) =>
+        {
             error(Kind::Read, "logging in fails, because the member cannot commit requests".into())
         }
         // These causes have their own findings.

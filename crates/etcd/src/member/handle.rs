@@ -109,7 +109,7 @@ pub(crate) struct Shared {
     is_removed: AtomicBool,
     /// The state of automatic repairs.
     pub(crate) repairs: Arc<Repairs>,
-    pub(crate) rejected_grpc: RejectedHosts,
+    pub(crate) rejected_grpc: RejectedHosts<(String, grpc::Fingerprint)>,
     pub(crate) rejected_json: RejectedHosts,
     pub(crate) usage: Usage,
     /// `None` without `--limits-file`.

@@ -16,21 +16,22 @@ const SHARED_WINDOW: Duration = Duration::from_millis(200);
 /// Beyond this, the oldest rejection is forgotten, and its client is rejected once more.
 const REJECTIONS_MAX: usize = 1_024;
 
-/// The hosts of recent rejections, oldest first, and until when each applies.
+/// The hosts of recent rejections, oldest first, and until when each applies. `H` may also tell the programs on
+/// a host apart.
 #[derive(Default)]
-pub(crate) struct RejectedHosts(Mutex<VecDeque<(String, Instant)>>);
+pub(crate) struct RejectedHosts<H = String>(Mutex<VecDeque<(H, Instant)>>);
 
-impl RejectedHosts {
-    pub(crate) fn record(&self, host: &str, now: Instant) {
+impl<H: Clone + PartialEq> RejectedHosts<H> {
+    pub(crate) fn record(&self, host: &H, now: Instant) {
         let mut rejections = self.0.lock();
         if rejections.len() == REJECTIONS_MAX {
             rejections.pop_front();
         }
-        rejections.push_back((host.to_owned(), now + RETRY_WINDOW));
+        rejections.push_back((host.clone(), now + RETRY_WINDOW));
     }
 
     /// Whether an attempt from this host follows a rejection, which then expires soon.
-    pub(crate) fn take(&self, host: &str, now: Instant) -> bool {
+    pub(crate) fn take(&self, host: &H, now: Instant) -> bool {
         let mut rejections = self.0.lock();
         rejections.retain(|(_, until)| now < *until);
         let latest = rejections.iter_mut().filter(|(known, _)| known == host).map(|(_, until)| until).max();
@@ -44,13 +45,13 @@ mod tests {
 
     #[test]
     fn a_rejection_affects_only_the_next_attempts_of_its_host() {
-        let (hosts, now) = (RejectedHosts::default(), Instant::now());
-        hosts.record("a", now);
-        assert_eq!(["b", "a", "a"].map(|host| hosts.take(host, now)), [false, true, true]);
-        assert!(!hosts.take("a", now + SHARED_WINDOW));
-        hosts.record("a", now);
-        assert!(!hosts.take("a", now + RETRY_WINDOW));
-        (0..=REJECTIONS_MAX).for_each(|host| hosts.record(&host.to_string(), now));
-        assert_eq!(["0", "1"].map(|host| hosts.take(host, now)), [false, true]);
+        let (hosts, now) = (RejectedHosts::<usize>::default(), Instant::now());
+        hosts.record(&0, now);
+        assert_eq!([1, 0, 0].map(|host| hosts.take(&host, now)), [false, true, true]);
+        assert!(!hosts.take(&0, now + SHARED_WINDOW));
+        hosts.record(&0, now);
+        assert!(!hosts.take(&0, now + RETRY_WINDOW));
+        (0..=REJECTIONS_MAX).for_each(|host| hosts.record(&host, now));
+        assert_eq!([0, 1].map(|host| hosts.take(&host, now)), [false, true]);
     }
 }

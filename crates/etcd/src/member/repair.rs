@@ -309,7 +309,7 @@ pub(crate) fn health(shared: &Shared) -> Health {
 /// Completes when the database is corrupt and this member may stop for a repair. Returns the finding.
 pub(crate) async fn await_quarantine(shared: &Shared) -> String {
     let repairs = &shared.repairs;
-    let (mut is_reported, mut has_source, mut handed_over_in) = (false, false, None);
+    let (mut is_reported, mut is_wal_complete, mut handed_over_in) = (false, false, None);
     loop {
         tokio::time::sleep(if is_reported { POLL_INTERVAL } else { CHECK_INTERVAL }).await;
         // A snapshot from the leader also ends a finding.
@@ -326,7 +326,10 @@ pub(crate) async fn await_quarantine(shared: &Shared) -> String {
             }
             repairs.record(Step::Detected, &fields);
         }
+        let reports = poll_peers(shared).await;
+        let peers = reports.iter().map(|(id, report)| (*id, report.health)).collect();
         if repairs.refusal().is_some() {
+            hand_over(shared, &peers, &mut handed_over_in);
             continue;
         }
         let obstacle = match Archive::of(&*shared.disk, &shared.core).allows_repair(shared.now()) {
@@ -336,17 +339,13 @@ pub(crate) async fn await_quarantine(shared: &Shared) -> String {
                 continue;
             }
         };
-        let reports = poll_peers(shared).await;
-        let peers = reports.iter().map(|(id, report)| (*id, report.health)).collect();
+        let has_source = is_wal_complete
+            || repairs.has_autopilot
+            || reports.values().any(|it| !it.is_upstream && it.health == Health::Healthy);
         let needed = may_quarantine(&shared.published.load().store.cluster, &peers).err();
         match decide(&Evidence { obstacle, needed, ..evidence(shared, Occasion::Running) }) {
-            Action::Quarantine
-                if !has_source && !repairs.has_autopilot && reports.values().all(|it| it.is_upstream) =>
-            {
-                // The check takes a while, so the peers are polled again afterwards.
-                has_source = check_wal(shared).await;
-                hand_over(shared, &peers, &mut handed_over_in);
-            }
+            // The check takes a while, so the peers are polled again afterwards.
+            Action::Quarantine if !has_source => is_wal_complete = check_wal(shared).await,
             Action::Quarantine => {
                 repairs.is_quarantined.store(true, Ordering::Release);
                 repairs.record(Step::Quarantined, &[]);
@@ -363,7 +362,7 @@ pub(crate) async fn await_quarantine(shared: &Shared) -> String {
     }
 }
 
-/// Whether the WAL can rebuild the database. If not, the repair is refused: upstream peers send no database, so the
+/// Whether the WAL can rebuild the database. If not, the repair is refused: no peer can send a database, so the
 /// member would stop and be unable to start again.
 async fn check_wal(shared: &Shared) -> bool {
     let (disk, core) = (shared.disk.clone(), shared.core.clone());

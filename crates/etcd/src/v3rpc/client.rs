@@ -198,12 +198,8 @@ impl Client {
         services.end_audits(number, self.connection.replies());
         services.end_traces(number, self.connection.replies(), self.stream.as_deref());
         let Some(stream) = self.stream.clone() else { return self.hand_on(number, services) };
-        let replies = self.connection.replies();
-        if replies.is_refusing() && replies.library() == grpc::Library::Grpc {
-            services
-                .shared
-                .rejected_grpc
-                .record(&self.attribution.source.id.address, std::time::Instant::now());
+        if self.connection.replies().is_refusing() {
+            services.record_refusal(self);
         }
         let mut share = TURN_WRITE_BYTES;
         loop {

@@ -2,18 +2,50 @@
 //!
 //! Invariant: [`Services::decline`] makes clients repeat a call, so it is only for calls that have had no effect.
 
+use std::time::{Duration, Instant};
+
+use accounting::Source;
 use api::Status;
 use api::error::Code;
 use api::methods::{Kind, Method, Right};
 use client::{NOT_TAKEN, REASON_TRAILER};
-use grpc::{Library, Replies};
+use grpc::{Fingerprint, Library, Replies};
+use transport::net::io::Stream;
 
+use super::client::Client;
 use super::reads::Request;
 use super::{Clients, Handler, Services, Waiting, method_of};
 use crate::member::availability::{CHECK_INTERVAL, Degradation, is_diagnostic};
+use crate::member::handle::Shared;
 
 /// The debug data of a GOAWAY, which some libraries add to their error.
 const REFUSAL: &str = "this etcd member is degraded; use another member, and run etcdctl doctor";
+
+/// Limits of the wait for a client's first SETTINGS frame. Beyond them, the connection is served.
+const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
+const GREETING_MAX_BYTES: usize = 256;
+
+/// Whether a new HTTP/2 connection probably belongs to a client that is repeating a refused call. Appends what it reads
+/// to `greeting`.
+pub(super) async fn follows_refusal(shared: &Shared, stream: &Stream, greeting: &mut Vec<u8>) -> bool {
+    if shared.degradation().is_none() {
+        return false;
+    }
+    let read = async {
+        while Fingerprint::of_greeting(greeting).is_none() && greeting.len() < GREETING_MAX_BYTES {
+            stream.ready(true, false).await.ok()?;
+            let mut chunk = [0; GREETING_MAX_BYTES];
+            match stream.read(&mut chunk).ok()? {
+                Some(0) => return None,
+                read => greeting.extend_from_slice(&chunk[..read.unwrap_or(0)]),
+            }
+        }
+        Fingerprint::of_greeting(greeting)
+    };
+    // A connection that has failed is left to the codec, which closes it.
+    let Ok(Some(fingerprint)) = tokio::time::timeout(GREETING_TIMEOUT, read).await else { return false };
+    shared.rejected_grpc.take(&(Source::new(stream.remote(), "").id.address, fingerprint), Instant::now())
+}
 
 fn is_serializable_read(method: Method, message: &[u8]) -> bool {
     matches!(method, Method::KvRange | Method::KvRangeStream | Method::KvTxn)
@@ -52,10 +84,7 @@ impl Services {
             replies.finish(call, reason.code, &reason.message);
             return;
         };
-        let serves_most = self.shared.degradation() == Some(Degradation::CorruptPage);
         match (replies.library(), method.row().kind) {
-            // A refusal costs the next connection, and with it the other calls of a client that has one endpoint.
-            (Library::Grpc, _) if serves_most => _ = replies.finish(call, reason.code, &reason.message),
             (Library::Grpc, _) | (Library::EtcdClient, Kind::ServerStream) => replies.refuse(call, REFUSAL),
             // See isSafeRetryMutableRPC in etcd's client/v3/retry.go. Ranges and streams are repeated after any message.
             (Library::EtcdClient, Kind::Unary) if method != Method::KvRange => {
@@ -64,6 +93,17 @@ impl Services {
             _ => _ = replies.finish(call, reason.code, &reason.message),
         }
         replies.go_away();
+    }
+
+    /// Makes the next connection of a refused client fail. A client with one endpoint then fails all its calls for a second,
+    /// which is too high a price while the member serves everything but one page.
+    pub(super) fn record_refusal(&self, client: &mut Client) {
+        if client.connection.replies().library() == Library::Grpc
+            && self.shared.degradation() != Some(Degradation::CorruptPage)
+        {
+            let program = (client.attribution.source.id.address.clone(), client.connection.fingerprint());
+            self.shared.rejected_grpc.record(&program, Instant::now());
+        }
     }
 
     /// Declines a read that has failed because of this member's state. Any other error is returned.

@@ -9,7 +9,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
@@ -215,24 +215,21 @@ impl Thread {
                 &fields,
             );
         }
-        match first_bytes(&stream, serves, first).await {
+        let mut greeting = first_bytes(&stream, serves, first).await;
+        let shared = self.connections.borrow().services.shared.clone();
+        if let Some((Greeting::Http2, first)) = &mut greeting
+            && super::decline::follows_refusal(&shared, &stream, first).await
+        {
+            return;
+        }
+        match greeting {
             _ if self.stopping.get() => {}
-            Some((Greeting::Http2, _)) if self.follows_refusal(&stream) => {}
             Some((Greeting::Http2, first)) => self.serve(stream, first, serves).await,
             Some((Greeting::Http1, first)) => self.serve_http(stream, first).await,
             // The connection was closed, broken or silent, so there is nothing to answer.
             None => {}
         }
         drop(open);
-    }
-
-    /// Whether this is probably a client that has reconnected to repeat a refused call.
-    fn follows_refusal(&self, stream: &Stream) -> bool {
-        let shared = &self.connections.borrow().services.shared;
-        shared.degradation().is_some()
-            && shared
-                .rejected_grpc
-                .take(&accounting::Source::new(stream.remote(), "").id.address, Instant::now())
     }
 
     /// Serves one HTTP/2 connection until it ends.

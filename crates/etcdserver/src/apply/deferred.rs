@@ -28,7 +28,9 @@ pub(super) fn may_defer(error: &mvcc::Error) -> bool {
 fn status(failure: Failure) -> Status {
     match failure {
         Failure::Refused(error) => error.into(),
-        Failure::Fatal(error) => Status::unknown(error.to_string()),
+        Failure::Fatal(error) => {
+            Status::unknown(format!("the request was applied, but its response cannot be read: {error}"))
+        }
     }
 }
 

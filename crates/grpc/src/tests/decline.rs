@@ -1,7 +1,7 @@
 //! Calls that are ended so that their clients turn to another server.
 
 use super::*;
-use crate::{Library, Reason};
+use crate::{Fingerprint, Library, Reason};
 
 fn last_streams(pair: &mut Pair) -> Vec<u32> {
     pair.flush();
@@ -63,4 +63,14 @@ fn libraries_are_recognized() {
     assert_eq!(of(&[("user-agent", "grpc-go/1.75.0"), ("client-api-version", "3.5")]), Library::EtcdClient);
     assert_eq!(of(&[("user-agent", "app/1 grpc-java-netty/1.70.0")]), Library::Grpc);
     assert_eq!([of(&[("user-agent", "tonic/0.14")]), of(&[])], [Library::Other; 2]);
+}
+
+#[test]
+fn a_greeting_has_the_fingerprint_of_its_connection() {
+    let greeting = [&PREFACE[..], &raw_frame(kind::SETTINGS, 0, 0, &[0, 2, 0, 0, 0, 0])].concat();
+    let mut pair = Pair::raw(Settings::default());
+    pair.send(&greeting);
+    assert_eq!(Fingerprint::of_greeting(&greeting), Some(pair.c.fingerprint()));
+    assert_ne!(pair.c.fingerprint(), Fingerprint::default());
+    assert!((0..greeting.len()).all(|end| Fingerprint::of_greeting(&greeting[..end]).is_none()));
 }
