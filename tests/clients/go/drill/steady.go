@@ -215,12 +215,14 @@ func (c *client) evaluate(stored map[string]int64, listed time.Time) {
 			c.count(lostLeases, "a lock was lost although its lease was being renewed")
 		}
 	}
+	// One client has so few of them that luck would decide whether an election renews one.
+	leases := c.run.recorder("short-leases")
 	for _, grant := range c.expiring {
 		const ttl = abandonedTTL * time.Second
 		if stored[grant.key] != 0 {
-			c.longest(leaseOverrun, listed.Sub(grant.returned)-ttl, "a short lease has not expired")
+			leases.longest(leaseOverrun, listed.Sub(grant.returned)-ttl, "a short lease has not expired")
 		} else if seen, ok := c.run.watched.deleted.Load(grant.key); ok {
-			c.longest(leaseOverrun, seen.(time.Time).Sub(grant.returned)-ttl, "a short lease")
+			leases.longest(leaseOverrun, seen.(time.Time).Sub(grant.returned)-ttl, "a short lease")
 			if seen.(time.Time).Sub(grant.sent) < ttl {
 				c.count(lostLeases, "a lease expired before its TTL")
 			}
