@@ -141,7 +141,8 @@ impl Cache {
         revision: i64,
     ) {
         self.remove(&name);
-        if requested < 0 {
+        // After a compaction, upstream forwards every further read of the latest revision, so its clients expect fresh data.
+        if requested < 0 || Some(requested) <= self.compacted {
             return;
         }
         let is_fixed = requested > 0;
@@ -325,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn negative_revisions_are_never_cached_and_the_latest_outlasts_a_compaction() {
+    fn negative_revisions_are_never_cached_and_the_latest_only_before_a_compaction() {
         let mut cache = Cache::default();
         add(&mut cache, "negative", keys("a", ""), -1);
         assert_eq!(cache.len(), 0);
@@ -333,7 +334,7 @@ mod tests {
         cache.compacted(4);
         add(&mut cache, "after", keys("a", ""), 0);
         add(&mut cache, "fixed", keys("a", ""), 5);
-        assert_eq!(["before", "after", "fixed"].map(|name| has(&mut cache, name)), [true; 3]);
+        assert_eq!(["before", "after", "fixed"].map(|name| has(&mut cache, name)), [true, false, true]);
     }
 
     #[test]
