@@ -88,7 +88,10 @@ fn clients_leave_a_member_whose_disk_is_full() {
             loop {
                 let put =
                     pb::PutRequest { key: "big".into(), value: vec![0; 500_000].into(), ..<_>::default() };
-                if let Err(error) = full.call(put).await {
+                // tonic cancels a call that it has queued on a closing connection, without sending it.
+                if let Err(error) = full.call(put).await
+                    && error.code() != Code::Cancelled
+                {
                     break error;
                 }
             }

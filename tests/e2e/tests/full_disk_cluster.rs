@@ -134,12 +134,13 @@ fn one_full_member_of_three_costs_no_write_and_catches_up_when_there_is_room() {
             assert!(start.elapsed() < 6 * LIMIT, "the disk does not fill");
         }
         assert_eq!(alarms(&links[0]).await, [], "no alarm for one full disk");
-        let refused = put(&links[1], written).await.expect_err("it cannot follow");
+        // The member closes each connection, and tonic cancels a call that it has queued on a closing one.
+        let refused = put(&place.link(1), written).await.expect_err("it cannot follow");
         assert_eq!(refused.code(), Code::Unavailable, "{refused}");
         assert!(refused.message().contains("disk of this member is full"), "{refused}");
-        let refused = count(&links[1], false).await.expect_err("it does not know the newest state");
+        let refused = count(&place.link(1), false).await.expect_err("it does not know the newest state");
         assert_eq!(refused.code(), Code::Unavailable, "{refused}");
-        assert!(count(&links[1], true).await.expect("what it knows can be read") >= 20);
+        assert!(count(&place.link(1), true).await.expect("what it knows can be read") >= 20);
         // Who watches turns to another member, instead of hearing nothing until there is room.
         let end = loop {
             match watched.message().await {
@@ -148,7 +149,7 @@ fn one_full_member_of_three_costs_no_write_and_catches_up_when_there_is_room() {
             }
         };
         assert!(end.message().contains("disk of this member is full"), "{end}");
-        let refused = links[1].with_leader().watch_all(0).await.expect_err("it has no news");
+        let refused = place.link(1).with_leader().watch_all(0).await.expect_err("it has no news");
         assert_eq!(refused.message(), end.message());
         let full = place.cluster.member(1);
         for (path, text) in [
@@ -212,7 +213,7 @@ fn a_member_without_room_for_a_copy_says_so_until_there_is_some() {
         })
         .await;
         assert!(full.log().contains("not enough disk space to store the leader's database"));
-        let refused = count(&links[1], false).await.expect_err("it does not know the newest state");
+        let refused = count(&place.link(1), false).await.expect_err("it does not know the newest state");
         assert_eq!(refused.code(), Code::Unavailable, "{refused}");
         place.disks[0].leave(MEGABYTES);
         agree(&links, written as i64).await;
