@@ -11,7 +11,7 @@
 //! Reading order: this file (who this member is), `transport.rs` (peers, and messages to and from the member
 //! thread), `drive.rs` (which thread runs the connections), `peer.rs` (queues and state of one peer),
 //! `codec.rs` (bytes), `stream.rs`, `pipeline.rs`, `snapshot.rs` (the three ways to send), `received.rs`
-//! (databases that came in vain), `gone.rs` (peers whose process has ended), `probe.rs` (round trips),
+//! (databases that came in vain), `gone.rs` (peers whose process has ended), `probe.rs` (round trips), `link.rs` (new connections),
 //! `event.rs` (what the member is told), `call.rs` (other requests to members), `repair.rs`, `autopilot.rs`. Requests of other
 //! members arrive in `http/peer_raft.rs` of the `etcd` crate.
 //!
@@ -26,6 +26,7 @@ mod codec;
 mod drive;
 mod event;
 mod gone;
+pub mod link;
 mod peer;
 mod pipeline;
 mod probe;

@@ -30,6 +30,7 @@ use telemetry::metrics;
 use tokio::sync::{Notify, watch};
 
 use super::codec::weight;
+use super::link::Link;
 use super::transport::Inner;
 
 /// Most messages that wait on one stream, as in etcd.
@@ -157,7 +158,7 @@ struct Outgoing {
 /// The addresses of a peer, one of them in use.
 #[derive(Debug)]
 pub(crate) struct Urls {
-    all: Vec<Address>,
+    pub(crate) all: Vec<Address>,
     at: usize,
 }
 
@@ -206,6 +207,7 @@ pub(crate) struct Peer {
     /// requests, not streams.
     pub(crate) is_remote: bool,
     pub urls: Mutex<Urls>,
+    pub(crate) link: Link,
     pub counts: Arc<metrics::Peer>,
     active_since: Mutex<Option<Instant>>,
     outgoing: [Mutex<Outgoing>; 2],
@@ -223,6 +225,7 @@ impl Peer {
             hex: api::ids::hex(id).to_string(),
             is_remote,
             urls: Mutex::new(Urls::new(urls)),
+            link: Link::default(),
             counts,
             active_since: Mutex::new(None),
             outgoing: Default::default(),

@@ -28,7 +28,7 @@ use super::event::{Inbox, PeerEvent, Rejection};
 use super::peer::{Dropped, Kind, Peer};
 use super::received::Received;
 use super::stream::Carrier;
-use super::{Identity, pipeline, probe, snapshot, stream};
+use super::{Identity, link, pipeline, probe, snapshot, stream};
 
 /// Most bytes of messages that wait to be given to their peers. This happens all the time, so few ever wait.
 const OUTGOING_BYTES: usize = 256 << 20;
@@ -60,6 +60,8 @@ pub struct Local {
 pub struct Inner {
     pub(super) identity: Identity,
     pub(super) dialer: Dialer,
+    /// Remembers no addresses during a DNS outage, like a member that has just started.
+    link_dialer: Dialer,
     pub(super) logger: Logger,
     pub(super) counts: Arc<metrics::Peers>,
     pub(super) member: Arc<dyn Inbox>,
@@ -106,6 +108,7 @@ impl Transport {
         let handle = runtime.handle().clone();
         let inner = Arc::new(Inner {
             identity: Identity::new(local.member_id, local.cluster_id, local.version, &local.peer_urls),
+            link_dialer: local.dialer.clone(),
             dialer: local.dialer.for_cluster(local.cluster_id, local.logger.clone()),
             logger: local.logger,
             counts: local.counts,
@@ -211,6 +214,7 @@ impl Transport {
             self.runtime.spawn(stream::read(inner.clone(), peer.clone(), kind));
         }
         self.start_workers(&peer);
+        self.runtime.spawn(link::run(inner.link_dialer.clone(), peer.clone()));
         for round_tripper in probe::ROUND_TRIPPERS {
             self.runtime.spawn(probe::run(inner.clone(), peer.clone(), round_tripper));
         }
@@ -330,6 +334,11 @@ impl Transport {
     /// Since when a peer is active; `None` if it is not.
     pub fn active_since(&self, id: u64) -> Option<Instant> {
         self.inner.peers.read().get(&id)?.active_since()
+    }
+
+    /// The latest check of a new connection to each peer. It also requests the next ones.
+    pub fn poll_links(&self) -> BTreeMap<u64, Option<link::Checked>> {
+        self.inner.peers.read().iter().map(|(id, peer)| (*id, peer.link.poll())).collect()
     }
 
     /// Ends all connections and the thread.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use axum::response::Response;
 use etcdserver::repair::archive::Archive;
+use rafthttp::link::{Checked, Failure};
 use serde_json::{Map, Value, json};
 
 use crate::member::handle::Shared;
@@ -62,8 +63,22 @@ pub(super) async fn status(shared: &Shared) -> Response {
         "is_promotion_pending": crate::member::autopilot::is_promotion_pending(shared),
         "other_cluster_seconds_ago": shared.metrics.peers.other_cluster_at.lock().map(|at| at.elapsed().as_secs()),
         "repair": repair,
+        "links": links(shared),
     });
     super::json(format!("{body}\n"))
+}
+
+/// Whether a new connection to each peer works. A peer is left out until it has been checked.
+fn links(shared: &Shared) -> Vec<Value> {
+    let describe = |(id, checked): (u64, Option<Checked>)| {
+        let Checked { started, result } = checked?;
+        Some(json!({
+            "member_id": id,
+            "seconds_ago": started.elapsed().as_secs_f64(),
+            "failure": result.err().map(Failure::id),
+        }))
+    };
+    shared.transport.poll_links().into_iter().filter_map(describe).collect()
 }
 
 /// The state of repairs. The text of a finding is only logged, because it may name a key.
