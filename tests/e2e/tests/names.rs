@@ -99,6 +99,22 @@ fn peers_reconnect_and_forward_renewals_while_dns_is_failing() {
 }
 
 #[test]
+fn a_rolling_restart_keeps_quorum_while_dns_is_failing() {
+    with_names(|names| {
+        let dir = tempfile::tempdir().unwrap();
+        let mut cluster = start_named(names, dir.path(), "http", &[]);
+        names.behave(SERVER_FAILURE);
+        for i in [0, 1] {
+            cluster.member_mut(i).kill();
+            cluster.member_mut(i).start_again();
+            cluster.until("both members accept writes", |cluster| {
+                (0..2).all(|i| cluster.ctl_on(i, &["put", "k", "v"]).code == 0)
+            });
+        }
+    });
+}
+
+#[test]
 fn a_last_known_address_in_another_cluster_gets_no_requests() {
     with_names(|names| {
         let dir = tempfile::tempdir().unwrap();

@@ -47,7 +47,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The sender of a request.
 #[derive(Clone)]
 pub(super) struct Remote {
-    /// For log messages.
+    /// `IP:PORT`, unless it uses a Unix socket.
     pub(super) address: Arc<str>,
     /// Whether it has presented a certificate that a CA in `--peer-trusted-ca-file` has signed.
     pub(super) is_verified: bool,
@@ -119,7 +119,7 @@ pub(super) async fn answer(shared: &Arc<Shared>, request: Request) -> Response {
     }
     let path = request.uri().path();
     if let Some(rest) = below(path, "/raft/stream/") {
-        return unless_get(&request).unwrap_or_else(|| peer_raft::stream(shared, &rest, request.headers()));
+        return unless_get(&request).unwrap_or_else(|| peer_raft::stream(shared, &rest, &request));
     }
     if let Some(id) = below(path, "/members/promote/") {
         let who = match field(request.headers(), "authorization") {
@@ -158,7 +158,11 @@ pub(super) async fn answer(shared: &Arc<Shared>, request: Request) -> Response {
             Some(refused) => refused,
             None => peer_raft::snapshot(shared, request).await,
         },
-        "/raft/probing" => peer_raft::probing(shared),
+        "/raft/probing" => {
+            let mut response = peer_raft::probing(shared);
+            rafthttp::link::identify(shared.member_id, request.headers(), response.headers_mut());
+            response
+        }
         "/leases" | "/leases/internal" => peer_lease::answer(shared, request).await,
         _ => not_found(),
     }

@@ -1,15 +1,17 @@
 //! `/raft` and what lies below it: messages, streams and snapshots of other members.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use api::raftpb;
 use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
+use config::value::parse_url;
 use rafthttp::{Kind, Rejection, parse, snapshot};
 use telemetry::logging::Value;
 
-use super::peer::{refusal, whole, with_cluster};
+use super::peer::{Remote, refusal, whole, with_cluster};
 use super::{field, plain, set, text};
 use crate::member::handle::Shared;
 
@@ -101,13 +103,14 @@ fn say(shared: &Shared, what: &str, why: &str) {
 }
 
 /// `GET /raft/stream/KIND/FROM`; `rest` is what follows the second slash.
-pub(super) fn stream(shared: &Shared, rest: &str, headers: &HeaderMap) -> Response {
-    let mut response = with_cluster(shared, open_stream(shared, rest, headers));
+pub(super) fn stream(shared: &Shared, rest: &str, request: &Request) -> Response {
+    let mut response = with_cluster(shared, open_stream(shared, rest, request));
     set(&mut response, "x-server-version", &shared.core.version.to_string());
     response
 }
 
-fn open_stream(shared: &Shared, rest: &str, headers: &HeaderMap) -> Response {
+fn open_stream(shared: &Shared, rest: &str, request: &Request) -> Response {
+    let headers = request.headers();
     if let Some(why) = refusal(shared, headers) {
         return text(StatusCode::PRECONDITION_FAILED, why);
     }
@@ -142,10 +145,24 @@ fn open_stream(shared: &Shared, rest: &str, headers: &HeaderMap) -> Response {
             .warn("ignored streaming request; ID mismatch", &[local, handler, header, from, cluster]);
         return text(StatusCode::PRECONDITION_FAILED, "to field mismatch\n");
     }
+    learn_address(shared, from, request);
     match shared.transport.attach(from, kind) {
         Some(body) => Response::new(body),
         // The member was removed in the meantime.
         None => text(StatusCode::NOT_FOUND, "error sender not found\n"),
+    }
+}
+
+/// Tells the dialer where a member has connected from, in case DNS is failing.
+fn learn_address(shared: &Shared, from: u64, request: &Request) {
+    let state = shared.published.load();
+    if let Some(member) = state.store.cluster.member(from)
+        && let Some(remote) = request.extensions().get::<Remote>()
+        && let Ok(source) = remote.address.parse::<SocketAddr>()
+    {
+        for url in member.peer_urls.iter().filter_map(|url| parse_url(url).ok()) {
+            shared.transport.dialer().learn_address(&url, source.ip());
+        }
     }
 }
 

@@ -6,7 +6,7 @@
 //! - A last known address gets no request before it has returned this cluster's id. It may have been reassigned, and
 //!   upstream etcd does not check the cluster id of some requests, such as lease renewals.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -69,6 +69,20 @@ impl Dialer {
         let known =
             KnownPeers { cluster_id, addresses: LastKnown::new(), logger, warned_at: Mutex::default() };
         Dialer { known_peers: Some(Arc::new(known)), ..self }
+    }
+
+    /// Takes the address from which a peer has connected as the last known one of its URL, if there is none yet.
+    ///
+    /// A member that starts during an outage becomes ready through the connections of its peers, so a rolling restart
+    /// continues. Without their addresses, it could not reach those that restart after it, and quorum would be lost.
+    pub fn learn_address(&self, url: &Address, source: IpAddr) {
+        let now = Instant::now();
+        if let Some(known) = &self.known_peers
+            && let Some(port) = url.host.rsplit_once(':').and_then(|(_, port)| port.parse().ok())
+            && known.addresses.get(&url.host, now).is_none()
+        {
+            known.addresses.insert(url.host.clone(), vec![SocketAddr::new(source, port)], now);
+        }
     }
 
     /// Opens a connection to a URL with a host name.
