@@ -30,6 +30,8 @@ pub const PATH: &str = "/mainstay/repair";
 pub const DATABASE_PATH: &str = "/mainstay/repair/database";
 /// The header that holds a [`DatabaseReport`] as JSON.
 pub const DATABASE_HEADER: &str = "x-mainstay-database";
+/// The header that is present if the member has repairs turned off.
+pub const DISABLED_HEADER: &str = "x-mainstay-repair-disabled";
 
 const CLUSTER_HEADER: &str = "x-etcd-cluster-id";
 const MEMBER_HEADER: &str = "x-mainstay-member";
@@ -76,8 +78,8 @@ pub struct Report {
     pub health: Health,
     /// Its database, if it has one and its release reports that.
     pub database: Option<DatabaseReport>,
-    /// Whether it runs upstream etcd.
-    pub is_upstream: bool,
+    /// Whether its release and its flags let it send its database.
+    pub can_send: bool,
 }
 
 /// The report of the member at this URL; `None` if it does not respond, or belongs to another cluster. Upstream etcd is
@@ -90,12 +92,13 @@ pub async fn report(dialer: &Dialer, url: &str, cluster_id: u64, timeout: Durati
     if response.status != StatusCode::NOT_FOUND {
         let database = serde_json::from_str(field(&response.headers, DATABASE_HEADER)).ok();
         let health = Health::of_name(&response.text());
-        return is_ok(&response).then_some(Report { health, database, is_upstream: false });
+        let can_send = !response.headers.contains_key(DISABLED_HEADER);
+        return is_ok(&response).then_some(Report { health, database, can_send });
     }
     let read = Ask::get(url, "/downgrade/enabled", timeout).send(dialer).await.ok();
     let health = if read.as_ref().is_some_and(is_ok) { Health::Healthy } else { Health::Unhealthy };
     let is_member = read.as_ref().and_then(cluster_of).is_none_or(|id| id == cluster_id);
-    is_member.then_some(Report { health, database: None, is_upstream: true })
+    is_member.then_some(Report { health, database: None, can_send: false })
 }
 
 /// Why a peer does not send its database.

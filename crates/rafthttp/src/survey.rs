@@ -70,7 +70,7 @@ struct Respondent {
 impl Respondent {
     fn take_report(&mut self, report: Report) {
         self.is_current = report.database.map_or(report.health == Health::Healthy, |it| it.is_current);
-        (self.sample.health, self.sample.can_send) = (report.health, !report.is_upstream);
+        (self.sample.health, self.sample.can_send) = (report.health, report.can_send);
         if let Some(database) = report.database {
             (self.sample.id, self.sample.database) = (database.member_id, Some(database));
             self.take_revision(database.revision);

@@ -398,3 +398,27 @@ fn a_running_member_without_a_source_keeps_running() {
     cluster.until("it takes writes", |it| it.ctl_on(VICTIM, &["put", "after", "1"]).code == 0);
     assert!(!metric(member, "quarantined"));
 }
+
+#[test]
+fn a_running_member_repairs_itself_once_a_peer_can_send_its_database() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut cluster = start_cluster(&[&ours(); 3], scratch.path());
+    let restart_with = |cluster: &mut Cluster, i: usize, flag: &str| {
+        let flags = [cluster.flags(i), vec![flag.to_owned()]].concat();
+        let member = cluster.member_mut(i);
+        member.stop();
+        member.set_flags(flags);
+        member.start_again();
+    };
+    (0..2).for_each(|i| restart_with(&mut cluster, i, "--auto-repair=false"));
+    cluster.in_step(VICTIM);
+    flip_stored_value(cluster.member(VICTIM), &value(0, 7));
+    assert_ne!(cluster.ctl_on(VICTIM, &["endpoint", "hashkv", "--command-timeout=1s"]).code, 0);
+    cluster.until("it gives up the repair", |it| metric(it.member(VICTIM), "refused"));
+    assert!(!metric(cluster.member(VICTIM), "quarantined"));
+
+    restart_with(&mut cluster, 0, "--auto-repair=true");
+    cluster.until("it is repaired", |it| it.member(VICTIM).log().contains(FROM_PEER));
+    cluster.member_mut(VICTIM).wait_until_ready();
+    assert_has_round(&cluster, VICTIM, 0, &[]);
+}

@@ -147,7 +147,7 @@ impl Repairs {
         }
     }
 
-    /// Lets a member that has rejoined with an empty directory repair itself again, unless its flags forbid that.
+    /// Lets a member that has rejoined or has found a source repair itself again, unless its flags forbid that.
     pub(crate) fn forget_refusal(&self) {
         *self.refusal.lock() = self.configured;
     }
@@ -288,7 +288,11 @@ pub(crate) async fn report(shared: &Shared) -> Report {
         Health::Healthy if !is_current => Health::Unhealthy,
         health => health,
     };
-    Report { health, database: Some(database), is_upstream: false }
+    Report {
+        health,
+        database: Some(database),
+        can_send: shared.repairs.configured != Some(Refusal::Disabled),
+    }
 }
 
 /// What this member's own state says about its health. A finding shows here before [`await_quarantine`] polls the peers.
@@ -310,6 +314,8 @@ pub(crate) fn health(shared: &Shared) -> Health {
 pub(crate) async fn await_quarantine(shared: &Shared) -> String {
     let repairs = &shared.repairs;
     let (mut is_reported, mut is_wal_complete, mut handed_over_in) = (false, false, None);
+    // A refusal from the start stays, because the restart that led to it would only be repeated.
+    let may_reconsider = repairs.refusal().is_none();
     loop {
         tokio::time::sleep(if is_reported { POLL_INTERVAL } else { CHECK_INTERVAL }).await;
         // A snapshot from the leader also ends a finding.
@@ -328,6 +334,12 @@ pub(crate) async fn await_quarantine(shared: &Shared) -> String {
         }
         let reports = poll_peers(shared).await;
         let peers = reports.iter().map(|(id, report)| (*id, report.health)).collect();
+        let has_sender = reports.values().any(|it| it.can_send && it.health == Health::Healthy);
+        if has_sender && may_reconsider && repairs.refusal() == Some(Refusal::NoCapablePeer) {
+            // The peers must see that this member wants a repair before it relies on their reports.
+            repairs.forget_refusal();
+            continue;
+        }
         if repairs.refusal().is_some() {
             hand_over(shared, &peers, &mut handed_over_in);
             continue;
@@ -339,9 +351,7 @@ pub(crate) async fn await_quarantine(shared: &Shared) -> String {
                 continue;
             }
         };
-        let has_source = is_wal_complete
-            || repairs.has_autopilot
-            || reports.values().any(|it| !it.is_upstream && it.health == Health::Healthy);
+        let has_source = is_wal_complete || repairs.has_autopilot || has_sender;
         let needed = may_quarantine(&shared.published.load().store.cluster, &peers).err();
         match decide(&Evidence { obstacle, needed, ..evidence(shared, Occasion::Running) }) {
             // The check takes a while, so the peers are polled again afterwards.
@@ -362,7 +372,7 @@ pub(crate) async fn await_quarantine(shared: &Shared) -> String {
     }
 }
 
-/// Whether the WAL can rebuild the database. If not, the repair is refused: no peer can send a database, so the
+/// Whether the WAL can rebuild the database. If not, the repair is refused until a peer can send one, because the
 /// member would stop and be unable to start again.
 async fn check_wal(shared: &Shared) -> bool {
     let (disk, core) = (shared.disk.clone(), shared.core.clone());
