@@ -47,14 +47,17 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
     .run()?;
     let program = folder.join("release/fuzz");
     let written = Cmd::new(&program).args(["--seeds".as_ref(), folder.join("seeds").as_os_str()]).output()?;
+    // A finding must not keep the other targets from running.
+    let mut failures = Vec::new();
     for pair in chosen(&written, names)?.chunks(2) {
         std::thread::scope(|scope| {
             let running: Vec<_> =
                 pair.iter().map(|name| scope.spawn(|| one(&folder, &program, name, minutes))).collect();
-            running.into_iter().try_for_each(|one| one.join().expect("it returns its failure"))
-        })?;
+            let results = running.into_iter().map(|one| one.join().expect("it returns its failure"));
+            failures.extend(results.filter_map(Result::err).map(|failure| failure.to_string()));
+        });
     }
-    Ok(())
+    if failures.is_empty() { Ok(()) } else { Err(Failure::new(failures.join("\n"))) }
 }
 
 /// The targets with these names, or all of them. `written` has a line for each that there is.
@@ -95,24 +98,34 @@ fn one(folder: &Path, program: &Path, name: &str, minutes: u64) -> Result<()> {
         let line = statistics.lines().find(|line| line.starts_with(key)).unwrap_or_default();
         line.split(':').nth(1).unwrap_or("?").trim().to_owned()
     };
+    select(&out, &corpus)?;
+    println!(
+        "{name}: {} runs, {} inputs, {} of the code",
+        value("execs_done"),
+        value("corpus_count"),
+        value("bitmap_cvg")
+    );
+    report_findings(&out, &corpus)
+}
+
+/// Copies crashes and hangs to the corpus, and fails if there are any. AFL++ itself exits with 0.
+fn report_findings(out: &Path, corpus: &Path) -> Result<()> {
     let mut found = Vec::new();
     for kind in ["crashes", "hangs"] {
         for file in files(&out.join("default").join(kind))? {
             let digest = short_name(&file)?;
             let copy = corpus.join(format!("{kind}-{digest}"));
             std::fs::copy(&file, &copy).doing(copy.display())?;
-            found.push(copy);
+            found.push(copy.display().to_string());
         }
     }
-    select(&out, &corpus)?;
-    println!(
-        "{name}: {} runs, {} inputs, {} of the code, {} findings",
-        value("execs_done"),
-        value("corpus_count"),
-        value("bitmap_cvg"),
-        found.len()
-    );
-    Ok(())
+    if found.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::new(format!(
+        "these inputs crash or hang a parser; `cargo xtask test fuzz` replays them: {}",
+        found.join(", ")
+    )))
 }
 
 /// Copies a selection of inputs to the corpus: short ones that reached code which no input before them had
@@ -159,6 +172,21 @@ fn short_name(file: &Path) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_crash_or_a_hang_fails_the_run() {
+        for kind in ["crashes", "hangs"] {
+            let out = std::env::temp_dir().join(format!("xtask-{kind}-{}", std::process::id()));
+            let findings = out.join("default").join(kind);
+            std::fs::create_dir_all(&findings).unwrap();
+            std::fs::write(findings.join("README.txt"), "").unwrap();
+            report_findings(&out, &out).unwrap();
+            std::fs::write(findings.join("id:000000"), "input").unwrap();
+            let failure = report_findings(&out, &out).unwrap_err().to_string();
+            assert!(failure.ends_with(files(&out).unwrap()[0].to_str().unwrap()), "{failure}");
+            std::fs::remove_dir_all(out).unwrap();
+        }
+    }
 
     #[test]
     fn targets_are_those_that_the_program_names() {

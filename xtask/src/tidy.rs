@@ -33,9 +33,13 @@ impl Source {
             || self.path.ends_with("/tests.rs")
     }
 
-    /// The text up to the tests at its end.
+    /// The text up to the tests at its end. Code can follow a declaration such as `mod tests;`.
     fn code(&self) -> &str {
-        self.text.find("\n#[cfg(test)]\nmod ").map_or(&self.text, |at| &self.text[..=at])
+        let mut modules = self.text.match_indices("\n#[cfg(test)]\nmod ");
+        let inline = modules.find(|(at, start)| {
+            self.text[at + start.len()..].lines().next().is_some_and(|line| line.ends_with('{'))
+        });
+        inline.map_or(&self.text, |(at, _)| &self.text[..=at])
     }
 }
 
@@ -136,6 +140,8 @@ mod tests {
         let file =
             source("crates/a/src/b.rs", "//! b\nfn f() {}\n\n#[cfg(test)]\nmod tests {\n    fn g() {}\n}\n");
         assert_eq!(file.code(), "//! b\nfn f() {}\n\n");
+        let declared = "//! b\n#[cfg(test)]\nmod tests;\n\nfn f() {\n}\n";
+        assert_eq!(source("crates/a/src/b.rs", declared).code(), declared);
         for path in ["tests/e2e/main.rs", "crates/a/tests/b.rs", "crates/a/src/b/tests.rs"] {
             assert!(source(path, "").is_test(), "{path}");
         }
