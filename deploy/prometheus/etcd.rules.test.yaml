@@ -124,3 +124,19 @@ tests:
           - { labels: '{alertname="EtcdCertificateExpiresSoon", file="weeks"}', value: 1 }
           - { labels: '{alertname="EtcdCertificateExpiryCritical", file="day"}', value: 1 }
           - { labels: '{alertname="EtcdCertificateExpiryCritical", file="unreadable"}', value: 1 }
+  # One burst of failures, and a member that is scraped earlier than the leader, raise no alert.
+  - interval: 1m
+    input_series:
+      - { series: 'etcd_server_proposals_failed_total{job="etcd", instance="failing"}', values: '0+1x10' }
+      - { series: 'etcd_server_proposals_failed_total{job="etcd", instance="election"}', values: '0x3 500x6' }
+      - { series: 'etcd_server_proposals_committed_total{job="etcd", instance="leader"}', values: '50000+90000x10' }
+      - { series: 'etcd_server_proposals_applied_total{job="etcd", instance="busy"}', values: '0+90000x10' }
+      - { series: 'etcd_server_proposals_applied_total{job="etcd", instance="stuck"}', values: '50000x10' }
+      - { series: 'etcd_server_proposals_committed_total{job="etcd-idle", instance="idle"}', values: '7x10' }
+      - { series: 'etcd_server_proposals_applied_total{job="etcd-idle", instance="idle"}', values: '7x10' }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - { labels: '{alertname="EtcdProposalsFailing", instance="failing"}', value: 1 }
+          - { labels: '{alertname="EtcdMemberLagging", instance="stuck"}', value: 1 }

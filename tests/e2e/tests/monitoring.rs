@@ -11,7 +11,8 @@ use harness::{Authority, Cluster, Killed, LOOPBACK, Member, Options, Owner, free
 /// Longest wait for an alert whose own delay is a second.
 const LIMIT: Duration = Duration::from_secs(60);
 /// Alerts that a busy machine raises by itself once they have no delay. The series that are made up test them.
-const OF_SLOWNESS: [&str; 3] = ["EtcdManyElections", "EtcdSlowDisk", "EtcdSlowCommits"];
+const OF_SLOWNESS: [&str; 4] =
+    ["EtcdProposalsFailing", "EtcdManyElections", "EtcdSlowDisk", "EtcdSlowCommits"];
 /// Metrics that exist only with a full disk, an alarm, TLS, corruption, or after a scrub. Other tests check them.
 const CONDITIONAL: [&str; 9] = [
     "mainstay_data_divergent",

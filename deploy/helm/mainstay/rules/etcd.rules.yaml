@@ -31,6 +31,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has seen at least 4 leader changes in 15 minutes"
           description: Check for slow disks, CPU starvation and packet loss.
+      # The window is shorter than the delay, so that the failures of one election do not fire it.
+      - alert: EtcdProposalsFailing
+        expr: increase(etcd_server_proposals_failed_total{job=~".*etcd.*"}[3m]) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Writes through {{ $labels.instance }} keep timing out"
+          description: Run `etcdctl doctor`. Check the disks, and the network between the members, including its MTU.
+      # Comparing with an earlier commit index makes this independent of the write rate and of the times of the scrapes.
+      - alert: EtcdMemberLagging
+        expr: etcd_server_proposals_applied_total{job=~".*etcd.*"} < on (job) group_left () max by (job) (etcd_server_proposals_committed_total{job=~".*etcd.*"} offset 2m)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is more than two minutes behind its cluster"
+          description: Run `etcdctl doctor`. Check the member's disk, CPU and peer network, and do not stop another member until it has caught up.
       - alert: EtcdSlowDisk
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~".*etcd.*"}[5m])) > 0.5
         for: 10m
