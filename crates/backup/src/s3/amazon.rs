@@ -48,13 +48,15 @@ impl Variant {
         environment: &Environment,
         profiles: &Profiles,
     ) -> Result<Variant, ConfigError> {
-        // The AWS CLI also has this setting for S3 alone.
-        let of_s3 = || profiles.active()?.get("s3.use_dualstack_endpoint").filter(|_| api == Api::S3);
+        // The AWS CLI also has this setting for S3 alone. As in botocore, `true` there overrides the general setting.
+        let of_s3 = profiles
+            .active()
+            .and_then(|profile| profile.get("s3.use_dualstack_endpoint"))
+            .filter(|_| api == Api::S3);
         Ok(Variant {
             is_fips: is_enabled(profiles.setting("use_fips_endpoint", environment))?,
-            is_dual_stack: is_enabled(
-                profiles.setting("use_dualstack_endpoint", environment).or_else(of_s3),
-            )?,
+            is_dual_stack: is_enabled(of_s3)?
+                || is_enabled(profiles.setting("use_dualstack_endpoint", environment))?,
         })
     }
 
@@ -100,10 +102,12 @@ mod tests {
     fn host_names_are_those_of_the_aws_sdks() {
         let (fips, dual) = ("use_fips_endpoint = true\n", "use_dualstack_endpoint = True\n");
         let (both, nested) = (&*format!("{fips}{dual}"), &*format!("s3 =\n  {dual}"));
+        let overridden = &*format!("use_dualstack_endpoint = false\n{nested}");
         for (region, config, expected) in [
             ("eusc-de-east-1", "", ["s3.*.amazonaws.eu", "sts.*.amazonaws.eu"]),
             ("us-east-1", fips, ["s3-fips.*.amazonaws.com", "sts-fips.*.amazonaws.com"]),
             ("us-east-1", nested, ["s3.dualstack.*.amazonaws.com", "sts.*.amazonaws.com"]),
+            ("us-east-1", overridden, ["s3.dualstack.*.amazonaws.com", "sts.*.amazonaws.com"]),
             ("us-gov-west-1", fips, ["s3-fips.*.amazonaws.com", "sts.*.amazonaws.com"]),
             ("us-gov-west-1", both, ["s3-fips.dualstack.*.amazonaws.com", "sts-fips.*.api.aws"]),
             ("cn-north-1", dual, ["s3.dualstack.*.amazonaws.com.cn", "sts.*.api.amazonwebservices.com.cn"]),
