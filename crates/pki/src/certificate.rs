@@ -104,6 +104,10 @@ impl Certificate {
         })
     }
 
+    pub(crate) fn issuer_name(&self) -> Option<String> {
+        Name::parse(Der(&self.issuer).read(der::SEQUENCE)?).ok()?.common_name
+    }
+
     /// The name of an authority in Go's error messages.
     pub(crate) fn display_name(&self) -> String {
         if !self.common_name.is_empty() {

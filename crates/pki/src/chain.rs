@@ -97,7 +97,7 @@ fn judge(chains: &[Vec<&Certificate>], purpose: &str) -> Result<(), Refusal> {
 }
 
 /// Whether every certificate that lists purposes lists this one.
-fn is_for(chain: &[&Certificate], purpose: &str) -> bool {
+pub(crate) fn is_for(chain: &[&Certificate], purpose: &str) -> bool {
     chain.iter().map(|certificate| &certificate.extensions.purposes).all(|purposes| {
         purposes.is_empty() || purposes.iter().any(|named| named == purpose || named == FOR_ANYTHING)
     })

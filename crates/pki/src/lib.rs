@@ -14,7 +14,7 @@
 //! `constraints.rs`), `chain.rs` and `policy.rs` (trust), `verify.rs` (the same for rustls), `keys.rs` and
 //! `p521.rs` (private keys), `provider.rs`, `files.rs` and `pem.rs`, `leaf.rs` (names), `crl.rs`, `suites.rs`
 //! (cipher suites and versions), `own.rs` (self-signed certificates), `signing.rs` (signatures of tokens),
-//! `text.rs` (errors in Go's words).
+//! `text.rs` (errors in Go's words), `inspect.rs` (descriptions for tools).
 
 mod certificate;
 mod chain;
@@ -23,6 +23,7 @@ pub mod crl;
 mod der;
 mod extensions;
 pub mod files;
+pub mod inspect;
 mod keys;
 pub mod leaf;
 pub mod own;

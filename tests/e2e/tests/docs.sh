@@ -47,9 +47,7 @@ systemctl() {
       # All hosts share one network stack, so the source address of a peer is not the one in its certificate.
       env ETCD_DATA_DIR="$host/var/lib/etcd/default" ETCD_PEER_SKIP_CLIENT_SAN_VERIFICATION=true \
         $(sed "s|=/etc/|=$host/etc/|" "$host/etc/default/etcd") etcd >> "$host/etcd.log" 2>&1 &
-      echo $! > "$host/pid"
       ;;
-    "stop etcd") stop "$(cat "$host/pid")" ;;
     *) echo "systemctl $* is not simulated" >&2; return 1 ;;
   esac
 }

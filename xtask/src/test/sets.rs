@@ -36,14 +36,14 @@ pub(super) const NOT_QUICK: &[&str] = &[
 ];
 
 /// Whole suites that take too long for `--all` and `--rest`. They run with `--nightly`, or by name.
-pub(super) const NIGHTLY: &[&str] = &["e2e/kubelet"];
+pub(super) const NIGHTLY: &[&str] = &["e2e/kubelet", "e2e/setup_hosts"];
 
 /// The suites that start `etcd`, `etcdctl` or `etcdutl` through `harness::ours`, except for [`IN_PROCESS`].
 pub(super) const NEEDS_BINARIES: &[&str] = &["drill", "e2e", "parity"];
 pub(super) const IN_PROCESS: &[&str] = &["unit", "e2e/faults"];
 
 /// The suites that test the output of `cargo xtask dist`.
-pub(super) const NEEDS_RELEASE: &[&str] = &["e2e/packages", "e2e/tarball"];
+pub(super) const NEEDS_RELEASE: &[&str] = &["e2e/packages", "e2e/setup_hosts", "e2e/tarball"];
 
 /// Some unit tests have short timeouts, so nothing runs beside them, except for those of [`CLOCKLESS`].
 pub(super) const EXCLUSIVE: &[&str] = &["unit"];

@@ -44,6 +44,7 @@ const OUTER: &[&str] = &[
     "etcdutl",
     "backup",
     "doctor",
+    "setup",
     "top",
     "console",
     "etcdctl",

@@ -4,6 +4,7 @@ mod alarm;
 mod auth;
 mod backup;
 mod bar;
+mod certs;
 mod check;
 mod compaction;
 mod completion;
@@ -23,6 +24,7 @@ mod move_leader;
 mod options;
 mod put;
 mod role;
+mod setup;
 mod snapshot;
 mod top;
 mod txn;
@@ -69,11 +71,13 @@ static ROOT: Command = Command {
         &endpoint::COMMAND,
         &member::COMMAND,
         &move_leader::COMMAND,
+        &setup::COMMAND,
         &snapshot::COMMAND,
         &top::COMMAND,
         &elect::COMMAND,
         &lock::COMMAND,
         &auth::COMMAND,
+        &certs::COMMAND,
         &role::COMMAND,
         &user::COMMAND,
         &check::COMMAND,

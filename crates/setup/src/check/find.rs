@@ -1,0 +1,113 @@
+//! Finds certificates and their uses: in etcd's settings, or by the file names of openssl guides, cfssl and kubeadm.
+
+use std::path::{Path, PathBuf};
+
+use super::{Role, Target, read};
+use crate::host::{ISSUED, MEMBER_ENV, ROOT_ENV, STATE, TRUST};
+use crate::{Address, DEFAULT_DIR, Error, Result, files, settings};
+
+/// The first of the usual places that has certificates.
+pub fn default_path() -> &'static Path {
+    let others = ["/etc/default/etcd", "/etc/kubernetes/manifests/etcd.yaml", "/etc/kubernetes/pki/etcd"];
+    let (own, mut others) = (Path::new(DEFAULT_DIR), others.into_iter().map(Path::new));
+    let is_used = |path: &&Path| path.exists() && !matches!(find(path), Err(Error::NothingToCheck { .. }));
+    if own.join(STATE).exists() { own } else { others.find(is_used).unwrap_or(own) }
+}
+
+/// The certificates of a directory, of a file with settings, or of a certificate file.
+pub fn find(path: &Path) -> Result<Vec<Target>> {
+    let targets = if path.join(STATE).exists() {
+        let mut targets = [of_settings(&path.join(MEMBER_ENV))?, of_settings(&path.join(ROOT_ENV))?].concat();
+        let issued = Target { ca: Some(path.join(TRUST)), role: Some(Role::Issued), ..Target::default() };
+        let copies = files::list(&path.join(ISSUED))?.into_iter().filter(|path| has_extension(path));
+        targets.extend(copies.map(|cert| Target { cert, ..issued.clone() }));
+        targets
+    } else if path.is_dir() {
+        let paths = files::list(path)?.into_iter().filter(|path| path.is_file() && has_extension(path));
+        paths
+            .filter(|path| !stem(path).ends_with("key") || read(path).is_ok())
+            .map(|path| Target::of_file(&path))
+            .collect()
+    } else if has_extension(path) || files::read(path)?.contains("-----BEGIN") {
+        vec![Target::of_file(path)]
+    } else {
+        of_settings(path)?
+    };
+    if targets.is_empty() { Err(Error::NothingToCheck { path: files::shown(path) }) } else { Ok(targets) }
+}
+
+fn has_extension(path: &Path) -> bool {
+    path.extension().is_some_and(|found| ["crt", "pem", "cert", "cer"].iter().any(|known| found == *known))
+}
+
+fn stem(path: &Path) -> String {
+    path.file_stem().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+impl Target {
+    /// Infers the key, the CA and the use of a certificate from its name and the files beside it.
+    pub fn of_file(cert: &Path) -> Target {
+        let (name, first) = (stem(cert), read(cert).ok().and_then(|chain| chain.into_iter().next()));
+        let beside = |name: &str| Some(cert.with_file_name(name)).filter(|path| path.is_file());
+        let has_key = files::read(cert).is_ok_and(|text| text.contains("PRIVATE KEY-----"));
+        let keys = [".key", "-key.pem", ".key.pem"].map(|suffix| format!("{name}{suffix}"));
+        let key = has_key.then(|| cert.to_owned()).or(keys.iter().find_map(|name| beside(name)));
+        let words = [
+            ("client", Role::Client),
+            ("peer", Role::Peer),
+            ("member", Role::Peer),
+            ("server", Role::Server),
+        ];
+        let named = words.into_iter().find(|(word, _)| name.contains(word)).map(|(_, role)| role);
+        let is_named_ca = name.split(['-', '_', '.']).any(|word| word == "ca");
+        // `openssl req -x509` also marks the self-signed certificates of servers as CAs.
+        if first
+            .as_ref()
+            .map_or(is_named_ca, |it| name == "ca" || it.is_ca() && (is_named_ca || named.is_none()))
+        {
+            return Target { cert: cert.into(), key, role: Some(Role::Ca), ..Target::default() };
+        }
+        // kubeadm keeps apiserver-etcd-client.crt beside the CA of Kubernetes, and etcd's CA below it.
+        let of_kubeadm = beside("etcd/ca.crt").filter(|_| name.contains("etcd"));
+        let prefix = name.rsplit_once('-').map_or(&name[..], |(prefix, _)| prefix);
+        let cas =
+            [&format!("{prefix}-ca.crt")[..], "ca.crt", "ca.pem", "etcd-ca.crt", "etcd-ca.pem"].map(beside);
+        let ca = of_kubeadm.or(cas.into_iter().flatten().next());
+        Target { cert: cert.into(), key, ca, role: named, ..Target::default() }
+    }
+}
+
+fn of_settings(path: &Path) -> Result<Vec<Target>> {
+    let settings = settings::parse(&files::read(path)?);
+    let value = |name: &str| settings.get(name).filter(|value| !value.is_empty());
+    let target = |role, [cert, key, ca]: [&str; 3], urls: Option<&str>| {
+        Some(Target {
+            cert: value(cert)?.into(),
+            key: value(key).map(PathBuf::from),
+            ca: value(ca).map(PathBuf::from),
+            role: Some(role),
+            addresses: urls.and_then(value).map(|urls| hosts(urls)).unwrap_or_default(),
+            allowed_names: Vec::new(),
+        })
+    };
+    let server = ["ETCD_CERT_FILE", "ETCD_KEY_FILE", "ETCD_TRUSTED_CA_FILE"];
+    let peer = ["ETCD_PEER_CERT_FILE", "ETCD_PEER_KEY_FILE", "ETCD_PEER_TRUSTED_CA_FILE"];
+    let mut outgoing =
+        target(Role::Client, ["ETCD_PEER_CLIENT_CERT_FILE", "ETCD_PEER_CLIENT_KEY_FILE", peer[2]], None);
+    let role = if outgoing.is_some() { Role::Server } else { Role::Peer };
+    let mut incoming = target(role, peer, Some("ETCD_INITIAL_ADVERTISE_PEER_URLS"));
+    if let (Some(target), Some(names)) =
+        (outgoing.as_mut().or(incoming.as_mut()), value("ETCD_PEER_CERT_ALLOWED_CN"))
+    {
+        target.allowed_names = names.split(',').map(str::to_owned).collect();
+    }
+    let server = target(Role::Server, server, Some("ETCD_ADVERTISE_CLIENT_URLS"));
+    let client = target(Role::Client, ["ETCDCTL_CERT", "ETCDCTL_KEY", "ETCDCTL_CACERT"], None);
+    Ok([server, incoming, outgoing, client].into_iter().flatten().collect())
+}
+
+/// The hosts of the HTTPS URLs in a list.
+pub(crate) fn hosts(urls: &str) -> Vec<Address> {
+    let host = |url: &str| url.trim().strip_prefix("https://")?.rsplit_once(':')?.0.parse().ok();
+    urls.split(',').filter_map(host).collect()
+}

@@ -1,0 +1,153 @@
+//! Why a command failed, and what to do about it.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+/// Declares each variant beside its message, which is also its documentation.
+macro_rules! errors {
+    ($($name:ident $({ $($field:ident: $kind:ty),* })? => $message:literal,)*) => {
+        /// Why a command failed. No variant holds a key.
+        #[derive(Debug)]
+        #[allow(missing_docs, reason = "the message explains the fields")]
+        pub enum Error {
+            $(#[doc = $message] $name $({ $($field: $kind),* })?,)*
+        }
+
+        impl std::fmt::Display for Error {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                match self {
+                    $(Error::$name $({ $($field),* })? => write!(f, $message $($(, $field = $field)*)?),)*
+                }
+            }
+        }
+    };
+}
+
+errors! {
+    Io { action: &'static str, path: String, error: io::Error } =>
+        "cannot {action} {path}: {error}",
+    Denied { action: &'static str, path: String } =>
+        "cannot {action} {path}: permission denied. Use sudo, or a directory of your own",
+    Malformed { path: String, reason: String } =>
+        "cannot use {path}: {reason}",
+    Foreign { path: String } =>
+        "{path} exists and was not written by this command. Move it away, or choose another path",
+    UnsafeDirectory { path: String } =>
+        "{path} belongs to another user or is open to other users, so it cannot hold keys. Run the command \
+         as its owner, or correct its owner and mode",
+    UnusablePath { path: String } =>
+        "the path {path:?} has characters that cannot be used in the settings. Choose another one",
+    Locked { path: String } =>
+        "another setup or certs command is using {path}. Wait until it has finished",
+    NotSetUp { path: String } =>
+        "{path} has no complete setup. Run etcdctl setup init or etcdctl setup join first, or name another \
+         directory with --dir",
+    OtherSetup { existing: String } =>
+        "this host is already set up differently, as {existing}. Repeat the original command, or add \
+         --move-existing-data to move its data and certificates aside and start over",
+    ExistingData { path: String } =>
+        "{path} already has a member's data; the package starts a member when it is installed. If nothing \
+         uses that member, add --move-existing-data, which stops the service and moves the data aside",
+    DataInUse { path: String } =>
+        "a running member uses {path}. Stop it first",
+    DataLost { path: String, dir: String } =>
+        "this host has already created a cluster, but {path} has no data. If a volume is missing, mount it. \
+         If other members are running, use etcdctl setup join with a new invitation. Otherwise restore a \
+         backup, \
+         or move {dir} away to create a new, empty cluster",
+    ExistingSetting { path: String, name: String } =>
+        "{path} already configures etcd with {name}. Remove that setting if this host is to become a new \
+         member",
+    StillVoter { id: u64 } =>
+        "this host is a voter in a cluster with other members, which could lose quorum. First run in that \
+         cluster: etcdctl member remove {id:x}",
+    Removed =>
+        "this member has been removed from the cluster. To join as a new member, add --move-existing-data",
+    NeedsSystemd =>
+        "installing the service requires root and systemd. Use sudo, or add --dir DIR --no-start to write \
+         only the files",
+    Binary { path: String, reason: &'static str } =>
+        "the service cannot use {path}: {reason}. Install Mainstay's package, or run in the tarball's \
+         directory: sudo install etcd etcdctl etcdutl /usr/local/bin",
+    Command { command: String, output: String } =>
+        "{command} failed: {output}",
+    InvalidAddress { text: String } =>
+        "{text:?} is not the address of a host. Give an IP address or a DNS name that others can connect to, \
+         without a scheme or a port",
+    Unresolved { name: String } =>
+        "the name {name} does not resolve on this host. Check --address and DNS",
+    NotLocal { address: String } =>
+        "{address} is not an address of this host. Check --address against the output of `ip address`. Behind \
+         NAT, add --listen-address",
+    Listen { socket: SocketAddr, flag: &'static str, error: io::Error } =>
+        "cannot listen on {socket}: {error}. Free the port, or choose another one with --{flag}",
+    Unreachable { url: String, reason: String } =>
+        "cannot reach the member at {url}: {reason}. Check that it is running, and that its port is open to \
+         this host",
+    NoInviter { cause: Box<Error> } =>
+        "{cause}. If that host is lost, create a new invitation on a running member",
+    OwnInvitation { url: String } =>
+        "the invitation lists only {url}, which is this host. Check --address, or create a new invitation on \
+         a running member",
+    VoterDown { id: u64, cause: Box<Error> } =>
+        "{cause}. Joining now could cost the cluster its quorum. If that host is lost, first run on a member: \
+         etcdctl member remove {id:x}",
+    OtherCa { url: String } =>
+        "the member at {url} does not trust this CA: the CA has been rotated, or this is another cluster. To \
+         join, create a new invitation on a running member",
+    OtherCluster { url: String } =>
+        "the cluster at {url} has another ID than the invitation. Create a new invitation on a running member",
+    SourceAddress { url: String, source: IpAddr } =>
+        "the member at {url} rejects this host, whose connections come from {source}. Check --address, or add \
+         --extra-address {source}",
+    ClockSkew { url: String, seconds: i64 } =>
+        "this host's clock differs by {seconds} seconds from that of {url}. Synchronize the clocks, for \
+         example with NTP",
+    NoCallback { from: String, to: String } =>
+        "the member at {from} cannot connect to this host at {to}. Check --address, and open that port in the \
+         firewall",
+    Rejected { refusal: autopilot::Refusal } =>
+        "the cluster does not admit this member: {refusal}",
+    NotReady { reason: String } =>
+        "the member is not ready: {reason}. The service keeps trying. See journalctl -u etcd, and repeat this \
+         command to wait again",
+    Bootstrap { reason: String } =>
+        "cannot create the member's data: {reason}",
+    InvalidKey =>
+        "the key is missing or mistyped. It is one line that starts with AGE-SECRET-KEY. Pass it on \
+         standard input, or put it in a file and name that file with --key-file",
+    WrongKey { path: String } =>
+        "the key does not belong to {path}. Each file has its own key; use the one that was created with it",
+    OtherInvitee { address: String } =>
+        "the invitation has no certificate for {address}. Create one that lists it in --member-address",
+    NoCaKey { path: String } =>
+        "there is no CA key at {path}. If it is kept elsewhere, name its file with --ca-key",
+    RenewalDue { path: String, cause: Box<Error> } =>
+        "{path} is due for renewal, but {cause}",
+    UnrelatedCa { path: String } =>
+        "{path} has a CA that this host does not trust. It belongs to another cluster, or to an earlier or \
+         later rotation",
+    ForeignCertificate { path: String } =>
+        "{path} was issued by another CA, so it is left unchanged. Renew it with that CA",
+    OtherHolder { path: String } =>
+        "{path} has the files of another user or member. Choose another --output",
+    InvalidUser =>
+        "a user name must have 1 to 64 bytes, no leading dash and no control characters, and cannot be etcd-member, which \
+         identifies members. Do not add a colon or a password",
+    NotRotated { name: String, reason: String } =>
+        "member {name} does not work with the new CA alone: {reason}. Check that it is running, and run \
+         etcdctl certs rotate-ca apply there; upstream etcd also needs a restart. To finish without it, add \
+         --force",
+    Crypto { reason: String } =>
+        "cannot create a certificate or key: {reason}",
+    NothingToCheck { path: String } =>
+        "found no certificates in {path}. Name a directory, a certificate, or a file with etcd's settings",
+}
+
+impl std::error::Error for Error {}
+
+impl From<rcgen::Error> for Error {
+    fn from(error: rcgen::Error) -> Error {
+        Error::Crypto { reason: error.to_string() }
+    }
+}

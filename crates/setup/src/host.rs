@@ -1,0 +1,308 @@
+//! The directory with a host's settings and certificates.
+//!
+//! Invariants:
+//! 1. `setup.json` is written first and moved aside last. Without it, files with our names are somebody else's.
+//! 2. The server's user can read `member.pem`, but neither `root.pem` nor the CA key, and cannot replace any file.
+//! 3. `etcd.env` never lets a member create a cluster, so a lost data directory cannot become an empty cluster.
+
+use std::fs::{File, TryLockError};
+use std::net::{IpAddr, SocketAddr};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use pki::inspect::Details;
+use serde::{Deserialize, Serialize};
+
+use crate::authority::{Authority, MEMBER};
+use crate::cluster::Cluster;
+use crate::files::{self, MARK, PUBLIC, SECRET, failed, malformed, shown};
+use crate::settings::{self, Settings};
+use crate::{Address, Error, Result};
+
+/// The directory of a member that runs as a service.
+pub const DEFAULT_DIR: &str = "/etc/etcd";
+
+pub(crate) const TRUST: &str = "ca.crt";
+pub(crate) const MEMBER_PEM: &str = "member.pem";
+pub(crate) const ROOT_PEM: &str = "root.pem";
+pub(crate) const MEMBER_ENV: &str = "etcd.env";
+pub(crate) const ROOT_ENV: &str = "root.env";
+/// Has a copy of the latest certificate that this host has issued to each holder.
+pub(crate) const ISSUED: &str = "issued";
+pub(crate) const STATE: &str = "setup.json";
+const PRIVATE: &str = "private";
+pub(crate) const CA_KEY: &str = "private/ca.key";
+/// In the order in which they are moved aside.
+pub(crate) const FILES: [&str; 8] =
+    [MEMBER_ENV, ROOT_ENV, MEMBER_PEM, ROOT_PEM, TRUST, CA_KEY, ISSUED, STATE];
+const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// What cannot change once a member has data.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Identity {
+    /// The member's name.
+    pub name: String,
+    /// Where clients and members connect to it.
+    pub address: Address,
+    /// The port for clients.
+    pub client_port: u16,
+    /// The port for members.
+    pub peer_port: u16,
+    /// The port for metrics, or 0 for none.
+    pub metrics_port: u16,
+    /// The data directory.
+    pub data_dir: PathBuf,
+}
+
+impl Identity {
+    pub(crate) fn peer_url(&self) -> String {
+        self.address.url(self.peer_port)
+    }
+
+    pub(crate) fn client_url(&self) -> String {
+        self.address.url(self.client_port)
+    }
+
+    pub(crate) fn has_data(&self) -> Result<bool> {
+        Ok(!files::list(&self.data_dir.join("member/wal"))?.is_empty()
+            || files::exists(&self.data_dir.join("member/snap/db"))?)
+    }
+}
+
+/// What all members of a cluster share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Policy {
+    /// The lifetime of each host's certificates.
+    pub lifetime: Duration,
+    /// Whether compaction is left to the Kubernetes API server.
+    pub is_for_kubernetes: bool,
+}
+
+/// How far a setup has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Stage {
+    /// The files in the directory are ours. Any data is not: the service may still run with its default settings.
+    Claimed,
+    /// The certificates and units are written, and any data is this member's. `init` has yet to create it.
+    Configured,
+    /// The cluster exists, and must never be created again.
+    Complete,
+}
+
+/// The contents of `setup.json`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct State {
+    pub(crate) stage: Stage,
+    pub(crate) identity: Identity,
+    pub(crate) extra_addresses: Vec<Address>,
+    pub(crate) listen: IpAddr,
+    pub(crate) policy: Policy,
+    pub(crate) has_service: bool,
+    /// The token from which `init` derives the cluster ID. `None` on a host that has joined.
+    pub(crate) token: Option<String>,
+    /// The cluster as this host has last seen it.
+    pub(crate) cluster: Cluster,
+}
+
+impl State {
+    pub(crate) fn addresses(&self) -> Vec<Address> {
+        [&self.identity.address].into_iter().chain(&self.extra_addresses).cloned().collect()
+    }
+}
+
+/// The directory of a host.
+#[derive(Debug)]
+pub struct Host {
+    pub(crate) dir: PathBuf,
+    pub(crate) ca_key: PathBuf,
+}
+
+impl Host {
+    /// `ca_key` names the CA's file, if that is kept outside the directory.
+    pub fn new(dir: &Path, ca_key: Option<&Path>) -> Result<Host> {
+        let dir = files::absolute(dir)?;
+        Ok(Host { ca_key: ca_key.map_or(Ok(dir.join(CA_KEY)), files::absolute)?, dir })
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.dir.join(name)
+    }
+
+    pub(crate) fn is_default(&self) -> bool {
+        self.dir == Path::new(DEFAULT_DIR)
+    }
+
+    pub(crate) fn has_external_key(&self) -> bool {
+        self.ca_key != self.path(CA_KEY)
+    }
+
+    /// A command to suggest for this host.
+    pub(crate) fn command(&self, arguments: &str) -> String {
+        let key = if self.has_external_key() {
+            format!(" --ca-key {}", shown(&self.ca_key))
+        } else {
+            String::new()
+        };
+        if self.is_default() {
+            format!("sudo etcdctl {arguments}{key}")
+        } else {
+            format!("etcdctl {arguments} --dir {}{key}", shown(&self.dir))
+        }
+    }
+
+    /// A command to suggest for other hosts.
+    pub(crate) fn remote_command(&self, arguments: &str) -> String {
+        if self.is_default() {
+            format!("sudo etcdctl {arguments}")
+        } else {
+            format!("etcdctl {arguments} --dir DIR")
+        }
+    }
+
+    /// Whoever can write to the directory could have the next renewal sign for them.
+    pub(crate) fn check_owner(&self) -> Result<()> {
+        let user = rustix::process::geteuid().as_raw();
+        for (dir, forbidden) in [(self.dir.clone(), 0o002), (self.path(PRIVATE), 0o077)] {
+            let Ok(metadata) = dir.metadata() else { continue };
+            if metadata.uid() == 0 && user != 0 {
+                return Err(Error::Denied { action: "change", path: shown(&dir) });
+            }
+            if metadata.uid() != user || metadata.mode() & forbidden != 0 {
+                return Err(Error::UnsafeDirectory { path: shown(&dir) });
+            }
+        }
+        Ok(())
+    }
+
+    /// Excludes other commands until the result is dropped. It locks a directory that other users cannot open.
+    pub(crate) fn lock(&self) -> Result<File> {
+        self.check_owner()?;
+        let path = self.path(PRIVATE);
+        files::create_dir(&path, 0o700, None)?;
+        let (file, start) = (File::open(&path).map_err(failed("open", &path))?, Instant::now());
+        while start.elapsed() < LOCK_TIMEOUT {
+            match file.try_lock() {
+                Ok(()) => return Ok(file),
+                Err(TryLockError::WouldBlock) => std::thread::sleep(Duration::from_millis(50)),
+                Err(TryLockError::Error(error)) => return Err(failed("lock", &path)(error)),
+            }
+        }
+        Err(Error::Locked { path: shown(&self.dir) })
+    }
+
+    pub(crate) fn state(&self) -> Result<Option<State>> {
+        let path = self.path(STATE);
+        let state = files::read_if_exists(&path)?.map(|text| serde_json::from_str(&text));
+        state.transpose().map_err(|error| malformed(&path, error))
+    }
+
+    /// Locks a directory whose setup is complete. Any other one is left untouched.
+    pub(crate) fn open(&self) -> Result<(File, State)> {
+        let complete = || {
+            let state = self.state()?.filter(|state| state.stage == Stage::Complete);
+            state.ok_or_else(|| Error::NotSetUp { path: shown(&self.dir) })
+        };
+        complete()?;
+        Ok((self.lock()?, complete()?))
+    }
+
+    pub(crate) fn save(&self, state: &State) -> Result<()> {
+        let path = self.path(STATE);
+        let json = serde_json::to_string_pretty(state).map_err(|error| malformed(&path, error))?;
+        files::write(&path, &(json + "\n"), PUBLIC, None)
+    }
+
+    /// The certificates in one of the files; none if it is missing or corrupt, so that renewal replaces it.
+    pub(crate) fn certificates(&self, name: &str) -> Result<Vec<Details>> {
+        let text = files::read_if_exists(&self.path(name))?.unwrap_or_default();
+        Ok(Details::all(text.as_bytes()).unwrap_or_default())
+    }
+
+    /// Whether `ca.crt` has this CA or its predecessor, or is lost.
+    pub(crate) fn accepts(&self, authority: &Authority) -> Result<bool> {
+        let trusted = self.certificates(TRUST)?;
+        Ok(trusted.is_empty()
+            || authority.roots().any(|root| trusted.iter().any(|it| it.name() == root.name())))
+    }
+
+    pub(crate) fn read_authority(&self) -> Result<Authority> {
+        let text = files::read_if_exists(&self.ca_key)?;
+        Authority::parse(&text.ok_or_else(|| Error::NoCaKey { path: shown(&self.ca_key) })?, &self.ca_key)
+    }
+
+    /// The CA of this host's cluster.
+    pub(crate) fn authority(&self) -> Result<Authority> {
+        let authority = self.read_authority()?;
+        if self.accepts(&authority)? {
+            Ok(authority)
+        } else {
+            Err(Error::UnrelatedCa { path: shown(&self.ca_key) })
+        }
+    }
+
+    pub(crate) fn save_authority(&self, authority: &Authority) -> Result<()> {
+        // A link to another volume must not be replaced by a copy of the key.
+        let path = self.ca_key.canonicalize().unwrap_or_else(|_| self.ca_key.clone());
+        files::write(&path, &authority.to_pem(), SECRET, files::Owner::of(&path).ok())
+    }
+
+    pub(crate) fn member_settings(&self, state: &State) -> Settings {
+        let identity = &state.identity;
+        let listen = |scheme: &str, port| format!("{scheme}://{}", SocketAddr::new(state.listen, port));
+        let path = |name| self.path(name).display().to_string();
+        let mut settings = vec![
+            ("ETCD_NAME", identity.name.clone()),
+            ("ETCD_DATA_DIR", identity.data_dir.display().to_string()),
+            ("ETCD_AUTOPILOT", "true".into()),
+            ("ETCD_INITIAL_CLUSTER_STATE", "existing".into()),
+            ("ETCD_JOIN", state.cluster.peer_urls().join(",")),
+            ("ETCD_LISTEN_CLIENT_URLS", listen("https", identity.client_port)),
+            ("ETCD_ADVERTISE_CLIENT_URLS", identity.client_url()),
+            ("ETCD_CERT_FILE", path(MEMBER_PEM)),
+            ("ETCD_KEY_FILE", path(MEMBER_PEM)),
+            ("ETCD_TRUSTED_CA_FILE", path(TRUST)),
+            ("ETCD_CLIENT_CERT_AUTH", "true".into()),
+            ("ETCD_LISTEN_PEER_URLS", listen("https", identity.peer_port)),
+            ("ETCD_INITIAL_ADVERTISE_PEER_URLS", identity.peer_url()),
+            ("ETCD_PEER_CERT_FILE", path(MEMBER_PEM)),
+            ("ETCD_PEER_KEY_FILE", path(MEMBER_PEM)),
+            ("ETCD_PEER_TRUSTED_CA_FILE", path(TRUST)),
+            ("ETCD_PEER_CLIENT_CERT_AUTH", "true".into()),
+            ("ETCD_PEER_CERT_ALLOWED_CN", MEMBER.into()),
+        ];
+        if identity.metrics_port != 0 {
+            settings.push(("ETCD_LISTEN_METRICS_URLS", listen("http", identity.metrics_port)));
+        }
+        if !state.policy.is_for_kubernetes {
+            settings.push(("ETCD_AUTO_COMPACTION_RETENTION", "1h".into()));
+        }
+        settings
+    }
+
+    /// Writes the environment files that are missing.
+    pub(crate) fn write_settings(&self, state: &State) -> Result<()> {
+        let root = self.path(ROOT_PEM);
+        let client = settings::client(&state.cluster.endpoints(), &self.path(TRUST), &root, &root);
+        let header =
+            format!("{MARK} setup. Edits are kept, except that certs renew updates the list of members.");
+        for (name, settings) in [(ROOT_ENV, client), (MEMBER_ENV, self.member_settings(state))] {
+            if !files::exists(&self.path(name))? {
+                files::write(&self.path(name), &settings::render(&header, &settings), PUBLIC, None)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Records the members, so that this one can rejoin through any of them after losing its data.
+    pub(crate) fn remember(&self, state: &mut State, cluster: Cluster) -> Result<()> {
+        if cluster == state.cluster || cluster.endpoints().is_empty() {
+            return Ok(());
+        }
+        settings::update(&self.path(MEMBER_ENV), "ETCD_JOIN", &cluster.peer_urls().join(","))?;
+        settings::update(&self.path(ROOT_ENV), "ETCDCTL_ENDPOINTS", &cluster.endpoints().join(","))?;
+        state.cluster = cluster;
+        self.save(state)
+    }
+}

@@ -1,0 +1,386 @@
+//! The steps that `init` and `join` share: check the host, write its files, and start the member.
+
+use std::fs::File;
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::os::unix::fs::lchown;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime};
+
+use crate::authority::{Authority, HostCertificates};
+use crate::cluster::{Cluster, Dialer};
+use crate::files::{self, PUBLIC, SECRET, failed, shown};
+use crate::host::{CA_KEY, FILES, MEMBER_ENV, MEMBER_PEM, ROOT_ENV, ROOT_PEM, STATE, Stage, State, TRUST};
+use crate::renew::{self, Renewal};
+use crate::service::{self, Service};
+use crate::{Address, Error, Host, Identity, Policy, Result, now, progress};
+
+pub(crate) const DRY_RUN: &str =
+    "All checks have passed, and nothing was changed. Next, repeat the command without --dry-run.\n";
+const ASIDE: &str = ".before-setup-";
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The options of `init` and `join`.
+#[derive(Debug)]
+pub struct Options {
+    /// The new member.
+    pub identity: Identity,
+    /// More addresses for its certificate.
+    pub extra_addresses: Vec<Address>,
+    /// The local address to listen on, if that is not the advertised one.
+    pub listen: Option<IpAddr>,
+    /// Whether to install and start a systemd service.
+    pub starts_service: bool,
+    /// Whether another member's data and an earlier setup may be moved aside.
+    pub may_move_data: bool,
+    /// Whether to stop after the checks.
+    pub is_dry_run: bool,
+    /// How long to wait for the member to become a healthy voter.
+    pub timeout: Duration,
+}
+
+pub(crate) struct Installer<'a> {
+    host: &'a Host,
+    options: Options,
+    service: Option<Service>,
+    /// What an earlier command has left.
+    pub(crate) previous: Option<State>,
+    lock: Option<File>,
+}
+
+impl<'a> Installer<'a> {
+    pub(crate) fn new(host: &'a Host, mut options: Options) -> Result<Installer<'a>> {
+        options.identity.data_dir = files::absolute(&options.identity.data_dir)?;
+        let service = options.starts_service.then(Service::find).transpose()?;
+        let lock = files::exists(&host.path(STATE))?.then(|| host.lock()).transpose()?;
+        let previous = host.state()?;
+        if previous.is_none() {
+            FILES.iter().try_for_each(|name| files::require_absent(&host.path(name)))?;
+            host.check_owner()?;
+        }
+        Ok(Installer { host, options, service, previous, lock })
+    }
+
+    pub(crate) fn options(&self) -> &Options {
+        &self.options
+    }
+
+    /// The earlier setup of the same member, if it has written the certificates.
+    pub(crate) fn resumable(&self) -> Option<State> {
+        let mut state = self.previous.clone()?;
+        if !self.options.extra_addresses.is_empty() {
+            state.extra_addresses.clone_from(&self.options.extra_addresses);
+        }
+        let is_same = state.identity == self.options.identity
+            && self.options.listen.is_none_or(|ip| ip == state.listen);
+        (is_same && state.stage != Stage::Claimed).then_some(state)
+    }
+
+    /// Checks this host for a new member, without changing anything.
+    pub(crate) async fn plan(&self, policy: Policy, cluster: Cluster) -> Result<State> {
+        let state = State {
+            stage: Stage::Claimed,
+            identity: self.options.identity.clone(),
+            extra_addresses: self.options.extra_addresses.clone(),
+            listen: listen_address(&self.options)?,
+            policy,
+            has_service: self.service.is_some(),
+            token: None,
+            cluster,
+        };
+        check_dedicated(self.host, &state.identity)?;
+        if let Some(service) = &self.service {
+            service.check_unconfigured(self.host, &state)?;
+        }
+        if let Some(previous) = self.previous.as_ref().filter(|previous| previous.stage != Stage::Claimed) {
+            self.check_replaceable(previous, &state).await?;
+        }
+        if state.identity.has_data()? && !self.options.may_move_data {
+            return Err(Error::ExistingData { path: shown(&state.identity.data_dir) });
+        }
+        // The ports of a service that will be stopped are checked again afterwards. The package's listens on loopback.
+        let is_running = self.service.is_some() && service::is_running()?;
+        let is_local = state.listen.is_loopback() || state.listen.is_unspecified();
+        let held = match &self.previous {
+            Some(State { identity: old, .. }) if is_running => {
+                vec![old.client_port, old.peer_port, old.metrics_port]
+            }
+            None if is_running && is_local => vec![2379, 2380],
+            _ => Vec::new(),
+        };
+        if !is_running {
+            check_unused(&state.identity.data_dir)?;
+        }
+        check_ports(&state, &held)?;
+        Ok(state)
+    }
+
+    async fn check_replaceable(&self, previous: &State, new: &State) -> Result<()> {
+        let (old, has_data) = (&previous.identity, previous.identity.has_data()?);
+        if !self.options.may_move_data && (has_data || previous.cluster.id != new.cluster.id) {
+            let command = if previous.token.is_some() { "init" } else { "join" };
+            let (name, url, id) = (&old.name, old.peer_url(), previous.cluster.id);
+            let existing = format!("member {name} at {url} of cluster {id:x} (by setup {command})");
+            return Err(Error::OtherSetup { existing });
+        }
+        if has_data
+            && let Ok(cluster) = Dialer::of(self.host).cluster(previous).await
+            && let Some(member) = cluster.member_at(&old.peer_url())
+            && !member.is_learner
+            && cluster.voters().count() > 1
+        {
+            return Err(Error::StillVoter { id: member.id });
+        }
+        Ok(())
+    }
+
+    /// Clears the host and writes all files.
+    pub(crate) fn configure(
+        &mut self,
+        state: &mut State,
+        certificates: &HostCertificates,
+        ca: Option<&Authority>,
+    ) -> Result<()> {
+        let (host, data_dir) = (self.host, &state.identity.data_dir);
+        if self.lock.is_none() {
+            self.lock = Some(host.lock()?);
+            if host.state()?.is_some() {
+                return Err(Error::Locked { path: shown(&host.dir) });
+            }
+        }
+        if self.service.is_some() {
+            service::stop()?;
+        }
+        check_unused(data_dir)?;
+        check_ports(state, &[])?;
+        self.clear(state)?;
+        host.save(state)?;
+        let owner = self.service.as_ref().map(|_| service::create_user()).transpose()?;
+        if let Some(parent) = data_dir.parent() {
+            // As in the package, so that the member can recreate a lost directory.
+            files::create_dir(parent, 0o755, owner)?;
+        }
+        files::create_dir(data_dir, 0o700, owner)?;
+        if let Some(owner) = owner {
+            lchown(data_dir, Some(owner.uid), Some(owner.gid))
+                .map_err(failed("change the owner of", data_dir))?;
+        }
+        ca.map_or(Ok(()), |ca| host.save_authority(ca))?;
+        files::write(&host.path(TRUST), &certificates.trust, PUBLIC, None)?;
+        files::write(&host.path(MEMBER_PEM), &certificates.member, SECRET, owner)?;
+        files::write(&host.path(ROOT_PEM), &certificates.root, SECRET, None)?;
+        self.service.as_ref().map_or(Ok(()), |service| service.install(state))?;
+        // With the drop-in but without etcd.env, not even a reboot starts the service. The stage changes in that gap.
+        state.stage = Stage::Configured;
+        host.save(state)?;
+        host.write_settings(state)
+    }
+
+    fn clear(&self, state: &State) -> Result<()> {
+        if let Some(previous) = &self.previous {
+            // A setup that has lost some of its files must not be resumed.
+            self.host.save(&State { stage: Stage::Claimed, ..previous.clone() })?;
+            let aside = create_aside(&self.host.path("private/files"))?;
+            for path in FILES.map(|name| self.host.path(name)).iter().filter(|path| path.exists()) {
+                files::rename(path, &aside.join(path.file_name().unwrap_or_default()))
+                    .map_err(failed("move", path))?;
+            }
+            progress(&format!("Moved the earlier settings and certificates to {}.", shown(&aside)));
+        }
+        match (state.identity.has_data()?, self.options.may_move_data) {
+            (true, true) => move_data(&state.identity.data_dir),
+            (true, false) => Err(Error::ExistingData { path: shown(&state.identity.data_dir) }),
+            (false, _) => Ok(()),
+        }
+    }
+
+    /// Restores what is missing or out of date in an earlier setup of the same member.
+    pub(crate) fn resume(&self, state: &mut State) -> Result<()> {
+        progress("This host is already set up; keeping its data and settings.");
+        if let Some(service) = &self.service {
+            if !state.has_service {
+                service.check_unconfigured(self.host, state)?;
+                check_unused(&state.identity.data_dir)?;
+                let owner = service::create_user()?;
+                for path in [&state.identity.data_dir, &self.host.path(MEMBER_PEM)] {
+                    etcdutl::ownership::set_owner_recursively(path, owner)
+                        .map_err(failed("change the owner of", path))?;
+                }
+                state.has_service = true;
+            }
+            service.install(state)?;
+        }
+        self.host.save(state)?;
+        self.host.write_settings(state)?;
+        if files::exists(&self.host.ca_key)? {
+            renew::reconcile(self.host, state, &self.host.authority()?, Renewal::WhenDue, now())?;
+        }
+        Ok(())
+    }
+
+    /// Completes the setup, starts the member unless the caller will, and describes the result.
+    pub(crate) async fn start(self, mut state: State) -> Result<String> {
+        let (host, dialer) = (self.host, Dialer::of(self.host));
+        state.stage = Stage::Complete;
+        host.save(&state)?;
+        // The service renews its certificates before it starts.
+        drop(self.lock);
+        let cluster = if self.service.is_some() {
+            service::start()?;
+            progress("Waiting for etcd.service to become a healthy voter...");
+            Some(await_voter(&dialer, &state.identity, self.options.timeout).await?)
+        } else {
+            await_voter(&dialer, &state.identity, Duration::ZERO).await.ok()
+        };
+        let Some(cluster) = cluster else {
+            let voters = state.cluster.voters().count()
+                + usize::from(
+                    state.cluster.member_at(&state.identity.peer_url()).is_none_or(|it| it.is_learner),
+                );
+            let status = format!(
+                "Start the member with:\n  (set -a; . {}; exec etcd)\nOnce it has started and caught up: {}",
+                shown(&host.path(MEMBER_ENV)),
+                crate::cluster::tolerance(voters, voters),
+            );
+            return Ok(summary(host, &state, &status, voters));
+        };
+        let (_lock, mut state) = host.open()?;
+        host.remember(&mut state, cluster)?;
+        let status = format!("The member is running. {}", dialer.tolerance(&state.cluster).await);
+        Ok(summary(host, &state, &status, state.cluster.voters().count()))
+    }
+}
+
+fn summary(host: &Host, state: &State, status: &str, voters: usize) -> String {
+    let has_key = host.path(CA_KEY).exists();
+    let key = format!(
+        "The CA key is on this host, in {}. Whoever reads it controls the cluster.",
+        shown(&host.path(CA_KEY))
+    );
+    let renewal = match (has_key, state.has_service) {
+        (true, true) => format!("{key}\netcd-certs.timer renews this host's certificates."),
+        (true, false) => format!("{key}\nRun this regularly and before each start:\n  {}", host.command("certs renew")),
+        (false, _) => "The CA key is not on this host, so you must renew its certificates: see etcdctl certs renew --help.".into(),
+    };
+    let key_flag = if host.ca_key.exists() { "" } else { " --ca-key FILE" };
+    let invitee = if has_key { "" } else { " --member-address ADDRESS" };
+    let next = match voters {
+        1 => {
+            format!(
+                "invite two more hosts:\n  {}{key_flag}{invitee}",
+                host.command("setup invite --output cluster.join")
+            )
+        }
+        _ if voters.is_multiple_of(2) => "run etcdctl setup join on one more host.".to_owned(),
+        _ => format!(
+            "issue a certificate for an application:\n  {}{key_flag}",
+            host.command("certs issue --user app --output app")
+        ),
+    };
+    format!(
+        "Member {} is set up at {}, with mutual TLS and authentication.\n{renewal}\nTo use etcdctl here, run{}:\n  . {}\n\n\
+         {status}\nNext, {next}\n",
+        state.identity.name,
+        state.identity.client_url(),
+        if state.has_service { " in a root shell" } else { "" },
+        shown(&host.path(ROOT_ENV)),
+    )
+}
+
+/// The service is left running after a timeout: stopping a member that has just been promoted could cost quorum.
+async fn await_voter(dialer: &Dialer, identity: &Identity, timeout: Duration) -> Result<Cluster> {
+    let (start, url) = (Instant::now(), identity.peer_url());
+    let is_voter =
+        |it: &Cluster| it.member_at(&url).is_some_and(|it| !it.is_learner && !it.client_urls.is_empty());
+    loop {
+        let reason =
+            match (dialer.health_problem(&identity.client_url()).await, dialer.cluster_at(&url).await) {
+                (_, Ok(cluster)) if !is_voter(&cluster) => "it is still catching up".to_owned(),
+                (None, Ok(cluster)) => return Ok(cluster),
+                (Some(problem), _) => problem,
+                (None, Err(error)) => error.to_string(),
+            };
+        if start.elapsed() >= timeout {
+            return Err(Error::NotReady { reason });
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// A member with a name listens on all addresses: the name may move, and Debian resolves a host's own to 127.0.1.1.
+fn listen_address(options: &Options) -> Result<IpAddr> {
+    let address = &options.identity.address;
+    let resolved = address.resolve()?;
+    let mut local = options.listen.map_or(resolved, |ip| vec![ip]);
+    local.retain(|ip| TcpListener::bind((*ip, 0)).is_ok());
+    if local.is_empty() {
+        return Err(Error::NotLocal {
+            address: options.listen.map_or(address.to_string(), |ip| ip.to_string()),
+        });
+    }
+    Ok(match options.listen.or(address.ip()) {
+        Some(ip) => ip,
+        None if address.to_string() == "localhost" => Ipv4Addr::LOCALHOST.into(),
+        None if local.iter().any(IpAddr::is_ipv6) => Ipv6Addr::UNSPECIFIED.into(),
+        None => Ipv4Addr::UNSPECIFIED.into(),
+    })
+}
+
+/// Binds all ports at once, which also finds one that was given twice.
+fn check_ports(state: &State, skipped: &[u16]) -> Result<()> {
+    let Identity { client_port, peer_port, metrics_port, .. } = state.identity;
+    let ports = [("client-port", client_port), ("peer-port", peer_port), ("metrics-port", metrics_port)];
+    let listeners = ports.into_iter().filter(|(_, port)| !skipped.contains(port)).map(|(flag, port)| {
+        let socket = SocketAddr::new(state.listen, port);
+        TcpListener::bind(socket).map_err(|error| Error::Listen { socket, flag, error })
+    });
+    listeners.collect::<Result<Vec<_>>>().map(drop)
+}
+
+/// The server's user will own the data directory, so it must hold neither keys nor unrelated files.
+fn check_dedicated(host: &Host, identity: &Identity) -> Result<()> {
+    let dir = &identity.data_dir;
+    let is_expected = |path: &PathBuf| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        ["member", "lost+found"].contains(&&*name) || name.contains(ASIDE) || name.ends_with(files::TEMPORARY)
+    };
+    let has_keys = host.dir.starts_with(dir) || host.ca_key.starts_with(dir);
+    if has_keys || !(identity.has_data()? || files::list(dir)?.iter().all(is_expected)) {
+        return Err(files::malformed(
+            dir,
+            "it would hold more than the member's data. Choose another --data-dir",
+        ));
+    }
+    Ok(())
+}
+
+/// A running member holds a lock on its database.
+pub(crate) fn check_unused(data_dir: &Path) -> Result<()> {
+    match File::open(data_dir.join("member/snap/db")).map(|file| file.try_lock()) {
+        Ok(Err(std::fs::TryLockError::WouldBlock)) => Err(Error::DataInUse { path: shown(data_dir) }),
+        _ => Ok(()),
+    }
+}
+
+/// Creates a new directory whose name starts with `base`.
+fn create_aside(base: &Path) -> Result<PathBuf> {
+    let suffix = format!("{ASIDE}{}-{}", cli::remedy::timestamp(SystemTime::now()), std::process::id());
+    let path = files::suffixed(base, &suffix);
+    files::require_absent(&path)?;
+    files::create_dir(&path, 0o700, None)?;
+    Ok(path)
+}
+
+/// The directory itself stays, because it may be a mount point. In that case the data stays on its volume.
+pub(crate) fn move_data(data_dir: &Path) -> Result<()> {
+    let (member, mut aside) = (data_dir.join("member"), create_aside(data_dir)?);
+    let mut moved = files::rename(&member, &aside.join("member"));
+    if moved.as_ref().is_err_and(|error| error.kind() == ErrorKind::CrossesDevices) {
+        std::fs::remove_dir(&aside).map_err(failed("remove", &aside))?;
+        aside = create_aside(&data_dir.join("data"))?;
+        moved = files::rename(&member, &aside.join("member"));
+    }
+    moved.map_err(failed("move", &member))?;
+    progress(&format!("Moved the existing data to {}.", shown(&aside)));
+    Ok(())
+}

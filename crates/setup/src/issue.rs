@@ -1,0 +1,156 @@
+//! `certs issue`: certificates for applications, and for members whose hosts lack the CA key.
+
+use std::fmt;
+use std::path::Path;
+use std::time::Duration;
+
+use gotext::for_shell;
+use sha2::{Digest, Sha256};
+
+use crate::authority::{MEMBER, pem, validity};
+use crate::files::{self, MARK, PUBLIC, SECRET, shown};
+use crate::host::{ISSUED, MEMBER_PEM, ROOT_PEM, TRUST};
+use crate::{Address, Error, Host, Result, cluster, date, now, settings};
+
+const CLIENT_ENV: &str = "client.env";
+const CLIENT_CERT: &str = "client.crt";
+const CLIENT_KEY: &str = "client.key";
+/// RFC 5280, appendix A.1.
+const COMMON_NAME_MAX: usize = 64;
+
+/// Whom a certificate is for.
+#[derive(Clone, Debug)]
+pub enum Holder {
+    /// A client that the certificate authenticates as this user.
+    User(String),
+    /// A client that logs in with a password. The JSON API rejects certificates that name a user.
+    PasswordLogin,
+    /// The member with these addresses.
+    Member(Vec<Address>),
+}
+
+impl Holder {
+    pub(crate) fn root() -> Holder {
+        Holder::User("root".into())
+    }
+
+    pub(crate) fn addresses(&self) -> &[Address] {
+        if let Holder::Member(addresses) = self { addresses } else { &[] }
+    }
+
+    pub(crate) fn common_name(&self) -> Result<Option<&str>> {
+        // Elsewhere in etcdctl, a colon in --user starts the password.
+        let is_valid = |name: &str| {
+            (1..=COMMON_NAME_MAX).contains(&name.len())
+                && !name.trim().eq_ignore_ascii_case(MEMBER)
+                && !name.contains(|c: char| c.is_control() || c == ':')
+                && !name.starts_with('-')
+        };
+        match self {
+            Holder::User(name) if is_valid(name) => Ok(Some(name)),
+            Holder::User(_) => Err(Error::InvalidUser),
+            Holder::PasswordLogin => Ok(None),
+            Holder::Member(_) => Ok(Some(MEMBER)),
+        }
+    }
+}
+
+impl fmt::Display for Holder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Holder::User(name) => write!(f, "the user {name:?}"),
+            Holder::PasswordLogin => f.write_str("a client that logs in with a password"),
+            Holder::Member(addresses) => {
+                addresses.iter().take(1).try_for_each(|it| write!(f, "the member at {it}"))
+            }
+        }
+    }
+}
+
+/// Writes a certificate, its key, the CA and the settings of `etcdctl` to a directory. Returns what to do next.
+pub async fn issue(host: &Host, holder: &Holder, output: &Path, lifetime: Duration) -> Result<String> {
+    let output = files::absolute(output)?;
+    // The machine that keeps the CA key need not be a member.
+    let mut member =
+        (!host.has_external_key() || host.state()?.is_some()).then(|| host.open()).transpose()?;
+    let mut authority = if member.is_some() { host.authority()? } else { host.read_authority()? };
+    authority.extend(now())?;
+    let validity = validity(now(), lifetime);
+    let issued = authority.issue(holder, &validity)?;
+    let (status, endpoints) = match &mut member {
+        Some((_, state)) => (cluster::refresh(host, state).await? + "\n", state.cluster.endpoints()),
+        None => (String::new(), Vec::new()),
+    };
+    let (cert, key, pair) = if let Holder::Member(_) = holder {
+        let root = authority.issue(&Holder::root(), &validity)?.combined();
+        (ROOT_PEM, ROOT_PEM, [(MEMBER_PEM, issued.combined(), SECRET), (ROOT_PEM, root, SECRET)])
+    } else {
+        (
+            CLIENT_CERT,
+            CLIENT_KEY,
+            [(CLIENT_KEY, issued.key, SECRET), (CLIENT_CERT, issued.chain.clone(), PUBLIC)],
+        )
+    };
+    let header = format!("{MARK} certs issue for {holder}.\n");
+    let client = settings::client(&endpoints, &output.join(TRUST), &output.join(cert), &output.join(key));
+    // The settings come first, because their header marks the other files as replaceable.
+    let mut outputs = vec![
+        (CLIENT_ENV, settings::render(&header, &client), PUBLIC),
+        (TRUST, pem(authority.roots()), PUBLIC),
+    ];
+    outputs.extend(pair);
+    match files::read_if_exists(&output.join(CLIENT_ENV))? {
+        Some(text) if text.starts_with(&header) => {}
+        Some(_) => return Err(Error::OtherHolder { path: shown(&output) }),
+        None => outputs.iter().try_for_each(|(name, ..)| files::require_absent(&output.join(name)))?,
+    }
+    files::create_dir(&output, 0o700, files::output_owner(&output))?;
+    for (name, text, mode) in &outputs {
+        let path = output.join(name);
+        // An application that was given the directory must still be able to read its renewed files.
+        let kept =
+            files::Owner::of(&path).ok().filter(|it| files::Owner::of(&output).is_ok_and(|dir| dir == *it));
+        files::write(&path, text, *mode, kept.or(files::output_owner(&path)))?;
+    }
+    if member.is_some() {
+        record(host, holder, &output, &issued.chain)?;
+    }
+    Ok(format!(
+        "Issued a certificate for {holder} in {}: {}.\nIt expires {}. To renew it, repeat this command.\n\n{status}{}",
+        shown(&output),
+        outputs.iter().map(|(name, ..)| *name).collect::<Vec<_>>().join(", "),
+        date(*validity.end()),
+        next_steps(holder, &output),
+    ))
+}
+
+/// Keeps the public part for `certs check`. Issuing to the same directory again replaces the record.
+fn record(host: &Host, holder: &Holder, output: &Path, chain: &str) -> Result<()> {
+    let name =
+        holder.common_name()?.unwrap_or("password-login").replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    let id = hex::encode(&Sha256::digest(format!("{holder} {}", output.display()))[..4]);
+    files::create_dir(&host.path(ISSUED), 0o700, None)?;
+    files::write(&host.path(ISSUED).join(format!("{name}-{id}.crt")), chain, PUBLIC, None)
+}
+
+fn next_steps(holder: &Holder, output: &Path) -> String {
+    let source = format!("use the certificate with:\n  . {}\n", shown(&output.join(CLIENT_ENV)));
+    match holder {
+        Holder::User(name) if name == "root" => format!("Next, {source}"),
+        Holder::User(name) => {
+            let (user, prefix) = (for_shell(name), for_shell(&format!("/{name}/")));
+            format!(
+                "Next, unless the user exists, create it with the settings in root.env:\n  etcdctl user add {user} --no-password\n  \
+                 etcdctl role add {user}\n  etcdctl role grant-permission {user} --prefix readwrite {prefix}\n  \
+                 etcdctl user grant-role {user} {user}\nThen {source}"
+            )
+        }
+        Holder::PasswordLogin => {
+            format!("Next, create a user with a password (etcdctl user add), and {source}")
+        }
+        Holder::Member(_) => "Next, copy the directory to the member's host, and run in it:\n  \
+             sudo install -m 644 ca.crt /etc/etcd/\n  sudo install -m 600 -o etcd member.pem /etc/etcd/\n  \
+             sudo install -m 600 root.pem /etc/etcd/\n"
+            .into(),
+    }
+}

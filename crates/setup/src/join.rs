@@ -1,0 +1,217 @@
+//! `setup invite` and `setup join`.
+//!
+//! Neither changes the membership. The new member does that through autopilot: it becomes a learner, which does not
+//! count for quorum, and a voter only after it has kept up with the leader.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs, UdpSocket};
+use std::path::Path;
+
+use autopilot::Refusal;
+use client::probe::Failure;
+use futures_util::future::join_all;
+use pki::inspect::Details;
+use serde::{Deserialize, Serialize};
+use tokio::net::TcpListener;
+
+use crate::authority::{Authority, HostCertificates, validity};
+use crate::cluster::{Cluster, Dialer};
+use crate::envelope::{self, Contents};
+use crate::host::State;
+use crate::install::{DRY_RUN, Installer};
+use crate::{Address, Destination, Error, Host, Key, Options, Policy, Result, Sealed, files, now};
+
+#[derive(Serialize, Deserialize)]
+struct Invitation {
+    cluster: Cluster,
+    policy: Policy,
+    secret: Secret,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Secret {
+    /// The CA's file, for any number of hosts.
+    Authority(String),
+    /// The certificates of one host, which does not get the CA key.
+    Certificates(HostCertificates),
+}
+
+impl Contents for Invitation {
+    const COMMAND: &str = "setup invite";
+}
+
+/// Writes an invitation. With the addresses of an `invitee`, it holds that host's certificates instead of the CA key.
+pub async fn invite(host: &Host, destination: &Destination, invitee: &[Address]) -> Result<Sealed> {
+    let (_lock, mut state) = host.open()?;
+    let authority = host.authority()?;
+    let status = crate::cluster::refresh(host, &mut state).await?;
+    let (secret, holds, hosts) = if invitee.is_empty() {
+        (
+            Secret::Authority(authority.to_pem()),
+            "the CA key, which will be on every host that joins",
+            "each new host",
+        )
+    } else {
+        let certificates = authority.issue_for_host(invitee, &validity(now(), state.policy.lifetime))?;
+        (Secret::Certificates(certificates), "one host's certificates, but not the CA key", "the new host")
+    };
+    let key = destination.seal(&Invitation { cluster: state.cluster, policy: state.policy, secret })?;
+    let address = invitee.first().map_or("ADDRESS".to_owned(), Address::to_string);
+    let no_start = if state.has_service { "" } else { " --no-start" };
+    let message = format!(
+        "The invitation holds {holds}.\nWith its key, it gives full access until the CA is rotated, so delete it after use.\n\n\
+         {status}\nNext, copy {} to {hosts}, and run there:\n  {}\n",
+        destination.names(),
+        host.remote_command(&format!("setup join {} --address {address}{no_start}", destination.arguments())),
+    );
+    Ok(Sealed { key, message })
+}
+
+/// Sets up a further member, or completes an earlier attempt. Returns what to do next.
+pub async fn join(host: &Host, options: Options, file: &Path, key: &Key) -> Result<String> {
+    let Invitation { cluster, policy, secret } = envelope::open(file, key)?;
+    let mut installer = Installer::new(host, options)?;
+    let Options { is_dry_run, may_move_data, .. } = *installer.options();
+    let earlier = installer.resumable().filter(|state| state.cluster.id == cluster.id);
+    if let Some(mut state) = earlier
+        && state.identity.has_data()?
+    {
+        // The others may have no quorum until this member runs again, so their silence is no obstacle.
+        let current = Dialer::of(host).cluster(&State { cluster: cluster.clone(), ..state.clone() }).await;
+        match current {
+            Ok(current) if current.member_at(&state.identity.peer_url()).is_none() && is_stopped(&state) => {
+                if !may_move_data {
+                    return Err(Error::Removed);
+                }
+            }
+            _ if is_dry_run => return Ok(DRY_RUN.into()),
+            _ => {
+                installer.resume(&mut state)?;
+                return installer.start(state).await;
+            }
+        }
+    }
+    let mut state = installer.plan(policy, cluster).await?;
+    let (authority, probes, certificates) = match secret {
+        Secret::Authority(text) => {
+            let (authority, addresses) = (Authority::parse(&text, file)?, state.addresses());
+            let certificates = authority.issue_for_host(&addresses, &validity(now(), policy.lifetime))?;
+            let probes = authority.issue_for_probes(&addresses)?;
+            (Some(authority), probes, certificates)
+        }
+        Secret::Certificates(certificates) => {
+            check_invitee(&certificates, &state, file)?;
+            (None, certificates.clone(), certificates)
+        }
+    };
+    let dialer = Dialer::in_memory(&probes.trust, &probes.member)?;
+    state.cluster = find_cluster(&dialer, &state).await?;
+    check_voters(&dialer, &state).await?;
+    if is_dry_run {
+        return Ok(DRY_RUN.into());
+    }
+    installer.configure(&mut state, &certificates, authority.as_ref())?;
+    installer.start(state).await
+}
+
+/// A removed member exits. One that is running may only have a member list from before it was added.
+fn is_stopped(state: &State) -> bool {
+    crate::install::check_unused(&state.identity.data_dir).is_ok()
+}
+
+fn check_invitee(certificates: &HostCertificates, state: &State, file: &Path) -> Result<()> {
+    let chain =
+        Details::all(certificates.member.as_bytes()).map_err(|error| files::malformed(file, error))?;
+    let leaf = chain.first().map(Details::leaf).unwrap_or_default();
+    let missing = state.addresses().iter().map(Address::to_string).find(|it| leaf.check_host(it).is_err());
+    missing.map_or(Ok(()), |address| Err(Error::OtherInvitee { address }))
+}
+
+/// The current members, according to any of those in the invitation.
+async fn find_cluster(dialer: &Dialer, state: &State) -> Result<Cluster> {
+    let (own, urls) = (state.identity.peer_url(), state.cluster.peer_urls());
+    let results =
+        join_all(urls.iter().filter(|url| **url != own).map(|url| contact(dialer, state, url))).await;
+    // A member that responds explains more than one that is down.
+    match results.into_iter().min_by_key(|it| (it.is_err(), matches!(it, Err(Error::Unreachable { .. })))) {
+        Some(Err(cause @ Error::Unreachable { .. })) => Err(Error::NoInviter { cause: cause.into() }),
+        Some(result) => result,
+        None => Err(Error::OwnInvitation { url: own }),
+    }
+}
+
+async fn contact(dialer: &Dialer, state: &State, url: &str) -> Result<Cluster> {
+    let result = async {
+        dialer.check_clock(url).await?;
+        dialer.cluster_at(url).await
+    };
+    let (result, url) = (result.await, url.to_owned());
+    match result {
+        Ok(cluster) if cluster.id != state.cluster.id => Err(Error::OtherCluster { url }),
+        Err(error @ Error::Unreachable { .. }) => {
+            Err(match (dialer.diagnose(&url).await, unlisted_source(state, &url)) {
+                (Some(Failure::ServerCertificateUntrusted(_) | Failure::ClientCertificateRejected(_)), _) => {
+                    Error::OtherCa { url }
+                }
+                (Some(Failure::NotGrpc), Some(source)) => Error::SourceAddress { url, source },
+                _ => error,
+            })
+        }
+        result => result,
+    }
+}
+
+/// The address from which this host connects to `url`, if its certificate lacks it. Members reject such a peer.
+fn unlisted_source(state: &State, url: &str) -> Option<IpAddr> {
+    let target = url.strip_prefix("https://")?.to_socket_addrs().ok()?.next()?;
+    let any: IpAddr =
+        if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    // This selects a route, and sends nothing.
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    let source = socket.connect(target).and_then(|()| socket.local_addr()).ok()?.ip();
+    (!source.is_loopback() && state.addresses().iter().all(|it| it.ip() != Some(source))).then_some(source)
+}
+
+/// Requires a connection to and from every other voter.
+async fn check_voters(dialer: &Dialer, state: &State) -> Result<()> {
+    let own = state.identity.peer_url();
+    for voter in state.cluster.voters().filter(|voter| !voter.peer_urls.contains(&own)) {
+        let Some(url) = voter.peer_urls.first() else { continue };
+        contact(dialer, state, url).await.map_err(|error| match error {
+            Error::Unreachable { .. } => Error::VoterDown { id: voter.id, cause: error.into() },
+            _ => error,
+        })?;
+        check_admission(dialer, state, url).await?;
+    }
+    Ok(())
+}
+
+/// Sends a dry run of the member's request. As its last check, the voter connects to the new peer URL, and that
+/// connection shows that the port is open.
+async fn check_admission(dialer: &Dialer, state: &State, url: &str) -> Result<()> {
+    let own = state.identity.peer_url();
+    let request = autopilot::Request {
+        cluster_id: state.cluster.id,
+        name: state.identity.name.clone(),
+        peer_urls: vec![own.clone()],
+        token: 0,
+        replaces: state.cluster.member_at(&own).map(|member| member.id),
+        is_dry_run: true,
+        stays_learner: false,
+    };
+    // The service that is about to be replaced may hold the port. The new member then reports a closed one.
+    let listener = TcpListener::bind((state.listen, state.identity.peer_port)).await.ok();
+    let callback = async { listener.as_ref()?.accept().await.ok().map(drop) };
+    let mut response = std::pin::pin!(dialer.refusal(url, &request));
+    let (refusal, is_closed) = tokio::select! {
+        biased;
+        Some(()) = callback => (response.await?, false),
+        refusal = &mut response => (refusal?, listener.is_some()),
+    };
+    match refusal {
+        Some(Refusal::Unreachable) if is_closed => Err(Error::NoCallback { from: url.to_owned(), to: own }),
+        // Members that join at the same time wait for their turn.
+        None | Some(Refusal::Unreachable | Refusal::Busy) => Ok(()),
+        Some(refusal) => Err(Error::Rejected { refusal }),
+    }
+}

@@ -1,0 +1,65 @@
+//! The work of `etcdctl setup` and `etcdctl certs`: it writes ordinary PEM files, environment files and systemd units.
+//!
+//! Must not know: argument parsing and exit codes. The server does not know that this crate exists.
+//!
+//! Invariants:
+//! 1. Every file is replaced by one rename, and in an order that lets a killed command be repeated.
+//! 2. Files that these commands did not create are never overwritten, and data is never deleted.
+//! 3. A private key reaches only memory, files of mode 0600 and encrypted envelopes. Types with keys lack `Debug`.
+//!
+//! Reading order: `host.rs` (the files of a host), `authority.rs` (the CA), `install.rs` (what `init.rs` and `join.rs`
+//! share), `renew.rs`, `rotate.rs`, `issue.rs`, `check.rs`. Below them are `cluster.rs` (requests to members),
+//! `service.rs` (systemd), `envelope.rs`, `address.rs`, `settings.rs`, `files.rs` and `error.rs`.
+
+#![allow(clippy::disallowed_methods, reason = "certificates have dates, and members are polled")]
+
+mod address;
+mod authority;
+pub mod check;
+mod cluster;
+mod envelope;
+mod error;
+mod files;
+mod host;
+mod init;
+mod install;
+mod issue;
+mod join;
+mod renew;
+pub mod rotate;
+mod service;
+mod settings;
+
+pub use address::Address;
+pub use envelope::{Destination, Key, Sealed};
+pub use error::Error;
+pub use host::{DEFAULT_DIR, Host, Identity, Policy};
+pub use init::init;
+pub use install::Options;
+pub use issue::{Holder, issue};
+pub use join::{invite, join};
+pub use renew::{Renewal, renew};
+
+type Result<T> = std::result::Result<T, Error>;
+
+fn now_millis() -> i64 {
+    let elapsed = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX)
+}
+
+/// The time in Unix seconds.
+fn now() -> i64 {
+    now_millis() / 1000
+}
+
+fn date(unix_seconds: i64) -> String {
+    cli::text::date_and_time(u64::try_from(unix_seconds).unwrap_or_default()) + "Z"
+}
+
+/// Reports a step at once, because a later one may fail or take long.
+fn progress(message: &str) {
+    cli::err(&format!("{message}\n"));
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,200 @@
+//! The commands on real files, without a server. `tests/e2e/tests/setup` has those that need one.
+
+use std::fs;
+use std::net::TcpListener;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::Duration;
+
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
+
+use super::*;
+use crate::host::{CA_KEY, MEMBER_ENV, MEMBER_PEM, ROOT_ENV, ROOT_PEM, TRUST};
+
+const DAY: i64 = 86_400;
+const POLICY: Policy = Policy { lifetime: Duration::from_secs(90 * DAY as u64), is_for_kubernetes: false };
+
+struct Fixture {
+    scratch: tempfile::TempDir,
+    host: Host,
+    identity: Identity,
+}
+
+impl Fixture {
+    /// Each test has its own address, so that it does not take the ports of another.
+    fn new(number: u8) -> Fixture {
+        let (scratch, address) = (tempfile::tempdir().unwrap(), format!("127.0.54.{number}"));
+        let host = Host::new(&scratch.path().join("it's $here"), None).unwrap();
+        let listeners = [(); 2].map(|()| TcpListener::bind((&address[..], 0)).unwrap());
+        let [client_port, peer_port] = listeners.map(|it| it.local_addr().unwrap().port());
+        let (address, data_dir) = (address.parse().unwrap(), host.path("data"));
+        let identity =
+            Identity { name: "a".into(), address, client_port, peer_port, metrics_port: 0, data_dir };
+        Fixture { scratch, host, identity }
+    }
+
+    fn options(&self) -> Options {
+        Options {
+            identity: self.identity.clone(),
+            extra_addresses: Vec::new(),
+            listen: None,
+            starts_service: false,
+            may_move_data: false,
+            is_dry_run: false,
+            timeout: Duration::ZERO,
+        }
+    }
+
+    async fn init(&self) -> Result<String> {
+        init(&self.host, self.options(), POLICY).await
+    }
+
+    fn errors_at(&self, time: i64) -> usize {
+        check::check_at(&check::find(&self.host.dir).unwrap(), time).errors
+    }
+
+    fn renews_at(&self, time: i64) -> Result<bool> {
+        let state = self.host.state()?.unwrap();
+        Ok(renew::renew_at(&self.host, &state, Renewal::WhenDue, time)?.contains("Renewed"))
+    }
+}
+
+#[tokio::test]
+async fn init_can_be_repeated_after_any_file_has_failed() {
+    for name in [host::STATE, TRUST, MEMBER_PEM, ROOT_PEM, ROOT_ENV, MEMBER_ENV] {
+        let it = Fixture::new(1);
+        let obstacle = files::suffixed(&it.host.path(name), ".etcdctl-tmp");
+        fs::create_dir_all(&obstacle).unwrap();
+        assert!(it.init().await.is_err() && !it.identity.has_data().unwrap(), "{name}");
+        fs::remove_dir(obstacle).unwrap();
+        it.init().await.unwrap();
+        assert_eq!((it.errors_at(now()), it.identity.has_data().unwrap()), (0, true));
+        for secret in [CA_KEY, MEMBER_PEM, ROOT_PEM] {
+            assert_eq!(it.host.path(secret).metadata().unwrap().mode() & 0o777, 0o600);
+        }
+    }
+}
+
+#[tokio::test]
+async fn init_keeps_foreign_files_and_never_recreates_lost_data() {
+    let it = Fixture::new(2);
+    fs::create_dir_all(it.host.path("data/member/wal/0.wal")).unwrap();
+    fs::write(it.host.path(TRUST), "theirs").unwrap();
+    let moving = || init(&it.host, Options { may_move_data: true, ..it.options() }, POLICY);
+    assert!(matches!(moving().await, Err(Error::Foreign { .. })));
+    fs::remove_file(it.host.path(TRUST)).unwrap();
+    assert!(matches!(it.init().await, Err(Error::ExistingData { .. })));
+    moving().await.unwrap();
+    assert!(files::list(&it.host.dir).unwrap().iter().any(|dir| dir.join("member/wal/0.wal").exists()));
+    fs::remove_dir_all(&it.identity.data_dir).unwrap();
+    assert!(matches!(moving().await, Err(Error::DataLost { .. })));
+}
+
+#[tokio::test]
+async fn renewal_recovers_from_expiry_a_wrong_clock_and_a_corrupt_file() {
+    let it = Fixture::new(3);
+    it.init().await.unwrap();
+    assert!(!it.renews_at(now() + 59 * DAY).unwrap());
+    assert!(it.renews_at(now() + 61 * DAY).unwrap());
+    for days in [400, 5000, 0] {
+        let time = now() + days * DAY;
+        assert!(it.errors_at(time) > 0 && it.renews_at(time).unwrap());
+        assert_eq!(it.errors_at(time), 0, "{days}");
+    }
+    fs::write(it.host.path(MEMBER_PEM), "").unwrap();
+    assert!(it.renews_at(now()).unwrap());
+    settings::update(&it.host.path(MEMBER_ENV), "ETCD_ADVERTISE_CLIENT_URLS", "https://[fd00::1]:1").unwrap();
+    assert!(it.renews_at(now()).unwrap() && it.errors_at(now()) == 0);
+    fs::remove_file(&it.host.ca_key).unwrap();
+    assert!(!it.renews_at(now()).unwrap());
+    assert!(matches!(it.renews_at(now() + 61 * DAY), Err(Error::RenewalDue { .. })));
+}
+
+#[tokio::test]
+async fn an_earlier_rotation_file_cannot_bring_back_its_ca() {
+    let it = Fixture::new(4);
+    it.init().await.unwrap();
+    let to = |name| Destination { file: it.scratch.path().join(name), key_file: None };
+    let key = Key::parse(&rotate::start(&it.host, &to("first")).await.unwrap().key.unwrap()).unwrap();
+    rotate::finish(&it.host).await.unwrap();
+    rotate::start(&it.host, &to("second")).await.unwrap();
+    assert!(matches!(rotate::apply(&it.host, &to("first").file, &key).await, Err(Error::UnrelatedCa { .. })));
+    assert!(matches!(rotate::apply(&it.host, &to("second").file, &key).await, Err(Error::WrongKey { .. })));
+}
+
+#[tokio::test]
+async fn issuing_rejects_the_name_of_members_and_the_files_of_others() {
+    let it = Fixture::new(5);
+    it.init().await.unwrap();
+    let to = async |name: &str, dir: &Path| {
+        issue(&it.host, &Holder::User(name.into()), dir, POLICY.lifetime).await
+    };
+    let dir = it.scratch.path().join("app");
+    for name in ["etcd-member", "", "root\0app", "app:password"] {
+        assert!(matches!(to(name, &dir).await, Err(Error::InvalidUser)));
+    }
+    assert!(to("app", &dir).await.is_ok() && to("app", &dir).await.is_ok());
+    assert!(matches!(to("root", &dir).await, Err(Error::OtherHolder { .. })));
+    assert!(matches!(to("app", &it.host.dir).await, Err(Error::Foreign { .. })));
+}
+
+#[test]
+fn check_names_every_mistake_at_once() {
+    let scratch = tempfile::tempdir().unwrap();
+    let write =
+        |name, text: &str| files::write(&scratch.path().join(name), text, files::SECRET, None).unwrap();
+    let new_ca = || {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+    };
+    let report = || {
+        let target = check::Target::of_file(&scratch.path().join("peer.pem"));
+        check::check(&[check::Target { addresses: vec!["10.0.0.1".parse().unwrap()], ..target }])
+    };
+    let (ca, key) = (new_ca(), KeyPair::generate().unwrap());
+    let mut params = CertificateParams::new(["10.0.0.1".to_owned()]).unwrap();
+    params.distinguished_name.push(DnType::CommonName, "peer");
+    params.extended_key_usages = vec![ServerAuth, ClientAuth];
+    write("ca.pem", &ca.pem());
+    write("peer.pem", &params.signed_by(&key, &ca).unwrap().pem());
+    write("peer-key.pem", &key.serialize_pem());
+    assert_eq!((report().errors, report().warnings), (0, 0));
+
+    params.subject_alt_names = vec![SanType::DnsName("10.0.0.1".try_into().unwrap())];
+    params.extended_key_usages.pop();
+    params.not_after = rcgen::date_time_ymd(2020, 1, 2);
+    write("peer.pem", &params.signed_by(&KeyPair::generate().unwrap(), &new_ca()).unwrap().pem());
+    for cause in
+        ["expired on 2020-01-02", "must be an IP entry", "clientAuth", "another key", "does not match"]
+    {
+        assert!(report().text.contains(cause), "{cause}: {}", report().text);
+    }
+}
+
+#[test]
+fn settings_are_found_in_manifests_units_and_environment_files() {
+    for text in
+        ["  - --cert-file=/a", "ExecStart=etcd --cert-file /a \\", "Environment=\"ETCD_CERT_FILE=/a\""]
+    {
+        assert_eq!(settings::parse(&format!("{text}\n# ETCD_CERT_FILE=/b"))["ETCD_CERT_FILE"], "/a");
+    }
+}
+
+#[test]
+fn addresses_are_canonical() {
+    assert_eq!("[FD00:0::1]".parse::<Address>().unwrap().url(1), "https://[fd00::1]:1");
+    for text in ["", "0.0.0.0", "10.0.0", "10.0.0.256", "a:2379", "https://a", "a b", "a,b", "*.a", "-a"] {
+        assert!(text.parse::<Address>().is_err(), "{text}");
+    }
+}
+
+#[test]
+fn voters_that_are_down_reduce_the_tolerance() {
+    assert_eq!(
+        cluster::tolerance(5, 4),
+        "The cluster has 5 voters (1 not responding) and tolerates 1 failure."
+    );
+    assert!(cluster::tolerance(2, 1).ends_with("no quorum."));
+}

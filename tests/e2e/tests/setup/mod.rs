@@ -1,0 +1,27 @@
+//! `etcdctl setup` and `etcdctl certs` with real members. The scenarios are the shell scripts in this directory.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+pub(crate) fn script(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/setup").join(name)
+}
+
+/// Runs a command in an empty directory and on a network of its own, with our binaries on the `PATH`.
+pub(crate) fn run_isolated(arguments: &[&Path]) {
+    if !Command::new("unshare").args(["--net", "true"]).output().is_ok_and(|it| it.status.success()) {
+        return harness::skip("creating a network namespace requires root");
+    }
+    let (scratch, ours) = (tempfile::tempdir().unwrap(), harness::ours());
+    let path = format!("{}:{}", ours.etcd.parent().unwrap().display(), std::env::var("PATH").unwrap());
+    let mut command = Command::new("unshare");
+    command.args(["--net", "bash"]).args(arguments).current_dir(&scratch).env("PATH", path);
+    command.envs(harness::go_release("3.7").map(|upstream| ("UPSTREAM_ETCD", upstream.etcd)));
+    let output = harness::output(&mut command, harness::BUILD_LIMIT);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stderr, output.stdout].concat()));
+}
+
+#[test]
+fn a_cluster_is_set_up_and_its_ca_is_rotated() {
+    run_isolated(&[&script("local.sh")]);
+}

@@ -1,0 +1,15 @@
+# Runs docs/production.md and docs/certificates.md as printed, and then replaces the first host.
+. "$(dirname "$0")/lib.sh"
+
+for n in 1 2 3; do on $n 'ln -s /run/dist/mainstay-etcd_*.deb .'; done
+run_page production.md
+run_page certificates.md
+on 1 '. app/client.env; etcdctl put /app/color green'
+on 2 'etcdctl certs check; systemctl start etcd-certs; systemctl is-active etcd-certs.timer'
+for file in root.pem private/ca.key; do fails denied on 2 "setpriv --reuid etcd --regid etcd --clear-groups cat /etc/etcd/$file"; done
+fails '^0$' on 2 'journalctl | grep -c -e "PRIVATE KEY" -e AGE-SECRET'
+
+on 1 'systemctl stop etcd etcd-certs.timer; rm -r /etc/etcd /var/lib/etcd/default'
+on 2 'etcdctl setup invite --output cluster.join' > key
+on 2 'cat cluster.join' | on 1 'cat > cluster.join'
+on 1 'etcdctl setup join cluster.join --address 10.0.0.1' < key | grep 'tolerates 1 failure'
