@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::activity::Activity;
 use super::command_line::CommandLine;
+use super::links::{Certificate, Link};
 use super::metrics::Metrics;
 use super::pages::{DiskStatus, Divergence, Pages, WaitingStatus};
 use super::samples::Samples;
@@ -96,8 +97,8 @@ pub(crate) struct Observation {
     pub(crate) read: Option<Result<Duration, String>>,
     /// Whether a raft entry that it proposed was applied. `None` if none could be tried.
     pub(crate) write: Option<Result<(), WriteError>>,
-    /// Seconds until its certificate expires.
-    pub(crate) certificate_left: Option<i64>,
+    /// The certificate that its endpoint presented.
+    pub(crate) certificate: Option<Certificate>,
     pub(crate) pages: Pages,
     pub(crate) activity: Activity,
     /// `None` if it took no part in the comparison of data.
@@ -174,6 +175,20 @@ impl Observation {
 
     pub(crate) fn disk(&self) -> Option<DiskStatus> {
         self.pages.mainstay.as_ref()?.disk
+    }
+
+    /// `None` if it does not report them.
+    pub(crate) fn links(&self) -> Option<&[Link]> {
+        self.pages.mainstay.as_ref()?.links.as_deref()
+    }
+
+    /// One for each flag. A member keeps serving its old certificate if it cannot use the new file, so the one that
+    /// expires first counts.
+    pub(crate) fn certificates(&self) -> Vec<Certificate> {
+        let mut all: Vec<_> = self.metrics().certificates.iter().chain(&self.certificate).cloned().collect();
+        all.sort_by(|one, other| (&one.flag, one.expiry).cmp(&(&other.flag, other.expiry)));
+        all.dedup_by(|one, other| one.flag == other.flag);
+        all
     }
 
     pub(crate) fn is_disk_stalled(&self) -> bool {
@@ -270,6 +285,19 @@ impl Member {
         }
     }
 
+    pub(crate) fn link_to(&self, peer: &Member) -> Option<&Link> {
+        self.observation()?.links()?.iter().find(|link| Some(link.member_id) == peer.id)
+    }
+
+    pub(crate) fn has_peer_tls(&self) -> bool {
+        self.peer_urls.iter().any(|url| url.starts_with("https:") || url.starts_with("unixs:"))
+    }
+
+    /// Whether nothing listens at its client URL.
+    pub(crate) fn is_stopped(&self) -> bool {
+        matches!(self.contact, Contact::Failed(Problem::Connection(Failure::Refused)))
+    }
+
     pub(crate) fn is_voter(&self) -> bool {
         self.id.is_some() && !self.is_learner
     }
@@ -290,6 +318,11 @@ impl Cluster {
 
     pub(crate) fn responders(&self) -> impl Iterator<Item = Responder<'_>> {
         self.members.iter().filter_map(|member| self.responder(member))
+    }
+
+    /// Whether it has several members, including learners.
+    pub(crate) fn has_peers(&self) -> bool {
+        self.members.iter().filter(|member| member.id.is_some()).count() > 1
     }
 
     pub(crate) fn voters(&self) -> usize {

@@ -73,6 +73,7 @@ kinds! {
     DiskHung = "disk-hung", "A member's disk does not complete writes";
     DiskFull = "disk-full", "A member's disk is full";
     NoSpace = "no-space", "The NOSPACE alarm is active";
+    PeerLink = "peer-link", "A member cannot open a new connection to another";
     NoLeader = "no-leader", "A member has no leader";
     Read = "read", "A linearizable read fails";
     Write = "write", "A write does not commit";
@@ -85,7 +86,7 @@ kinds! {
     Downgrade = "downgrade", "A downgrade was enabled and not finished";
     Versions = "versions", "Members run different versions";
     Settings = "settings", "Members have different settings";
-    Certificate = "certificate", "A server certificate expires soon";
+    Certificate = "certificate", "A member's certificate expires soon or cannot be read";
     Clock = "clock", "A member's clock differs from this machine's";
     Slow = "slow", "Reads are slow";
     SlowDisk = "slow-disk", "Disk writes are slow";
@@ -124,6 +125,10 @@ pub enum Check {
     Host,
     /// Limits, watchers and the audit log.
     Clients,
+    /// Whether members can open new connections to each other.
+    Links,
+    /// When the peer and CA certificates expire.
+    Certificates,
 }
 
 impl Check {
@@ -140,6 +145,8 @@ impl Check {
             Check::History => ["history", "history growth"],
             Check::Host => ["host", "clock, file descriptors, elections"],
             Check::Clients => ["clients", "limits, watchers, audit log"],
+            Check::Links => ["links", "peer connections"],
+            Check::Certificates => ["certificates", "peer and CA certificates"],
         }
     }
 

@@ -3,7 +3,7 @@
 //!
 //! Must not know: argument parsing, exit codes, the terminal, the files of a member.
 //!
-//! Reading order: `facts.rs` and `finding.rs` (input and output of the rules), `pages.rs`, `metrics.rs` and `latency.rs`
+//! Reading order: `facts.rs` and `finding.rs` (input and output of the rules), `pages.rs`, `links.rs`, `metrics.rs` and `latency.rs`
 //! (what a member reports without a login), `activity.rs` (what it reports to root), `samples.rs`, `monitor/` (all requests),
 //! `settings.rs`, `command_line.rs` (the commands in remedies), `rules/` (no clock, no sockets), `report.rs` (the output
 //! of `doctor`), `overview.rs` (the facts that live views show).
@@ -15,6 +15,7 @@ mod command_line;
 mod facts;
 mod finding;
 mod latency;
+mod links;
 mod metrics;
 mod monitor;
 pub mod overview;
@@ -32,6 +33,7 @@ pub use command_line::GlobalFlags;
 pub use facts::MemberId;
 pub use finding::{Action, Check, Finding, Kind, Remedy, Severity, Step, Subject};
 pub use latency::Latency;
+pub use links::{Certificate, Link, LinkFailure};
 pub use monitor::Monitor;
 pub use rules::health::{Health, State};
 pub use samples::Sample;

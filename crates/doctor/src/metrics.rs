@@ -4,6 +4,7 @@ use client::page;
 
 use super::facts::MemberId;
 use super::latency::{self, Latency};
+use super::links::Certificate;
 use super::overview::Figures;
 
 /// Values from `/metrics`. Counters start at zero when the process starts.
@@ -18,6 +19,7 @@ pub(crate) struct Metrics {
     pub(crate) is_learner: bool,
     /// The members to which it has a peer connection.
     pub(crate) active_peers: Vec<MemberId>,
+    pub(crate) certificates: Vec<Certificate>,
     pub(crate) revision: Option<i64>,
     pub(crate) compact_revision: Option<i64>,
     pub(crate) keys: Option<i64>,
@@ -84,6 +86,7 @@ impl Metrics {
                 .into_iter()
                 .filter_map(id)
                 .collect(),
+            certificates: text.lines().filter_map(|line| certificate(line, now)).collect(),
             revision: integer("etcd_debugging_mvcc_current_revision"),
             compact_revision: integer("etcd_debugging_mvcc_compact_revision"),
             keys: integer("etcd_debugging_mvcc_keys_total"),
@@ -103,6 +106,13 @@ impl Metrics {
             leader_changes: value("etcd_server_leader_changes_seen_total"),
         }
     }
+}
+
+fn certificate(line: &str, now: f64) -> Option<Certificate> {
+    let (labels, value) =
+        line.strip_prefix("mainstay_certificate_expiry_timestamp_seconds{")?.rsplit_once("} ")?;
+    let expiry = Some(value.parse::<f64>().ok()? as i64).filter(|expiry| *expiry != 0);
+    Some(Certificate { flag: latency::label(labels, "flag")?.to_owned(), expiry, seen_at: now as i64 })
 }
 
 /// The values that `label` has in those series of a metric that are above zero.

@@ -7,9 +7,10 @@ use api::etcdserverpb::{AlarmMember, AlarmType};
 use tokio::time::Instant;
 use usage::report::Report;
 
-use crate::facts::{self, Cluster, Contact, Denial, HashError, Observation, Problem};
+use crate::facts::{self, Cluster, Contact, Denial, HashError, Observation, Problem, Responder};
 use crate::rules::health::available;
-use crate::{Finding, Health, Latency, MemberId, Sample, Unavailable};
+use crate::rules::membership::entries_behind;
+use crate::{Certificate, Finding, Health, Latency, Link, MemberId, Sample, Unavailable};
 
 /// The result of one round of polling. The default stands for a cluster that has not been polled yet.
 #[derive(Debug, Default)]
@@ -73,8 +74,8 @@ pub struct Status {
     pub term: Option<u64>,
     /// The errors in its Status response.
     pub errors: Vec<String>,
-    /// Its commit index.
-    pub committed: u64,
+    /// How many of the entries that were committed at an earlier poll it has still not applied.
+    pub lag: u64,
     /// Its applied index.
     pub applied: u64,
     /// The revision of its store.
@@ -87,6 +88,12 @@ pub struct Status {
     pub quota: Option<u64>,
     /// `None` if its metrics cannot be read.
     pub metrics: Option<Figures>,
+    /// The peers to which it has tried a new connection.
+    pub links: Vec<Link>,
+    /// Those whose expiry is known.
+    pub certificates: Vec<Certificate>,
+    /// Whether these are all of its certificates.
+    pub reports_certificates: bool,
 }
 
 /// Metrics for tables and charts. Counters are totals since the member started.
@@ -126,7 +133,7 @@ impl Overview {
     pub(crate) fn of(cluster: &Cluster, findings: Vec<Finding>) -> Overview {
         let available = available(cluster);
         let describe = |member: &facts::Member| {
-            let seen = cluster.responder(member).map(|one| one.seen).ok_or_else(|| reason(cluster, member));
+            let responder = cluster.responder(member).ok_or_else(|| reason(cluster, member));
             let usage = |Observation { activity, .. }: &Observation| {
                 activity.missing.clone().map_or_else(|| Ok(activity.reports.all().to_vec()), Err)
             };
@@ -136,8 +143,8 @@ impl Overview {
                 endpoint: member.endpoint.clone(),
                 is_learner: member.is_learner,
                 is_available: available.contains(&member.id?),
-                status: seen.clone().map(Status::of),
-                usage: seen.and_then(usage),
+                status: responder.clone().map(|one| Status::of(cluster, one)),
+                usage: responder.and_then(|one| usage(one.seen)),
             })
         };
         let mut members: Vec<Member> = cluster.members.iter().filter_map(describe).collect();
@@ -205,7 +212,8 @@ impl Overview {
 }
 
 impl Status {
-    fn of(seen: &Observation) -> Status {
+    fn of(cluster: &Cluster, responder: Responder<'_>) -> Status {
+        let seen = responder.seen;
         let status = &seen.status;
         Status {
             received: seen.statuses.latest().map(|sample| sample.at),
@@ -213,13 +221,16 @@ impl Status {
             leader: seen.has_leader().then_some(MemberId(status.leader)),
             term: (!seen.is_status_denied).then_some(status.raft_term),
             errors: status.errors.clone(),
-            committed: status.raft_index,
+            lag: entries_behind(cluster, responder),
             applied: status.raft_applied_index,
             revision: seen.revision(),
             db_bytes: status.db_size.unsigned_abs(),
             db_bytes_in_use: status.db_size_in_use.unsigned_abs(),
             quota: seen.quota().and_then(|quota| u64::try_from(quota).ok()),
             metrics: seen.metrics().member_id.map(|_| seen.metrics().figures),
+            links: seen.links().unwrap_or_default().to_vec(),
+            certificates: seen.certificates(),
+            reports_certificates: seen.metrics().is_mainstay,
         }
     }
 }

@@ -9,6 +9,7 @@ use serde::Deserialize;
 
 use super::activity::Unavailable;
 use super::facts::MemberId;
+use super::links::Link;
 use super::metrics::Metrics;
 
 /// Each page is optional: a Unix socket, a proxy or a port for gRPC only does not serve them.
@@ -45,6 +46,8 @@ pub(crate) struct MainstayStatus {
     pub(crate) repair: RepairStatus,
     /// Older versions do not report it.
     pub(crate) disk: Option<DiskStatus>,
+    /// The peers that it has checked recently. Older versions do not report it.
+    pub(crate) links: Option<Vec<Link>>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize)]

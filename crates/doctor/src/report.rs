@@ -6,8 +6,9 @@ use cli::json::{Writer, quoted};
 use cli::table;
 use gotext::for_shell;
 use serde::{Serialize, Serializer};
+use serde_json::json;
 
-use super::facts::{Cluster, Member, MemberId};
+use super::facts::{Cluster, Member, MemberId, Responder};
 use super::finding::{Action, Finding, Remedy, Step};
 use super::rules::health::{Health, State, available};
 
@@ -42,10 +43,27 @@ pub(crate) fn text(cluster: &Cluster, findings: &[Finding]) -> String {
             "The commands above omit your token. Export it as ETCDCTL_AUTH_JWT_TOKEN first.".to_owned(),
         );
     }
+    lines.extend(certificate_lines(cluster));
+    lines.extend(links_line(cluster));
     let health = Health::of(cluster, findings);
     lines.extend(health.sentences());
     lines.push(health.summary());
     lines.iter().map(|line| printable(line) + "\n").collect()
+}
+
+fn certificate_lines(cluster: &Cluster) -> BTreeSet<String> {
+    let line = |Responder { member, seen }: Responder<'_>| {
+        let dates: Vec<String> =
+            seen.certificates().iter().map(|one| format!("--{} {}", one.flag, one.date())).collect();
+        (!dates.is_empty()).then(|| format!("Certificate expiry of {}: {}", member.label(), dates.join(", ")))
+    };
+    cluster.responders().filter_map(line).collect()
+}
+
+fn links_line(cluster: &Cluster) -> Option<String> {
+    let links = || cluster.responders().filter_map(|one| one.seen.links()).flatten();
+    let (tried, working) = (links().count(), links().filter(|link| link.failure.is_none()).count());
+    (tried > 0).then(|| format!("New connections between members: {working} of {tried} succeeded."))
 }
 
 /// Names and paths come from the servers, and must not control the terminal or forge a line.
@@ -134,7 +152,7 @@ fn health_json(health: &Health) -> serde_json::Value {
         State::Warning => "warning",
         State::Error => "error",
     };
-    serde_json::json!({
+    json!({
         "state": state,
         "voters": health.voters,
         "available_voters": health.available_voters,
@@ -170,6 +188,20 @@ fn member_json(member: &Member, available: &BTreeSet<MemberId>) -> String {
         if let Some(keys) = seen.metrics().keys {
             object.field("keys", keys);
         }
+        if let Some(links) = seen.links() {
+            object.field(
+                "links",
+                list(links, |one| {
+                    json!({ "member_id": one.member_id.0, "failure": one.failure }).to_string()
+                }),
+            );
+        }
+        object.items(
+            "certificates",
+            seen.certificates()
+                .iter()
+                .map(|one| json!({ "flag": one.flag, "expiry": one.expiry }).to_string()),
+        );
     }
     object.field("available", available.contains(&MemberId(id)));
     object.items("peer_urls", member.peer_urls.iter().map(|url| quoted(url)));

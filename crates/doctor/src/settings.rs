@@ -3,6 +3,7 @@
 //! Mainstay reports its effective settings. Upstream etcd shows only its command line, so what it takes from the
 //! environment or from a configuration file stays unknown.
 
+use std::path::Path;
 use std::time::Duration;
 
 use gotext::{number, quantity};
@@ -44,6 +45,15 @@ pub(crate) enum AutoCompaction {
 pub(crate) struct Directories {
     pub(crate) data: String,
     pub(crate) wal: Option<String>,
+}
+
+impl Directories {
+    /// The path of the WAL directory below `member`, if it is there and therefore moves with it.
+    pub(crate) fn nested_wal(&self) -> Option<String> {
+        // Joining gives relative paths the same first component, with or without a leading `./`.
+        let (wal, data) = (Path::new(".").join(self.wal.as_ref()?), Path::new(".").join(&self.data));
+        Some(wal.strip_prefix(data.join("member")).ok()?.display().to_string())
+    }
 }
 
 impl Setting {

@@ -18,11 +18,16 @@ const READ_MAX: u64 = 4 << 20;
 const PAGE_WAIT: Duration = Duration::from_millis(50);
 const BATCH_KEYS_MIN: u64 = 4;
 const BATCH_KEYS_MAX: u64 = 512;
+/// The first keys of a directory stand for the rest only if they are this many, or one in [`SAMPLE_RATIO`] of all.
+const SAMPLE_KEYS_MIN: u64 = 100;
+const SAMPLE_RATIO: u64 = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Size {
     Exact(u64),
     Estimate(u64),
+    /// Only this much was read, which allows no estimate.
+    AtLeast(u64),
 }
 
 impl Size {
@@ -33,6 +38,15 @@ impl Size {
         }
         Size::Estimate((known_bytes as f64 / known_keys.max(1) as f64 * keys as f64) as u64)
     }
+
+    /// The same for the first keys of a directory, which may be much larger than the others.
+    fn of_sample(known_bytes: u64, known_keys: u64, keys: u64, database_bytes: u64) -> Size {
+        let is_small = known_keys < SAMPLE_KEYS_MIN.min(keys.div_ceil(SAMPLE_RATIO));
+        match Size::extrapolate(known_bytes, known_keys, keys) {
+            Size::Estimate(bytes) if is_small || bytes > database_bytes => Size::AtLeast(known_bytes),
+            size => size,
+        }
+    }
 }
 
 /// One for each entry; `None` where time did not suffice.
@@ -40,6 +54,7 @@ pub(crate) async fn of_page(
     store: &Store,
     entries: &[Entry],
     accounts: &[Prefix],
+    database_bytes: u64,
 ) -> Vec<Option<Result<Size, Error>>> {
     let mut sizes: Vec<_> = entries.iter().map(|entry| accounted(entry, accounts).map(Ok)).collect();
     let measure = async {
@@ -47,7 +62,7 @@ pub(crate) async fn of_page(
         for (entry, size) in entries.iter().zip(&mut sizes).filter(|(_, size)| size.is_none()) {
             let measured = size.insert(match entry {
                 Entry::Key(kv) => of_key(store, &kv.key).await,
-                Entry::Directory { prefix, .. } => of_prefix(store, prefix).await,
+                Entry::Directory { prefix, .. } => of_prefix(store, prefix, database_bytes).await,
             });
             match measured {
                 Ok(Size::Exact(bytes)) if read + *bytes < READ_MAX => read += *bytes,
@@ -77,7 +92,7 @@ pub(crate) async fn of_key(store: &Store, key: &[u8]) -> Result<Size, Error> {
     Ok(Size::Exact(store.get(key, 0).await?.as_ref().map_or(0, bytes_of)))
 }
 
-pub(crate) async fn of_prefix(store: &Store, prefix: &[u8]) -> Result<Size, Error> {
+pub(crate) async fn of_prefix(store: &Store, prefix: &[u8], database_bytes: u64) -> Result<Size, Error> {
     let (started, (mut cursor, end)) = (Instant::now(), client::prefix_range(prefix));
     let (mut bytes, mut keys, mut limit) = (0, 0, BATCH_KEYS_MIN);
     loop {
@@ -88,7 +103,7 @@ pub(crate) async fn of_prefix(store: &Store, prefix: &[u8]) -> Result<Size, Erro
         match response.kvs.last().filter(|_| response.more && bytes < READ_MAX && started.elapsed() < BUDGET)
         {
             Some(last) => cursor = successor(&last.key),
-            None => return Ok(Size::extrapolate(bytes, keys, all_keys)),
+            None => return Ok(Size::of_sample(bytes, keys, all_keys, database_bytes)),
         }
         limit =
             ((READ_MAX - bytes) * keys / bytes.max(1)).clamp(BATCH_KEYS_MIN, BATCH_KEYS_MAX.min(limit * 4));
@@ -98,6 +113,14 @@ pub(crate) async fn of_prefix(store: &Store, prefix: &[u8]) -> Result<Size, Erro
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn large_first_keys_do_not_inflate_a_directory() {
+        assert_eq!(Size::of_sample(500, 5, 12, 2000), Size::Estimate(1200));
+        assert_eq!(Size::of_sample(500, 5, 1500, u64::MAX), Size::AtLeast(500));
+        assert_eq!(Size::of_sample(500, 100, 1500, 2000), Size::AtLeast(500));
+        assert_eq!(Size::of_sample(500, 5, 5, 0), Size::Exact(500));
+    }
 
     #[test]
     fn accounting_is_used_only_where_it_covers_a_directory() {

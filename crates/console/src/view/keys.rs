@@ -118,7 +118,13 @@ fn table(visit: &Visit<'_>, mode: Mode, listing: &Listing, rows: &Markup) -> Mar
 async fn rows(app: &App, store: &Store, shared: usize, entries: &[Entry]) -> Markup {
     let cluster = app.feed.cluster();
     let report = cluster.most_current().and_then(|(member, _)| member.usage.as_ref().ok()?.last());
-    let sizes = size::of_page(store, entries, report.map_or(&[], |report| &report.value.prefixes)).await;
+    let sizes = size::of_page(
+        store,
+        entries,
+        report.map_or(&[], |report| &report.value.prefixes),
+        database_bytes(app),
+    )
+    .await;
     html! { @for (entry, size) in entries.iter().zip(sizes) {
         @let parameter = if matches!(entry, Entry::Key(_)) { "key" } else { "prefix" };
         @let later = || html! { span.muted data-size=(Link::to("size").with(parameter, app.aliases.encode(entry.name()))) { "…" } };
@@ -131,14 +137,19 @@ pub(crate) async fn size(visit: &Visit<'_>) -> Result<Markup, Error> {
     let store = visit.app.store()?;
     Ok(size_text(match visit.params.is_set("key") {
         true => size::of_key(&store, &visit.key()?).await,
-        false => size::of_prefix(&store, &visit.bytes("prefix")?).await,
+        false => size::of_prefix(&store, &visit.bytes("prefix")?, database_bytes(visit.app)).await,
     }))
+}
+
+fn database_bytes(app: &App) -> u64 {
+    app.feed.cluster().most_current().map_or(0, |(_, status)| status.db_bytes_in_use)
 }
 
 fn size_text(size: Result<Size, Error>) -> Markup {
     html! { @match size {
         Ok(Size::Exact(bytes)) => span.size title=(units::plural(bytes, "byte")) { (units::bytes(bytes)) },
         Ok(Size::Estimate(bytes)) => span.size title="Estimated from a part of the keys" { "≈ " (units::bytes(bytes)) },
+        Ok(Size::AtLeast(bytes)) => span.size title="Only a part of the keys was read" { "≥ " (units::bytes(bytes)) },
         Err(error) => span.size.muted title=(error.to_string()) { "Unknown" },
     } }
 }

@@ -7,14 +7,13 @@ use crate::ui::units::{self, share};
 use crate::ui::{Tone, badge, card, meter, text};
 
 pub(super) fn render(cluster: &Cluster) -> Markup {
-    let committed = cluster.responding().map(|(_, status)| status.committed).max().unwrap_or_default();
     let is_listed =
         |member: &&Member| !(member.endpoint.is_empty() && cluster.strays_cover_unknown_members());
     let body = html! {
         div.scroll { table #members {
             thead { tr {
                 th { "Member" } th.medium { "Role" } th { "Endpoint" } th.narrow { "Version" }
-                th.number title="Committed entries that the member has not applied" { "Lag" }
+                th.number title="Entries that were committed at the previous poll, and that the member has still not applied" { "Lag" }
                 th.number title="The mean duration since the member started" { "WAL sync" }
                 th.wide { "Database and quota" }
             } }
@@ -25,7 +24,7 @@ pub(super) fn render(cluster: &Cluster) -> Markup {
                         td { (role(cluster, member)) }
                         td.muted { (member.endpoint) }
                         @match &member.status {
-                            Ok(status) => (figures(status, committed)),
+                            Ok(status) => (figures(status)),
                             Err(reason) => td.muted.wrap colspan="4" { (reason.to_string()) },
                         }
                     }
@@ -58,12 +57,12 @@ pub(super) fn role(cluster: &Cluster, member: &Member) -> Markup {
     }
 }
 
-fn figures(status: &Status, committed: u64) -> Markup {
+fn figures(status: &Status) -> Markup {
     let synced = status.metrics.filter(|metrics| metrics.wal_syncs > 0);
     let used = status.quota.map(|quota| (share(status.db_bytes, quota), quota));
     html! {
         td { (status.version) }
-        td.number { (units::count(committed.saturating_sub(status.applied))) }
+        td.number { (units::count(status.lag)) }
         td.number { (synced.map_or("–".to_owned(), |one| units::microseconds(share(one.wal_sync_us, one.wal_syncs)))) }
         td title={ (units::bytes(status.db_bytes_in_use)) " in use" } {
             @if let Some((used, _)) = used { (meter(used, fullness(used))) }

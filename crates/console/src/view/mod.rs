@@ -7,6 +7,7 @@ mod findings;
 pub(crate) mod key;
 pub(crate) mod keys;
 pub(crate) mod leases;
+mod links;
 pub(crate) mod maintenance;
 mod members;
 pub(crate) mod overview;

@@ -1,9 +1,9 @@
-//! The overview: the state in one sentence, findings, members, charts and events.
+//! The overview: the state in one sentence, findings, members, links, charts and events.
 
 use maud::{Markup, html};
 use usage::history::{EventKind, Sample};
 
-use super::{findings, members, periods};
+use super::{findings, links, members, periods};
 use crate::app::{App, Visit};
 use crate::cluster::load::Load;
 use crate::cluster::past::{self, Past, Period};
@@ -33,6 +33,7 @@ pub(crate) async fn page(visit: &Visit<'_>) -> Result<Page, Error> {
         @if cluster.is_polled() {
             (findings::render(app, &cluster))
             (members::render(&cluster))
+            (links::render(&cluster))
             (charts(&past))
             (timeline(&past))
         }

@@ -16,6 +16,9 @@ use crate::store::{PAGE, Store};
 use crate::ui::layout::Page;
 use crate::ui::{Tone, badge, card, empty, notice, table, text, units};
 
+/// etcd cannot list the users of a role, so this many pages of users are searched at a time.
+const SEARCHED_PAGES_MAX: usize = 10;
+
 pub(crate) async fn page(visit: &Visit<'_>) -> Result<Page, Error> {
     let store = visit.app.store()?;
     let (users, roles, state) =
@@ -31,12 +34,15 @@ pub(crate) async fn page(visit: &Visit<'_>) -> Result<Page, Error> {
                 (listed?.users, store.call(AuthRoleListRequest {}).await?.roles, state(&store).await?)
             }
         };
-    let (users, roles) = (Names::select(visit, users, "user"), Names::select(visit, roles, "role"));
-    let granted = try_join_all(users.shown().map(|user| roles_of(&store, user))).await?;
+    let filter = visit.params.text("q");
+    let is_role = roles.iter().any(|role| role == filter);
+    let mut users = Names::select(visit, users, "user", if is_role { "" } else { filter });
+    let roles = Names::select(visit, roles, "role", filter);
+    let granted = users.read_users(&store, filter).await?;
     let permitted = try_join_all(roles.shown().map(|role| permissions_of(&store, role))).await?;
     let user_table = html! { table #users {
         thead { tr { th.wide { "User" } th { "Roles" } } }
-        tbody { @for (user, roles) in users.shown().zip(&granted) { tr {
+        tbody { @for (user, roles) in &granted { tr {
             td { (text::name(user.as_bytes())) }
             td.wrap {
                 @if roles.is_empty() { span.muted { "No roles" } }
@@ -48,7 +54,7 @@ pub(crate) async fn page(visit: &Visit<'_>) -> Result<Page, Error> {
         thead { tr { th.wide { "Role" } th.word { "Permission" } th { "Keys" } } }
         tbody { @for (role, permissions) in roles.shown().zip(&permitted) { (role_rows(visit.app, role, permissions)) } }
     } };
-    let body = html! { (state) (users.card(visit, &user_table)) (roles.card(visit, &role_table)) };
+    let body = html! { (state) (users.card(visit, granted.len(), &user_table)) (roles.card(visit, permitted.len(), &role_table)) };
     Ok(Page::fixed("Users and roles", body).with_tools(table::filter(visit)))
 }
 
@@ -74,32 +80,54 @@ struct Names {
     total: usize,
     /// Those that match the filter, from the start of the page on.
     selected: Vec<String>,
+    /// How many of them this page covers.
+    covered: usize,
 }
 
 impl Names {
-    fn select(visit: &Visit<'_>, mut names: Vec<String>, noun: &'static str) -> Names {
+    fn select(visit: &Visit<'_>, mut names: Vec<String>, noun: &'static str, filter: &str) -> Names {
         let total = names.len();
-        names
-            .retain(|name| name.contains(visit.params.text("q")) && name.as_str() >= visit.params.text(noun));
+        names.retain(|name| name.contains(filter) && name.as_str() >= visit.params.text(noun));
         names.sort();
-        Names { noun, total, selected: names }
+        Names { noun, total, selected: names, covered: PAGE }
+    }
+
+    /// A page of the users whose name contains `filter` or who have that role, each with their roles.
+    async fn read_users(&mut self, store: &Store, filter: &str) -> Result<Vec<(String, Vec<String>)>, Error> {
+        let mut found = Vec::new();
+        self.covered = 0;
+        for users in self.selected.chunks(PAGE).take(SEARCHED_PAGES_MAX) {
+            let granted = try_join_all(users.iter().map(|user| roles_of(store, user))).await?;
+            let all = users.iter().cloned().zip(granted);
+            found.extend(
+                all.filter(|(user, roles)| user.contains(filter) || roles.iter().any(|role| role == filter)),
+            );
+            self.covered += users.len();
+            if found.len() >= PAGE {
+                break;
+            }
+        }
+        Ok(found)
     }
 
     fn shown(&self) -> impl Iterator<Item = &String> {
         self.selected.iter().take(PAGE)
     }
 
-    fn card(&self, visit: &Visit<'_>, table: &Markup) -> Markup {
+    fn card(&self, visit: &Visit<'_>, rows: usize, table: &Markup) -> Markup {
         let noun = self.noun;
         let pages = html! {
             @if visit.params.is_set(noun) { a.button.small href=(visit.here().without(noun)) { "First page" } }
-            @if let Some(next) = self.selected.get(PAGE) { a.button.small href=(visit.here().with(noun, next)) { "Next page" } }
+            @if let Some(next) = self.selected.get(self.covered) { a.button.small href=(visit.here().with(noun, next)) { "Next page" } }
         };
-        let body = match (self.total, self.selected.len()) {
+        let body = match (self.total, rows) {
             (0, _) => empty(
                 &format!("No {noun}s"),
                 html! { "Create one with " code { "etcdctl " (noun) " add" } "." },
             ),
+            (_, 0) if self.covered < self.selected.len() => {
+                html! { p.line.muted { "No match so far. The next page continues the search." } }
+            }
             (_, 0) => html! { p.line.muted { "No " (noun) " matches the filter." } },
             _ => html! { div.scroll { (table) } },
         };

@@ -17,6 +17,7 @@ use usage::report::{self, Report};
 use super::http::{Source, candidates, decode, uses_tls};
 use crate::activity::Unavailable;
 use crate::facts::{Denial, HashError, KvHash, MemberId, Observation, Problem, SLOW_READ, WriteError};
+use crate::links::Certificate;
 use crate::pages::{Pages, now};
 use crate::samples::Samples;
 
@@ -78,7 +79,11 @@ impl Connector {
         let until = Instant::now() + self.connect_timeout;
         let result = match probe(&Endpoint::parse(endpoint), self.config.tls.as_ref(), until).await {
             Ok(reached) => self.query(endpoint, login).await.map(|mut connection| {
-                connection.seen.certificate_left = reached.certificate_expiry.map(|end| end - now() as i64);
+                connection.seen.certificate = reached.certificate_expiry.map(|end| Certificate {
+                    flag: Certificate::SERVER.to_owned(),
+                    expiry: Some(end),
+                    seen_at: now() as i64,
+                });
                 connection
             }),
             Err(failure) => Err(Problem::Connection(failure)),

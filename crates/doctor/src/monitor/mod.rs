@@ -30,7 +30,8 @@ use polls::Polls;
 
 /// The time between two samples, in which a member that keeps up applies what the others had committed.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The most pauses for which an examination waits until a stalled disk recovers or counts as hung.
+/// The most pauses for which an examination waits until a stalled disk recovers or counts as hung, and until
+/// the members have checked their links.
 const PAUSES_MAX: usize = 12;
 /// How far back events are read.
 const EVENTS_PERIOD: Duration = Duration::from_secs(24 * 3_600);
@@ -84,7 +85,7 @@ impl Monitor {
 
     /// Runs every check on new connections. Each member reads its whole database.
     pub async fn examine(&self) -> Report {
-        let connector = &*self.connector;
+        let (connector, started) = (&*self.connector, Instant::now());
         let mut found = self.discover(async |url, login| connector.open(url, login).await).await;
         let mut open = found.connections();
         join_all(open.iter_mut().map(|one| async {
@@ -93,6 +94,7 @@ impl Monitor {
         }))
         .await;
         let needs_pause = open.len() > 1 || open.iter().any(|one| one.seen.activity.is_suspect());
+        let responding: Vec<MemberId> = open.iter().map(|one| one.seen.member_id()).collect();
         // The first of these samples follows the test writes, so that an idle cluster applies nothing between two.
         for round in 0..=PAUSES_MAX {
             if round > 0 {
@@ -102,7 +104,10 @@ impl Monitor {
                 one.seen.is_overdue = connector.refresh(one).await.is_err();
             }))
             .await;
-            let is_undecided = open.iter().any(|one| one.seen.is_disk_stalled() && !one.seen.is_disk_hung());
+            let is_undecided = open.iter().any(|one| {
+                one.seen.is_disk_stalled() && !one.seen.is_disk_hung()
+                    || awaits_links(&one.seen, &responding, started)
+            });
             if !is_undecided && (round > 0 || !needs_pause) {
                 break;
             }
@@ -163,6 +168,20 @@ impl Monitor {
             ..cluster
         })
     }
+}
+
+/// Whether the member has yet to report a check, begun after `since`, of its link to a running peer.
+fn awaits_links(seen: &Observation, responding: &[MemberId], since: Instant) -> bool {
+    let (Some(own), Some(links), Some(sample)) = (&seen.pages.mainstay, seen.links(), seen.statuses.latest())
+    else {
+        return false;
+    };
+    let elapsed = (sample.at - since).as_secs_f64();
+    let is_running = |id: &&MemberId| responding.contains(id) || seen.metrics().active_peers.contains(id);
+    let is_checked =
+        |id: &MemberId| links.iter().any(|link| link.member_id == *id && link.seconds_ago <= elapsed);
+    let peers = own.voters.iter().chain(&own.learners).filter(|id| **id != own.member_id);
+    !seen.is_overdue && !peers.filter(is_running).all(is_checked)
 }
 
 impl Examined {

@@ -5,7 +5,9 @@ use api::etcdserverpb::AlarmType;
 use super::divergence::{Verdict, compare, has_other_history};
 use super::names;
 use super::replace::{check_files, replace};
-use super::resolve::{KEEP_MAJORITY, keep_majority, offer_restore};
+use super::resolve::{
+    IF_IT_BLOCKS_STARTS, KEEP_MAJORITY, keep_majority, offer_restore, start_majority_without,
+};
 use crate::facts::{Cluster, Member, MemberId, Observation, Responder};
 use crate::finding::{Finding, Kind, Severity, Step};
 
@@ -36,7 +38,9 @@ fn outlier(cluster: &Cluster, member: &Member) -> Finding {
     }
     what += ". The majority is not necessarily right, so decide which data to keep";
     let mut steps = keep_majority(cluster, member);
+    let mut unblock = Vec::new();
     if steps.is_empty() {
+        unblock = start_majority_without(cluster, member);
         steps.push(Step::manual(
             "The other members have no quorum without it. Fix them first, then run doctor again.",
         ));
@@ -52,11 +56,13 @@ fn outlier(cluster: &Cluster, member: &Member) -> Finding {
     let finding = Finding::new(Severity::Error, Kind::DataDiffers, what).about(member);
     let keys = |seen: &Observation| seen.metrics().keys;
     let mut others = cluster.responders().filter(|one| one.member.id != member.id);
+    let offer_majority =
+        |finding: Finding| finding.remedy_if(IF_IT_BLOCKS_STARTS, unblock).remedy_if(KEEP_MAJORITY, steps);
     // People tend to follow the first remedy, which should not be the one that leaves an empty cluster.
     if seen.and_then(keys).is_some_and(|keys| keys > 0) && others.all(|one| keys(one.seen) == Some(0)) {
-        return offer_restore(finding, cluster, member, None).remedy_if(KEEP_MAJORITY, steps);
+        return offer_majority(offer_restore(finding, cluster, member, None));
     }
-    offer_restore(finding.remedy_if(KEEP_MAJORITY, steps), cluster, member, None)
+    offer_restore(offer_majority(finding), cluster, member, None)
 }
 
 /// Offers the data of each group.

@@ -1,6 +1,7 @@
 //! Names the checks that could not run on a member that responds. A check of a feature that the member lacks, such as
 //! limits on upstream etcd, does not apply and is not missing.
 
+use super::names;
 use crate::activity::Unavailable;
 use crate::facts::{Cluster, Contact, HashError, Observation, Responder, WriteError};
 use crate::finding::{Check, Finding, Kind, Severity, Step};
@@ -11,7 +12,10 @@ const HASH_TIMEOUT: &str = "10m";
 
 pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
     let mut findings: Vec<Finding> =
-        [members(cluster), data(cluster), progress(cluster)].into_iter().flatten().collect();
+        [members(cluster), data(cluster), progress(cluster), unreported(cluster), pending_links(cluster)]
+            .into_iter()
+            .flatten()
+            .collect();
     for Responder { member, seen } in cluster.responders() {
         let own = [
             routes(cluster, seen),
@@ -44,6 +48,40 @@ fn members(cluster: &Cluster) -> Option<Finding> {
             .skipping(&[Check::Members])
             .advice("Use the voting members' own client URLs instead of a proxy's or a learner's.")
     })
+}
+
+/// The checks that depend on what only Mainstay members report.
+fn unreported(cluster: &Cluster) -> Option<Finding> {
+    let lacks_links = |one: &Responder<'_>| cluster.has_peers() && one.seen.links().is_none();
+    let lacks_certificates = |Responder { member, seen }: &Responder<'_>| {
+        !seen.metrics().is_mainstay && (member.has_peer_tls() || seen.certificate.is_some())
+    };
+    let silent: Vec<_> =
+        cluster.responders().filter(|one| lacks_links(one) || lacks_certificates(one)).collect();
+    let checks = [
+        silent.iter().any(lacks_links).then_some(Check::Links),
+        silent.iter().any(lacks_certificates).then_some(Check::Certificates),
+    ];
+    let checks: Vec<Check> = checks.into_iter().flatten().collect();
+    let advice = "Upstream etcd and older versions of Mainstay lack these reports. Search their logs for \"prober detected \
+                  unhealthy status\", and check the expiry of any certificate files on their machines.";
+    (!checks.is_empty())
+        .then(|| gap(&checks, &format!("they are not reported by {}", names(silent))).advice(advice))
+}
+
+fn pending_links(cluster: &Cluster) -> Option<Finding> {
+    let is_pending = |from: &Responder<'_>| {
+        let mut peers = cluster.responders().filter(|to| to.member.id != from.member.id);
+        from.seen.links().is_some() && peers.any(|to| from.member.link_to(to.member).is_none())
+    };
+    let pending = names(cluster.responders().filter(is_pending));
+    (!pending.is_empty()).then(|| {
+        gap(&[Check::Links], &format!("there is no result from {pending} yet")).remedy(await_poll(cluster))
+    })
+}
+
+fn await_poll(cluster: &Cluster) -> [Step; 1] {
+    [Step::run("Wait for the next poll, or run doctor:", cluster.command_line.doctor())]
 }
 
 fn routes(cluster: &Cluster, seen: &Observation) -> Option<Finding> {
@@ -108,10 +146,8 @@ fn progress(cluster: &Cluster) -> Option<Finding> {
     let lacks_sample = cluster.responders().any(|Responder { seen, .. }| {
         has_peers && seen.before().is_none() || seen.activity.is_suspect() && seen.activity.before().is_none()
     });
-    lacks_sample.then(|| {
-        gap(&[Check::Lag], "that takes two samples, one second apart")
-            .remedy([Step::run("Wait for the next poll, or run doctor:", cluster.command_line.doctor())])
-    })
+    lacks_sample
+        .then(|| gap(&[Check::Lag], "that takes two samples, one second apart").remedy(await_poll(cluster)))
 }
 
 /// A member that cannot hash its data may be unable to read it, so this is more than a gap.

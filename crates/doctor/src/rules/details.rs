@@ -31,6 +31,7 @@ pub(super) fn of(cluster: &Cluster, finding: &Finding) -> Vec<String> {
         Kind::DatabaseCorrupt | Kind::Repaired => of_kinds(&[EventKind::Repair]),
         Kind::Corrupt => [contents(cluster), of_kinds(&[EventKind::Alarm, EventKind::Repair])].concat(),
         Kind::DataDiffers => contents(cluster),
+        Kind::NotServing => super::links::details(cluster, &finding.member.label),
         _ => Vec::new(),
     }
 }

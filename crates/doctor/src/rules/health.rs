@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{divergence, membership, space};
+use super::{divergence, links, membership, space};
 use crate::facts::{Cluster, Contact, Denial, Member, MemberId, Responder};
 use crate::finding::{Check, Finding, Severity};
 use crate::report::count;
@@ -35,12 +35,15 @@ pub struct Health {
     pub available_voters: usize,
     /// How many others appear to run, but cannot be reached from this machine.
     pub unobserved_voters: usize,
+    /// How many of the available voters can fail, given the connections that they can open to each other.
+    tolerance: usize,
 }
 
 impl Health {
     pub(crate) fn of(cluster: &Cluster, findings: &[Finding]) -> Health {
         let of = |severity| findings.iter().filter(|finding| finding.severity == severity).count();
         let available = available(cluster).into_iter().filter_map(|id| cluster.member(id));
+        let available: Vec<&Member> = available.filter(|member| member.is_voter()).collect();
         let is_unobserved = |member: &&Member| match member.contact {
             Contact::SharedUrl => cluster.is_connected(member) == Some(true),
             _ => cluster.is_out_of_reach(member),
@@ -56,7 +59,8 @@ impl Health {
             warnings: of(Severity::Warning),
             unchecked: findings.iter().flat_map(|finding| finding.skipped.iter().copied()).collect(),
             voters: cluster.is_membership_known.then(|| cluster.voters()),
-            available_voters: available.filter(|member| member.is_voter()).count(),
+            available_voters: available.len(),
+            tolerance: links::failure_tolerance(&available, cluster.voters() / 2 + 1),
         }
     }
 
@@ -72,7 +76,7 @@ impl Health {
 
     /// How many more voters can fail before quorum is lost. `None` if the membership is not known.
     pub fn failure_tolerance(&self) -> Option<usize> {
-        Some(self.available_voters.saturating_sub(self.voters? / 2 + 1))
+        self.voters.map(|_| self.tolerance)
     }
 
     /// The state in a few words.
@@ -100,7 +104,10 @@ impl Health {
         let available = self.available_voters;
         let verb = if available == 1 || voters == 1 { "is" } else { "are" };
         let known = if self.unchecked.contains(&Check::Members) { " known to be" } else { "" };
-        let counts = format!("{available} of {} {verb}{known} available", count(voters, "voting member"));
+        let mut counts = format!("{available} of {} {verb}{known} available", count(voters, "voting member"));
+        if tolerance < available.saturating_sub(voters / 2 + 1) {
+            counts += ", but not all of them can connect to each other";
+        }
         match tolerance {
             0 if self.unobserved_voters > 0 && available > 0 => {
                 format!("{counts}, and {} cannot be checked from here.", self.unobserved_voters)

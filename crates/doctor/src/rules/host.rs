@@ -4,17 +4,15 @@ use std::time::Duration;
 
 use gotext::quantity;
 
-use super::reach::RENEW_SERVER_CERTIFICATE;
+use super::reach::renew_certificate;
 use super::restart_order;
-use crate::facts::{Cluster, Observation, Responder};
+use crate::facts::{Cluster, Member, Observation, Responder};
 use crate::finding::{Finding, Kind, Severity, Step};
-use crate::report::count;
+use crate::links::Certificate;
 use crate::settings::{Setting, Value};
 
 /// In seconds. The Date header has no finer resolution than one.
 const CLOCK_SKEW_MIN: i64 = 3;
-const DAY: i64 = 24 * 60 * 60;
-const CERTIFICATE_NOTICE: i64 = 30 * DAY;
 /// In seconds, as in upstream's alert rules.
 const SLOW_FSYNC: f64 = 0.5;
 const SLOW_COMMIT: f64 = 0.25;
@@ -24,14 +22,11 @@ const ELECTIONS_PER_HOUR_MAX: f64 = 3.0;
 const ELECTION_TIMEOUT_MAX_MS: i64 = 50_000;
 
 pub(super) fn check(cluster: &Cluster, Responder { member, seen }: Responder<'_>) -> Vec<Finding> {
-    let findings = [
-        clock(seen),
-        certificate(seen),
-        hung_disk(seen).or_else(|| disk(seen)),
-        files(seen),
-        elections(cluster, seen),
-    ];
-    findings.into_iter().flatten().map(|finding| finding.about(member)).collect()
+    let findings =
+        [clock(seen), hung_disk(seen).or_else(|| disk(seen)), files(seen), elections(cluster, seen)];
+    let certificates = seen.certificates().into_iter().filter(Certificate::needs_attention);
+    let certificates = certificates.map(|one| certificate(cluster, member, &one));
+    findings.into_iter().flatten().chain(certificates).map(|finding| finding.about(member)).collect()
 }
 
 fn warning(kind: Kind, what: String) -> Finding {
@@ -46,14 +41,27 @@ fn clock(seen: &Observation) -> Option<Finding> {
     Some(warning(Kind::Clock, format!("its clock is {skew} {direction} this machine's")).advice(advice))
 }
 
-fn certificate(seen: &Observation) -> Option<Finding> {
-    let left = seen.certificate_left.filter(|left| *left < CERTIFICATE_NOTICE)?;
-    let what = match usize::try_from(left.div_euclid(DAY)) {
-        Err(_) => "its certificate has expired".to_owned(),
-        Ok(0) => "its certificate expires within a day".to_owned(),
-        Ok(days) => format!("its certificate expires in {}", count(days, "day")),
+fn certificate(cluster: &Cluster, member: &Member, certificate: &Certificate) -> Finding {
+    let (flag, state) = (&certificate.flag, certificate.describe());
+    let what = match flag.as_str() {
+        Certificate::SERVER => format!("its certificate {state}"),
+        _ => format!("the certificate in its --{flag} {state}"),
     };
-    Some(warning(Kind::Certificate, what).advice(RENEW_SERVER_CERTIFICATE))
+    let advice = match flag.strip_suffix("cert-file") {
+        _ if certificate.expiry.is_none() => {
+            format!("Restore the file that --{flag} names, or its permissions. The member needs it to start.")
+        }
+        Some(prefix) => renew_certificate(prefix),
+        None => format!(
+            "Reissue the CA certificate with its existing key, and replace the --{flag} of every member with it. To change \
+             the key as well, keep both CAs in that file until every certificate has been reissued."
+        ),
+    };
+    let is_needed_by_peers = flag.starts_with("peer-") && member.has_peer_tls() && cluster.has_peers();
+    if is_needed_by_peers && certificate.days_left().is_some_and(|days| days < 0) {
+        return Finding::new(Severity::Error, Kind::CertificateExpired, what).advice(advice);
+    }
+    warning(Kind::Certificate, what).advice(advice)
 }
 
 fn hung_disk(seen: &Observation) -> Option<Finding> {

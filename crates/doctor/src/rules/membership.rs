@@ -4,7 +4,7 @@ use gotext::quantity;
 
 use super::replace::{IF_IT_PERSISTS, remove, replace};
 use super::{health, quorum, restart_order, space};
-use crate::facts::{Cluster, Denial, Responder, SLOW_READ, WriteError};
+use crate::facts::{Cluster, Denial, Observation, Responder, SLOW_READ, WriteError};
 use crate::finding::{Check, Finding, Kind, Severity, Step};
 use crate::report::count;
 
@@ -16,7 +16,7 @@ const OTHER_CLUSTER_SECONDS: u64 = 2;
 pub(super) fn check_member(cluster: &Cluster, responder: Responder<'_>) -> Vec<Finding> {
     let findings = [
         service(cluster, responder),
-        write(responder),
+        write(cluster, responder),
         lag(cluster, responder),
         learner(cluster, responder),
         other_cluster(cluster, responder),
@@ -60,11 +60,21 @@ fn service(cluster: &Cluster, Responder { member, seen }: Responder<'_>) -> Opti
     }
 }
 
-fn write(Responder { seen, .. }: Responder<'_>) -> Option<Finding> {
+fn write(cluster: &Cluster, Responder { seen, .. }: Responder<'_>) -> Option<Finding> {
     let Some(Err(WriteError::NotCommitted(why))) = &seen.write else { return None };
     let what = format!("it has a leader, but a write through it does not complete: {why}");
-    let advice = "Its disk, the leader's, or those of a majority have probably hung. Check the kernel log and the storage \
-                  of the members. Until writes succeed, do not restart or drain any of them.";
+    let has_working_disk =
+        |seen: &Observation| seen.disk().is_some() && !seen.is_disk_stalled() && !space::is_disk_full(seen);
+    let mut voters = cluster.members.iter().filter(|member| member.is_voter());
+    let disks = if voters.all(|member| member.observation().is_some_and(has_working_disk)) {
+        "No voter reports a stalled disk. Check the members' load."
+    } else {
+        "Its disk, the leader's, or those of a majority may have hung. Check the kernel log and the storage of the members."
+    };
+    let network =
+        " Check the network between them: with a wrong MTU, heartbeats arrive while entries do not.";
+    let network = if cluster.has_peers() { network } else { "" };
+    let advice = format!("{disks}{network} Until writes succeed, do not restart or drain any member.");
     let is_explained =
         !seen.has_leader() || space::is_disk_full(seen) || seen.is_disk_hung() || seen.is_outvoted();
     (!is_explained).then(|| Finding::new(Severity::Error, Kind::Write, what).advice(advice))
@@ -87,7 +97,7 @@ pub(super) fn is_lagging(cluster: &Cluster, responder: Responder<'_>) -> bool {
 }
 
 /// How many of the entries that were committed a moment ago the member has still not applied.
-fn entries_behind(cluster: &Cluster, responder: Responder<'_>) -> u64 {
+pub(crate) fn entries_behind(cluster: &Cluster, responder: Responder<'_>) -> u64 {
     // In a live view, the latest sample of a slow member may be older than the others' earlier ones.
     let sampled = responder.seen.statuses.latest().map(|sample| sample.at);
     let earlier = cluster.responders().filter_map(|other| other.seen.statuses.baseline());

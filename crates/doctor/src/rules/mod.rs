@@ -14,7 +14,8 @@ mod details;
 mod divergence;
 pub(crate) mod health;
 mod host;
-mod membership;
+mod links;
+pub(crate) mod membership;
 mod quorum;
 mod reach;
 mod repair;
@@ -33,6 +34,7 @@ pub(crate) fn diagnose(cluster: &Cluster) -> Vec<Finding> {
     findings.extend(quorum::check(cluster));
     for member in &cluster.members {
         findings.extend(reach::check(cluster, member));
+        findings.extend(links::check(cluster, member));
     }
     for responder in cluster.responders() {
         findings.extend(membership::check_member(cluster, responder));

@@ -8,8 +8,13 @@ use crate::facts::{Cluster, Contact, Denial, Member, Observation, Problem};
 use crate::finding::{Check, Finding, Kind, Severity, Step};
 use crate::pages::WaitingStatus;
 
-pub(super) const RENEW_SERVER_CERTIFICATE: &str = "Replace the files that the member's --cert-file and --key-file name with \
-                                                   a renewed certificate. The member reloads them without a restart.";
+/// `prefix` is that of the flags, such as `peer-`.
+pub(super) fn renew_certificate(prefix: &str) -> String {
+    format!(
+        "Replace the files that the member's --{prefix}cert-file and --{prefix}key-file name with a renewed certificate. \
+         The member reloads them without a restart. On a host that etcdctl setup has configured, run etcdctl certs renew."
+    )
+}
 
 pub(super) fn check(cluster: &Cluster, member: &Member) -> Option<Finding> {
     let finding = match &member.contact {
@@ -69,7 +74,7 @@ fn connection(cluster: &Cluster, member: &Member, failure: &Failure) -> Finding 
         Failure::Silent => not_serving(cluster, member),
         Failure::NotGrpc => not_etcd(member, &failure.to_string()),
         Failure::ServerIsPlaintext | Failure::ServerRequiresTls => scheme(cluster, member, failure),
-        Failure::ServerCertificateExpired(_) => expired().advice(RENEW_SERVER_CERTIFICATE),
+        Failure::ServerCertificateExpired(_) => expired().advice(renew_certificate("")),
         Failure::ClientCertificateExpired => {
             expired().advice("Pass a renewed client certificate with --cert and --key.")
         }
@@ -104,7 +109,10 @@ fn down(cluster: &Cluster, member: &Member, what: String) -> Finding {
     let finding = if member.id.is_none() {
         finding.advice("Start the member, or correct the address in --endpoints.")
     } else {
-        let text = format!("Start {}. If it exits again, check its log for the reason.", member.label());
+        let mut text = format!("Start {}. If it exits again, check its log for the reason.", member.label());
+        if cluster.responders().any(|one| one.seen.is_outvoted()) {
+            text += " If that is \"found data inconsistency with peers\", keep its data and follow the data-differs finding.";
+        }
         finding
             .remedy([Step::start(member, text, Vec::new())])
             .remedy_if(IF_DATA_IS_LOST, replace(cluster, member))
@@ -118,10 +126,8 @@ const IF_INITIAL_CHECK_FAILS: &str = "If the stopped members exit with \"found d
 /// The initial corruption check stops whichever member starts last, so a corrupt minority can keep a majority down.
 /// The steps are listed only for the first stopped member.
 fn start_majority_first(cluster: &Cluster, member: &Member) -> Vec<Step> {
-    let (stopped, running): (Vec<&Member>, Vec<&Member>) = cluster
-        .members
-        .iter()
-        .partition(|one| matches!(one.contact, Contact::Failed(Problem::Connection(Failure::Refused))));
+    let (stopped, running): (Vec<&Member>, Vec<&Member>) =
+        cluster.members.iter().partition(|one| one.is_stopped());
     let voters = |members: &[&Member]| members.iter().filter(|one| !one.is_learner).count();
     let is_first = stopped.first().is_some_and(|first| first.endpoint == member.endpoint);
     if !is_first || cluster.has_quorum() || running.is_empty() || voters(&stopped) <= voters(&running) {
@@ -147,7 +153,8 @@ fn not_serving(cluster: &Cluster, member: &Member) -> Finding {
         .advice(
             "After a start, a member serves clients only once the cluster has quorum. Start the other members: a majority \
              must be running and reach each other. This loses nothing. If they are running, check whether this process \
-             is paused or stuck on its disk.",
+             is paused or stuck on its disk, and whether the peer certificates have expired. If the members' addresses \
+             have changed, follow \"Recover after all addresses have changed\" in the recovery guide.",
         )
         .remedy_if(
             "Only if a majority is lost for good:",

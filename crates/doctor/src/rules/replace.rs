@@ -110,7 +110,7 @@ pub(super) fn set_data_aside(member: &Member, suffix: &str) -> Step {
     let rename =
         |path: &str| format!("mv -T -- {} {}", for_shell(path), for_shell(&format!("{path}{suffix}")));
     let mut command = rename(&format!("{}/member", directories.data.trim_end_matches('/')));
-    if let Some(wal) = &directories.wal {
+    if let Some(wal) = directories.wal.as_ref().filter(|_| directories.nested_wal().is_none()) {
         command = format!("{command} && {}", rename(wal.trim_end_matches('/')));
     }
     Step::run(format!("{}, move its old data aside:", location(member, &directories)), command)

@@ -3,7 +3,7 @@
 use cli::remedy::REVISION_BUMP;
 use gotext::for_shell;
 
-use super::replace::{directories, initial_cluster, location, rejoin, replace, set_data_aside};
+use super::replace::{directories, initial_cluster, location, rejoin, remove, replace, set_data_aside};
 use crate::facts::{Cluster, Member};
 use crate::finding::{Finding, Step};
 
@@ -15,6 +15,51 @@ pub(super) fn keep_majority(cluster: &Cluster, member: &Member) -> Vec<Step> {
     let mut steps = replace(cluster, member);
     if !steps.is_empty() {
         steps.splice(..0, save_snapshot(cluster, member));
+    }
+    steps
+}
+
+pub(super) const IF_IT_BLOCKS_STARTS: &str = "To keep the majority's data if stopped members exit with \"found data \
+    inconsistency with peers\", start them without this member, and then replace it. The cluster is unavailable until they \
+    have started. Keys that only this member has are lost to clients, and remain in its old files:";
+
+/// The initial corruption check stops an intact member while one that differs is running. Empty unless the stopped voters
+/// complete a quorum without `member`.
+pub(super) fn start_majority_without(cluster: &Cluster, member: &Member) -> Vec<Step> {
+    let members: Vec<&Member> = cluster.members.iter().filter(|one| one.id.is_some()).collect();
+    let others = members.iter().filter(|one| one.is_voter() && one.id != member.id);
+    let stopped: Vec<_> =
+        others.clone().filter(|one| one.is_stopped() && !cluster.is_out_of_reach(one)).collect();
+    let intact =
+        others.filter_map(|one| one.observation()).filter(|seen| !seen.is_outvoted() && !seen.is_corrupt());
+    if stopped.is_empty() || stopped.len() + intact.count() <= cluster.voters() / 2 {
+        return Vec::new();
+    }
+    let mut steps: Vec<Step> =
+        save_snapshot(cluster, member).into_iter().chain([Step::stop(member)]).collect();
+    let wait = format!(
+        ", and wait until it is healthy. If it exits, start {} again and skip the remaining steps",
+        member.label()
+    );
+    for (started, one) in (1..).zip(&stopped) {
+        let wait = if started == stopped.len() { wait.as_str() } else { "" };
+        steps.push(Step::start(
+            one,
+            format!("Start {} on its existing data{wait}.", one.label()),
+            Vec::new(),
+        ));
+    }
+    match remove(cluster, member) {
+        Some(removal) => {
+            steps.push(removal);
+            steps.extend(rejoin(cluster, member, &members, |arguments| {
+                cluster.etcdctl(Some(member), arguments)
+            }));
+        }
+        None => steps.push(Step::manual(format!(
+            "Run doctor with the endpoints of the running members, and replace {} as it describes.",
+            member.label()
+        ))),
     }
     steps
 }
@@ -104,9 +149,11 @@ fn restore(cluster: &Cluster, source: &Member, member: &Member, voters: &[&Membe
     };
     // A restore needs an empty directory, and the data directory now holds the old files.
     let data = directories.data.trim_end_matches('/');
-    let (staging, data) = (for_shell(&format!("{data}/restored{suffix}")), for_shell(data));
+    let staging = format!("{data}/restored{suffix}");
     let wal =
-        directories.wal.as_ref().map(|wal| format!(" --wal-dir={}", for_shell(wal))).unwrap_or_default();
+        directories.nested_wal().map(|wal| format!("{staging}/member/{wal}")).or(directories.wal.clone());
+    let wal = wal.map(|wal| format!(" --wal-dir={}", for_shell(&wal))).unwrap_or_default();
+    let (staging, data) = (for_shell(&staging), for_shell(data));
     Step::run(
         format!(
             "{}, copy the snapshot file into the working directory, and restore it as the user that runs etcd:",

@@ -12,6 +12,7 @@ use super::health::{Health, State};
 use crate::activity::{Activity, Unavailable};
 use crate::facts::{Cluster, Contact, HashError, KvHash, Member, MemberId, Observation, Problem, WriteError};
 use crate::finding::{Action, Check, Finding, Kind, Severity, Subject};
+use crate::links::{Link, LinkFailure};
 use crate::pages::{Divergence, DivergenceKind, MainstayStatus, Pages};
 use crate::report;
 
@@ -69,6 +70,12 @@ fn healthy(size: u64) -> Cluster {
             data_dir: format!("/data {id}"),
             settings,
             disk: Some(Default::default()),
+            links: Some(
+                (1..=size)
+                    .filter(|to| *to != id)
+                    .map(|to| Link { member_id: MemberId(to), seconds_ago: 0.0, failure: None })
+                    .collect(),
+            ),
             ..MainstayStatus::default()
         });
         Member {
@@ -342,7 +349,9 @@ fn a_member_that_responds_but_does_not_work_reduces_the_failure_tolerance() {
 
 #[test]
 fn a_check_that_did_not_run_is_named_and_is_not_healthy() {
-    let gaps: [(Change, Check); 11] = [
+    let gaps: [(Change, Check); 13] = [
+        (|seen| own(seen).links = None, Check::Links),
+        (|seen| own(seen).links = Some(Vec::new()), Check::Links),
         (|seen| own(seen).disk = None, Check::Disk),
         (|seen| seen.pages = Pages::default(), Check::Host),
         (|seen| seen.pages.mainstay = None, Check::Corruption),
@@ -525,4 +534,45 @@ fn peer_requests_from_another_cluster_are_reported_while_they_last() {
         own(seen(&mut cluster, 1)).other_cluster_seconds_ago = Some(seconds_ago);
         assert_eq!(kinds(&cluster), expected);
     }
+}
+
+#[test]
+fn broken_links_reduce_the_failure_tolerance() {
+    for (size, broken, tolerance) in [
+        (3, &[(2, 3)][..], 0),
+        // Any third member can lead these two.
+        (5, &[(2, 3), (3, 2)], 2),
+        (5, &[(1, 5), (2, 5), (3, 5), (4, 5)], 1),
+        (5, &[(2, 4), (2, 5), (3, 4), (3, 5)], 0),
+        (13, &[(2, 3)], 4),
+    ] {
+        let mut cluster = healthy(size);
+        for (from, to) in broken {
+            let mut links = own(seen(&mut cluster, *from)).links.iter_mut().flatten();
+            links.find(|link| link.member_id.0 == *to).unwrap().failure = Some(LinkFailure::TimedOut);
+        }
+        let health = health(&cluster);
+        assert_eq!(
+            (health.state(), health.failure_tolerance()),
+            (State::Warning, Some(tolerance)),
+            "{broken:?}"
+        );
+    }
+}
+
+#[test]
+fn working_disks_are_not_blamed_for_a_failed_write() {
+    let mut cluster = healthy(3);
+    seen(&mut cluster, 1).write = Some(Err(WriteError::NotCommitted("timeout".into())));
+    let text = report::text(&cluster, &diagnose(&cluster));
+    assert!(text.contains("MTU") && !text.contains("hung"), "{text}");
+}
+
+/// Under load, the leader appeared to lag behind a follower that was polled a moment later.
+#[test]
+fn members_that_are_polled_at_different_moments_do_not_lag() {
+    let mut cluster = healthy(3);
+    (1..=3).for_each(|id| sample_twice(seen(&mut cluster, id), 100 * id as u64));
+    let overview = crate::overview::Overview::of(&cluster, Vec::new());
+    assert_eq!(overview.responding().map(|(_, status)| status.lag).collect::<Vec<_>>(), [0; 3]);
 }

@@ -17,6 +17,7 @@ fn an_election_and_lost_quorum_are_explained() {
     browser.enter(&console.url);
     browser.sees("#state", &format!("m{first} is the leader"));
     browser.sees("#tolerance", "can lose 1 more member");
+    browser.sees("#links", "Works");
 
     browser.open(&format!("review?action=move-leader&member={id:x}"));
     assert!(!browser.sees(".command", &format!("--user=root move-leader {id:x}")).contains(":pw"));
@@ -29,6 +30,7 @@ fn an_election_and_lost_quorum_are_explained() {
     fixture.cluster.member_mut(moved).kill();
     browser.sees("#state", &format!("but m{moved} is unavailable"));
     browser.sees("#tolerance", "can lose no more members");
+    browser.sees("#links", "the connection is refused");
     browser.sees("#events li", &format!("The previous leader, m{moved}, does not respond"));
     browser.sees("#events li:has(.accent)", "seen by m");
 

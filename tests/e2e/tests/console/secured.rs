@@ -78,4 +78,8 @@ fn a_certificate_user_finds_their_keys(browser: &Browser, connection: &[&str]) {
     browser.click("Users and roles");
     assert!(!browser.sees("#users", "<b>team").contains("root"));
     browser.sees("#roles tr", "Read and write");
+    browser.open("users?q=%3Cb%3Eteam");
+    browser.sees("#users", "node");
+    browser.click("Overview");
+    browser.sees("#certificates", "--trusted-ca-file");
 }

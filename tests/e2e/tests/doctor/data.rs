@@ -34,6 +34,19 @@ pub(crate) fn differing_data() {
     fixture.assert_clean();
 }
 
+/// The only executable advice was to replace the intact member, or to restore the wrong data everywhere.
+pub(crate) fn isolated_member_blocks_a_start() {
+    let mut fixture = Fixture::start(3, &["--hash-check-interval=1s"]);
+    corrupt(&mut fixture, 0);
+    fixture.report_where("m0 is isolated", |report| report.json.to_string().contains("it serves no keys"));
+    fixture.members[1].stop();
+    fixture.add_flags(1, &["--feature-gates=InitialCorruptCheck=true"]);
+    let report = fixture.report_where("a replacement", |report| {
+        report.find("data-differs").is_some_and(|finding| finding.remedy.contains("member remove"))
+    });
+    fixture.resolve(&report.find("data-differs").expect("it was found").clone().about("m0"), 0);
+}
+
 /// A snapshot with 40 keys is restored on m0 alone, and the other two members start empty.
 fn restore_on_one_member(restore_flags: &str, flags: &[&str]) -> (Fixture, Finding) {
     let mut fixture = Fixture::place(&ours(), 3, None);
@@ -51,6 +64,7 @@ fn restore_on_one_member(restore_flags: &str, flags: &[&str]) -> (Fixture, Findi
     );
     fixture.shell(&restore).ok();
     fixture.add_flags(1, &[format!("--wal-dir={}", fixture.scratch().join("the wal").display())]);
+    fixture.add_flags(2, &[format!("--wal-dir={}/member/wal", fixture.members[2].data_dir().display())]);
     (1..3).for_each(|i| fixture.launch(i, flags));
     fixture.write(1, 2);
     fixture.restart(0, flags);

@@ -12,8 +12,10 @@ pub(crate) fn cut_off_member() {
         let cut = || fabric.cut(&[(2, 0), (2, 1), (0, 2), (1, 2)]);
         cut();
         eventually(|| fixture.fill(0, [0; 1_100], 1).then_some(()).ok_or_else(|| "writes".to_owned()));
-        let leaderless = fixture.only(&["no-leader", "lag"]).about("m2");
-        let lag = fixture.finding("lag").about("m2");
+        let report =
+            fixture.report_where("a cut", |report| report.kinds() == ["peer-link", "no-leader", "lag"]);
+        let leaderless = report.find("no-leader").expect("it was found").clone().about("m2");
+        let lag = report.find("lag").expect("it was found").clone().about("m2");
         fixture.resolve_with(&lag, 0, |_| fabric.heal());
         fixture.assert_resolved(&leaderless);
 

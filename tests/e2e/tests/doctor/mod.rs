@@ -8,6 +8,7 @@ mod access;
 mod data;
 mod fixture;
 mod host;
+mod links;
 mod members;
 mod quorum;
 mod report;
@@ -39,6 +40,8 @@ const SCENARIOS: &[(&str, fn())] = scenarios![
     quorum::two_unequal_survivors_with_authentication,
     quorum::two_wiped_directories,
     host::hung_disks,
+    links::peer_certificates,
+    data::isolated_member_blocks_a_start,
     upstream::hung_disks_and_separate_http_port,
     data::partial_restore_is_undone,
     data::partial_restore_is_completed,
@@ -48,6 +51,7 @@ const SCENARIOS: &[(&str, fn())] = scenarios![
     data::corrupt_alarm,
     data::corrupt_database,
     data::unfinished_upgrade_and_downgrade,
+    links::stale_peer_url,
     members::growing_cluster,
     members::shared_client_url,
     quorum::missing_members_return,

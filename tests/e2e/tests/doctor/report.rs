@@ -59,9 +59,12 @@ impl Report {
         self.findings.iter().find(|finding| finding.kind == kind)
     }
 
-    /// The distinct kinds, without those that are due to load.
+    /// The distinct kinds, without those that are due to load, and without the note that is in every report on upstream
+    /// members.
     pub(crate) fn kinds(&self) -> Vec<&str> {
-        let mut kinds: Vec<&str> = self.findings.iter().map(|finding| finding.kind.as_str()).collect();
+        let findings =
+            self.findings.iter().filter(|finding| !finding.what.contains("they are not reported by"));
+        let mut kinds: Vec<&str> = findings.map(|finding| finding.kind.as_str()).collect();
         kinds.retain(|kind| !DUE_TO_LOAD.contains(kind));
         kinds.dedup();
         kinds

@@ -52,6 +52,7 @@ fn scenario(version: &str) {
     let mut fixture = fixture.launch_all(&[QUOTA]);
     let finding = fixture.only(&["settings"]).says("--election-timeout=2000 on m2");
     fixture.resolve(&finding, 0);
+    fixture.finding("unchecked").says("peer connections: they are not reported by m0, m1, m2");
 
     let (client, peer) = (fixture.members[0].endpoint(), fixture.members[0].peer_url());
     correct(&mut fixture, &format!("--endpoints=https://{client}"), "scheme", "does not use TLS");

@@ -19,7 +19,7 @@ pub(crate) fn lagging_watcher() {
     let mut client = Some(Killed(watch.stdout(Stdio::piped()).spawn().expect("etcdctl starts")));
     eventually(|| {
         let (_, usage) = fixture.members[0].http(::usage::report::PATH).unwrap_or_default();
-        assert!(fixture.fill(0, [0; 10], 1_000_000));
+        assert!(fixture.fill(0, [0; 100], 100_000));
         let report: ::usage::report::Report = serde_json::from_str(&usage).expect("JSON");
         report.watchers.iter().any(|watcher| watcher.lag > 0).then_some(()).ok_or(usage)
     });

@@ -1,0 +1,60 @@
+//! Faults that established peer connections survive. `doctor` reported that all was well, and the next member to restart
+//! could not rejoin.
+
+use harness::{Authority, LOOPBACK, Owner, free_port, ours};
+
+use super::fixture::{Fixture, NO_FLAGS};
+use super::report::{Finding, list};
+
+/// Waits for a broken link with this cause, which must leave no failure tolerance.
+fn broken_link(fixture: &Fixture, cause: &str) -> Finding {
+    let is_wanted = |finding: &Finding| finding.kind == "peer-link" && finding.what.contains(cause);
+    let report = fixture.report_where(cause, |report| report.findings.iter().any(is_wanted));
+    assert_eq!(report.json["health"]["failure_tolerance"], 0, "{}", report.json);
+    report.findings.into_iter().find(is_wanted).expect("it was found")
+}
+
+pub(crate) fn peer_certificates() {
+    let mut fixture = Fixture::place(&ours(), 3, None);
+    let ca = Authority::new(fixture.scratch(), "ca");
+    let urls = [0, 1, 2].map(|i| fixture.members[i].peer_url().replace("http:", "https:"));
+    for (i, url) in urls.iter().enumerate() {
+        let pair = ca.sign(&format!("peer{i}"), LOOPBACK);
+        let flags = [
+            format!("--listen-peer-urls={url}"),
+            format!("--initial-advertise-peer-urls={url}"),
+            format!("--initial-cluster=m0={},m1={},m2={}", urls[0], urls[1], urls[2]),
+            format!("--peer-cert-file={}", pair.cert),
+            format!("--peer-key-file={}", pair.key),
+            format!("--peer-trusted-ca-file={}", ca.cert()),
+        ];
+        fixture.add_flags(i, &flags);
+    }
+    let mut fixture = fixture.launch_all(&[]);
+    assert_eq!(list(&fixture.doctor().json["members"][0], "certificates").len(), 2);
+
+    ca.sign("peer2", Owner { hosts: &["elsewhere.test"], ..LOOPBACK });
+    broken_link(&fixture, "does not list the host").about("m2");
+    let (_, status) = fixture.members[0].http("/mainstay/status").expect("it responds");
+    assert!(status.contains("certificate-name") && !status.contains("elsewhere"), "{status}");
+
+    ca.sign("peer2", Owner { expired: true, ..LOOPBACK });
+    broken_link(&fixture, "has expired").about("m2").says("from m0, m1");
+    let finding = fixture.finding("certificate-ended").about("m2").says("--peer-key-file");
+    fixture.resolve_with(&finding, 0, |_| drop(ca.sign("peer2", LOOPBACK)));
+    fixture.restart(2, NO_FLAGS);
+    fixture.assert_clean();
+}
+
+pub(crate) fn stale_peer_url() {
+    let mut fixture = Fixture::start(3, &[]);
+    let id = fixture.status(2)["header"]["member_id"].as_u64().expect("an ID");
+    let update = |fixture: &Fixture, url: String| {
+        drop(fixture.ctl(0, &format!("member update {id:x} --peer-urls={url}")))
+    };
+    update(&fixture, format!("http://127.0.0.1:{}", free_port()));
+    broken_link(&fixture, "refused").about("m2");
+    update(&fixture, fixture.members[1].peer_url().replace("127.0.0.1", "localhost"));
+    let finding = broken_link(&fixture, "another server").about("m2").says(&format!("member update {id:x}"));
+    fixture.resolve_with(&finding, 0, |fixture| update(fixture, fixture.members[2].peer_url()));
+}
