@@ -56,6 +56,10 @@ struct Report {
     /// What a repair keeps, and up to which revision it is complete.
     kept: Option<(String, i64)>,
     has_peers: bool,
+    /// Whether a repair loses anything.
+    is_lossy: bool,
+    /// Its database, if that is intact.
+    database: Option<PathBuf>,
     /// Empty for a snapshot file.
     quorum_loss_steps: Vec<Step>,
 }
@@ -75,19 +79,28 @@ fn run(invocation: &Invocation) -> Outcome {
     if paths.is_empty() {
         return Err(Exit::arguments("check needs a data directory or a snapshot file"));
     }
-    if paths.len() > 1 && ["wal-dir", "name"].iter().any(|flag| invocation.is_given(flag)) {
+    let directories = paths.iter().filter(|path| path.is_dir()).count();
+    if directories > 1 && ["wal-dir", "name"].iter().any(|flag| invocation.is_given(flag)) {
         return Err(Exit::arguments(
-            "--wal-dir and --name apply to one member; check one directory at a time",
+            "--wal-dir and --name apply to one member; check one directory at a time, and give others as their member/snap/db",
         ));
     }
     let mut reports = Vec::new();
-    for path in &paths {
+    // The arguments before one that cannot be read are still reported.
+    let checked = paths.iter().try_for_each(|path| {
         exists(path)?;
-        let report = if path.is_dir() { check_directory(invocation, path)? } else { check_file(path)? };
-        let separator = if reports.is_empty() { "" } else { "\n" };
+        reports.push(if path.is_dir() { check_directory(invocation, path, &[])? } else { check_file(path)? });
+        Outcome::Ok(())
+    });
+    for at in 0..reports.len() {
+        let bases = other_bases(&reports[at], &reports);
+        if !bases.is_empty() {
+            reports[at] = check_directory(invocation, &paths[at], &bases)?;
+        }
+        let (report, separator) = (&reports[at], if at == 0 { "" } else { "\n" });
         out(if is_json { format!("{}\n", report.json()) } else { format!("{separator}{}", report.text()) })?;
-        reports.push(report);
     }
+    checked?;
     if !is_json {
         out(survivor_advice(&reports))?;
     }
@@ -104,7 +117,36 @@ pub(super) fn optional<'a>(invocation: &'a Invocation, flag: &str) -> Option<&'a
     Some(invocation.text(flag)).filter(|value| !value.is_empty())
 }
 
-fn check_directory(invocation: &Invocation, path: &Path) -> Result<Report, Exit> {
+/// The intact databases of other arguments, onto which the WAL of `report` might be replayed. The newest is first.
+fn other_bases(report: &Report, all: &[Report]) -> Vec<PathBuf> {
+    if !report.is_lossy || report.cluster_id.is_none() {
+        return Vec::new();
+    }
+    let is_related = |other: &&Report| other.cluster_id.is_none() || other.cluster_id == report.cluster_id;
+    let mut others: Vec<&Report> = all.iter().filter(is_related).collect();
+    others.sort_by_key(|other| std::cmp::Reverse(other.revision));
+    others.into_iter().filter_map(|other| other.database.clone()).collect()
+}
+
+/// The repair that loses least. Why one of the `bases` cannot be used is added to `remarks`.
+fn best_plan<'a>(
+    directory: &Directory,
+    diagnosis: &Diagnosis,
+    mut options: PlanOptions<'a>,
+    bases: &'a [PathBuf],
+    remarks: &mut Vec<String>,
+) -> Result<Option<Plan>, Exit> {
+    for base in bases {
+        match Plan::make(directory, diagnosis, PlanOptions { snapshot: Some(base), ..options }) {
+            Ok(Some(plan)) if plan.is_lossless() => return Ok(Some(plan)),
+            Ok(_) => options.snapshot = options.snapshot.or(Some(base)),
+            Err(exit) => remarks.extend(exit.message.map(|why| format!("not used: {why}"))),
+        }
+    }
+    Plan::make(directory, diagnosis, options)
+}
+
+fn check_directory(invocation: &Invocation, path: &Path, bases: &[PathBuf]) -> Result<Report, Exit> {
     let directory = read_directory(invocation, path)?;
     let diagnosis = Diagnosis::of(&directory)?;
     let (ids, name) = (directory.ids(), optional(invocation, "name"));
@@ -114,15 +156,27 @@ fn check_directory(invocation: &Invocation, path: &Path) -> Result<Report, Exit>
         position: directory.position(),
         revision: directory.database.intact().map_or(0, |database| database.revision),
         cluster_id: ids.map(|ids| ids.cluster_id()),
+        database: directory
+            .database
+            .intact()
+            .filter(|_| diagnosis.is_ok())
+            .map(|_| directory.config.db_path()),
+        quorum_loss_steps: quorum_loss_steps(&directory, None),
         ..Report::default()
     };
     let membership = if diagnosis.is_ok() {
         Membership::after_start(&directory, &diagnosis)?
-    } else if let Some(plan) =
-        Plan::make(&directory, &diagnosis, PlanOptions { name, ..PlanOptions::default() })?
-    {
+    } else if let Some(plan) = best_plan(
+        &directory,
+        &diagnosis,
+        PlanOptions { name, ..PlanOptions::default() },
+        bases,
+        &mut report.summary,
+    )? {
         report.remedy = Some(Remedy::of(&directory, &plan));
         report.kept = Some((plan.kept(), plan.complete_revision));
+        report.is_lossy = !plan.is_lossless();
+        report.quorum_loss_steps = quorum_loss_steps(&directory, Some(&plan));
         plan.membership
     } else {
         Membership::default()
@@ -141,7 +195,6 @@ fn check_directory(invocation: &Invocation, path: &Path) -> Result<Report, Exit>
     let Position { term, index } = report.position;
     report.summary.push(format!("raft log: last term {term}, last index {index}"));
     report.has_peers = membership.has_peers();
-    report.quorum_loss_steps = quorum_loss_steps(&directory);
     Ok(Report { findings: diagnosis.findings, ..report })
 }
 
@@ -158,6 +211,7 @@ fn check_file(path: &Path) -> Result<Report, Exit> {
                         .to_owned(),
                 );
             }
+            report.database = Some(path.to_owned());
             return Ok(Report { position: database.applied, revision: database.revision, ..report });
         }
         Condition::Missing => format!("{} is empty", path.display()),

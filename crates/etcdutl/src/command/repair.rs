@@ -114,7 +114,7 @@ fn hints_without_repair(
         ));
     }
     if Membership::after_start(directory, diagnosis)?.has_peers() {
-        steps.extend(quorum_loss_steps(directory));
+        steps.extend(quorum_loss_steps(directory, None));
     }
     Ok(steps)
 }
@@ -218,6 +218,9 @@ fn result_text(directory: &Directory, plan: &Plan, identity: &Identity, destinat
     }
     if plan.may_gain_from_snapshot() {
         text += "If you have a backup, stop here and add `--snapshot FILE` with its newest snapshot, which may avoid the loss.\n";
+        if plan.membership.has_peers() {
+            text += "A copy of member/snap/db from another stopped member works too, even if that member is behind.\n";
+        }
     }
     text
 }

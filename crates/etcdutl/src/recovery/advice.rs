@@ -9,6 +9,7 @@ use etcdserver::membership::Member;
 use gotext::for_shell;
 
 use super::base::Origin;
+use super::directory::separate_wal;
 use super::{Directory, Loss, Membership, Plan};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,11 +53,18 @@ fn repair_command(config: &Config, flags: &str) -> String {
     format!("etcdutl repair {}{wal_dir} --in-place{flags}", quoted(&config.data_dir))
 }
 
+fn snapshot_flag(plan: &Plan) -> String {
+    plan.snapshot.as_ref().map(|path| format!(" --snapshot {}", quoted(path))).unwrap_or_default()
+}
+
+const TRY_PEER_DATABASE: &str = "Before you accept any loss, copy the data directory of another stopped member, or a backup, \
+    to this machine, and give `etcdutl check` both paths. That database and this WAL may together have everything.";
+
 impl Remedy {
     pub(crate) fn of(directory: &Directory, plan: &Plan) -> Remedy {
         let (config, membership) = (&directory.config, &plan.membership);
         let text = |text: &str| Step::Text(text.to_owned());
-        let mut flags = String::new();
+        let mut flags = snapshot_flag(plan);
         if plan.losses.contains(&Loss::AuthDisabled) {
             flags += " --disable-auth";
         }
@@ -72,7 +80,16 @@ impl Remedy {
         if directory.ids().is_none() {
             flags += &format!(" --name={}", for_shell(&local.name));
         }
-        let keep_identity = repair_command(config, " --keep-identity");
+        let keep_identity = repair_command(config, &format!(" --keep-identity{}", snapshot_flag(plan)));
+        if plan.is_lossless() && plan.snapshot.is_some() {
+            let steps = vec![
+                text(
+                    "Repair it with that database, whose member must stay stopped meanwhile. Then start all members as usual:",
+                ),
+                Step::Command(keep_identity),
+            ];
+            return Remedy { steps, losses: Vec::new(), is_repair: true };
+        }
         let others = membership.voters() - usize::from(!local.is_learner);
         let mut steps = if others > membership.voters() / 2 {
             replacement(config, membership, local)
@@ -84,7 +101,7 @@ impl Remedy {
             return Remedy { steps, losses: Vec::new(), is_repair: true };
         } else {
             vec![text(
-                "The cluster has no quorum without this member, and it cannot be repaired without loss.",
+                "The cluster has no quorum without this member, and these files allow no repair without loss.",
             )]
         };
         if plan.is_lossless() {
@@ -93,6 +110,7 @@ impl Remedy {
             ));
             steps.push(Step::Alternative(keep_identity));
         } else {
+            steps.extend(plan.may_gain_from_snapshot().then(|| text(TRY_PEER_DATABASE)));
             steps.push(text(
                 "If quorum is lost for good, stop all survivors and run `etcdutl check` on each. If this one has the \
                  highest last term and index, make it a new cluster; the command first shows what is lost:",
@@ -183,7 +201,7 @@ fn replacement(config: &Config, membership: &Membership, local: &Member) -> Vec<
         Step::Command(format!("{etcdctl} member remove {:x}", local.id)),
         aside(&config.member_dir()),
     ];
-    steps.extend(config.wal_dir.as_deref().filter(|dir| dir.exists()).map(aside));
+    steps.extend(separate_wal(config).filter(|dir| dir.exists()).map(aside));
     steps.push(Step::Command(format!(
         "{etcdctl} member add {} --peer-urls={}{learner}",
         for_shell(&local.name),
@@ -193,15 +211,19 @@ fn replacement(config: &Config, membership: &Membership, local: &Member) -> Vec<
     steps
 }
 
-/// How to continue with this directory when the other members are lost.
-pub(crate) fn quorum_loss_steps(directory: &Directory) -> Vec<Step> {
-    vec![
+/// How to continue with this directory when the other members are lost. `plan` is its repair, if it needs one.
+pub(crate) fn quorum_loss_steps(directory: &Directory, plan: Option<&Plan>) -> Vec<Step> {
+    let first = "First run its repair above, which loses nothing, and start all survivors. If they are a majority, that is all.";
+    let first = plan.filter(|plan| plan.is_lossless()).map(|_| Step::Text(first.to_owned()));
+    let flags = format!(" --new-cluster{}", plan.map(snapshot_flag).unwrap_or_default());
+    let rebuild = [
         Step::Text(
             "If quorum is lost for good, stop all survivors and choose the one with the highest last term, then the \
              highest last index. Only on that one, run this command. It shows what is lost before it acts, and bumps \
              the revision as Kubernetes requires:"
                 .to_owned(),
         ),
-        Step::Alternative(repair_command(&directory.config, " --new-cluster")),
-    ]
+        Step::Alternative(repair_command(&directory.config, &flags)),
+    ];
+    first.into_iter().chain(rebuild).collect()
 }

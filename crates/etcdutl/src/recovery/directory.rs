@@ -119,6 +119,19 @@ impl Directory {
     }
 }
 
+/// The path of `--wal-dir` below the `member` directory, if it is there and therefore moves with it.
+pub(super) fn nested_wal(config: &Config) -> Option<PathBuf> {
+    let wal = std::path::absolute(config.wal_dir.as_ref()?).ok()?;
+    // The WAL directory itself may be lost, or a symbolic link.
+    let wal = wal.parent()?.canonicalize().ok()?.join(wal.file_name()?);
+    Some(wal.strip_prefix(config.member_dir().canonicalize().ok()?).ok()?.to_owned())
+}
+
+/// The `--wal-dir` that must be moved by itself.
+pub(super) fn separate_wal(config: &Config) -> Option<&Path> {
+    config.wal_dir.as_deref().filter(|_| nested_wal(config).is_none())
+}
+
 fn data_dir(path: &Path) -> Result<PathBuf, Exit> {
     exists(path)?;
     if let Err(error) = std::fs::read_dir(path.join("member"))

@@ -1,6 +1,6 @@
 //! Chooses the base that loses least, replays the WAL onto it, and lists what is lost.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use api::etcdserverpb as pb;
 use bytes::Bytes;
@@ -75,6 +75,8 @@ impl Membership {
 /// The best state that the files yield.
 pub(crate) struct Plan {
     pub(super) origin: Origin,
+    /// The file of [`PlanOptions::snapshot`], if it is the best base.
+    pub(crate) snapshot: Option<PathBuf>,
     pub(super) replayed: Replayed,
     pub(crate) membership: Membership,
     pub(crate) losses: Vec<Loss>,
@@ -143,6 +145,10 @@ impl Plan {
         let members = members(directory, &replayed, base, !losses.is_empty());
         Ok(Some(Plan {
             origin: base.origin.clone(),
+            snapshot: options
+                .snapshot
+                .map(Path::to_owned)
+                .filter(|path| base.origin == Origin::File(path.clone())),
             membership: Membership::new(members, directory.ids().map(|ids| ids.node_id()), options.name),
             complete_revision: limits.fold(replayed.revision_before_gap, i64::min),
             highest_revision: highest_revision(directory).max(replayed.applier.store().revision()),

@@ -16,6 +16,7 @@ use rustix::io::Errno;
 use wal::{EncodedEntry, Wal};
 
 use super::REVISION_MAX;
+use super::directory::{nested_wal, separate_wal};
 use super::{Directory, Plan};
 use crate::database::disk;
 use crate::ownership::{Owner, set_owner_recursively};
@@ -75,11 +76,10 @@ impl Destination {
             Destination::Directory(dir) => Config { data_dir: dir.clone(), ..Config::default() },
             Destination::InPlace { suffix } => {
                 let suffix = suffix.replace(".before-", ".");
-                Config {
-                    data_dir: with_suffix(&original.member_dir(), &suffix),
-                    wal_dir: original.wal_dir.as_deref().map(|dir| with_suffix(dir, &suffix)),
-                    ..Config::default()
-                }
+                let data_dir = with_suffix(&original.member_dir(), &suffix);
+                let nested = nested_wal(original).map(|wal| data_dir.join("member").join(wal));
+                let wal_dir = nested.or_else(|| Some(with_suffix(original.wal_dir.as_ref()?, &suffix)));
+                Config { data_dir, wal_dir, ..Config::default() }
             }
         }
     }
@@ -147,7 +147,7 @@ pub(crate) fn write(
     };
     make().map_err(|exit| target.fail(exit))?;
     let Destination::InPlace { suffix } = to else { return Ok(()) };
-    if let Some((new, old)) = staging.wal_dir.as_deref().zip(original.wal_dir.as_deref()) {
+    if let Some((new, old)) = staging.wal_dir.as_deref().zip(separate_wal(original)) {
         swap(new, old, suffix)?;
     }
     swap(&staging.member_dir(), &original.member_dir(), suffix)?;

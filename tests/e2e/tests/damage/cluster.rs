@@ -19,6 +19,7 @@ pub(crate) fn cases() -> Vec<Case<'static>> {
         Case::new("cluster: replace a member", replace_a_member),
         Case::new("cluster: one of two", repair_one_of_two),
         Case::new("cluster: survivor without a database", survivor_without_a_database),
+        Case::new("cluster: database of a peer", database_of_a_peer),
         Case::new("cluster: lost quorum", lost_quorum),
     ]
 }
@@ -46,18 +47,24 @@ fn replace(cluster: &mut Cluster, i: usize, verdict: &Verdict) {
     cluster.member_mut(i).start_again();
 }
 
-/// The damaged member has joined late, so it got its data from a snapshot of the leader.
-fn replace_a_member(tally: &Tally) {
-    let scratch = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(&[&ours(), &ours()], &scratch.path().join(DIR_NAME), &FLAGS);
-    let mut history = History::default();
-    write_round(&cluster, &mut history, 0);
+/// Adds a third member, whose WAL lacks the early history.
+fn join_from_snapshot(cluster: &mut Cluster) -> usize {
     // A restarted member has only the entries after its last snapshot to send.
     (0..2).for_each(|i| cluster.member_mut(i).kill());
     cluster.launch();
     let late = cluster.join(&ours(), false);
     cluster.member_mut(late).wait_until_ready();
     assert!(cluster.member(late).log().contains("restored the database from the leader's snapshot"));
+    late
+}
+
+/// The damaged member has joined late, so it got its data from a snapshot of the leader.
+fn replace_a_member(tally: &Tally) {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(&[&ours(), &ours()], &scratch.path().join(DIR_NAME), &FLAGS);
+    let mut history = History::default();
+    write_round(&cluster, &mut history, 0);
+    let late = join_from_snapshot(&mut cluster);
     let dir = cluster.member(late).data_dir().to_owned();
     for (round, lost, flags) in [(1, DB, &[][..]), (2, "wal", &["--name=m2"])] {
         write_round(&cluster, &mut history, round);
@@ -101,6 +108,33 @@ fn repair_one_of_two(tally: &Tally) {
     write_round(&cluster, &mut history, 1);
     assert_has_all_keys(&cluster, 1, &history);
     tally.resolve(&verdict);
+    tally.count("repaired without loss");
+}
+
+/// One survivor has the newest entries, and the other the only database. The advice was to give up the old keys. The repair
+/// also moved a `--wal-dir` inside the member directory away with the original files.
+fn database_of_a_peer(tally: &Tally) {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(&[&ours(); 2], scratch.path(), &FLAGS);
+    let mut history = History::default();
+    write_round(&cluster, &mut history, 0);
+    let late = join_from_snapshot(&mut cluster);
+    cluster.agree();
+    cluster.member_mut(0).stop();
+    write_round(&cluster, &mut history, 1);
+    (1..3).for_each(|i| cluster.member_mut(i).kill());
+    let [dir, behind] = [late, 0].map(|i| cluster.member(i).data_dir().to_owned());
+    std::fs::remove_file(dir.join("member").join(DB)).unwrap();
+
+    let verdict = check_all(&[&dir, &behind], &[]).remove(0);
+    let [repair] = &verdict.remedy.as_ref().unwrap().commands[..] else { panic!("{}", verdict.json) };
+    assert!(repair.contains("--keep-identity --snapshot"), "{repair}");
+    execute(&format!("{repair} --wal-dir {}/member/wal", for_shell(dir.to_str().unwrap())));
+    assert_no_findings(&dir);
+    cluster.member_mut(0).launch();
+    cluster.member_mut(late).start_again();
+    cluster.member_mut(0).wait_until_ready();
+    assert_has_all_keys(&cluster, 0, &history);
     tally.count("repaired without loss");
 }
 
