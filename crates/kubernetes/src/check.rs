@@ -22,6 +22,24 @@ pub(crate) fn object(object: &Value) -> Result<(), Error> {
     }
 }
 
+/// Go decodes every occurrence of a field, while `parsed` has only the last, so the others would go unchecked.
+pub(crate) fn unique_names(json: &[u8], parsed: &Value) -> Result<(), Error> {
+    fn names(value: &Value) -> usize {
+        match value {
+            Value::Object(fields) => fields.len() + fields.values().map(names).sum::<usize>(),
+            Value::Array(items) => items.iter().map(names).sum(),
+            _ => 0,
+        }
+    }
+    let (mut colons, mut is_in_string, mut is_escaped) = (0, false, false);
+    for byte in json {
+        is_in_string ^= *byte == b'"' && !is_escaped;
+        is_escaped = *byte == b'\\' && !is_escaped;
+        colons += usize::from(*byte == b':' && !is_in_string);
+    }
+    if colons == names(parsed) { Ok(()) } else { Err(Error::Malformed("a field occurs twice".to_owned())) }
+}
+
 /// Both decoders limit the depth of `value`.
 fn check(group: &'static str, kind: &'static str, value: &Value, place: &str) -> Result<(), Error> {
     let expected = |what: &str| Error::Malformed(format!("{place} is not {what}"));
@@ -37,19 +55,26 @@ fn check(group: &'static str, kind: &'static str, value: &Value, place: &str) ->
         return entries.values().try_for_each(|entry| check(group, kind, entry, &format!("{place}.*")));
     }
     let text = value.as_str();
+    let is_int32 = value.as_i64().is_some_and(|number| i32::try_from(number).is_ok());
     let (is_valid, what) = match kind {
         "s" => (value.is_string(), "a string"),
         "y" => (text.is_some_and(|text| STANDARD.decode(text.replace(['\r', '\n'], "")).is_ok()), "base64"),
-        "i" => (value.is_i64(), "an integer"),
+        "i" if value.is_i64() => (is_int32, "a 32-bit integer"),
+        "i" | "l" => (value.is_i64(), "an integer"),
         "b" => (value.is_boolean(), "a boolean"),
         "d" => (value.is_number(), "a number"),
-        "time" | "microtime" => (text.is_some_and(is_time), "an RFC 3339 time"),
+        "microtime" => (text.is_some_and(is_microtime), "an RFC 3339 time with six decimals"),
+        "time" => (text.is_some_and(is_time), "an RFC 3339 time"),
         "quantity" => (value.is_number() || text.is_some_and(is_quantity), "a quantity"),
-        "int-or-string" => (value.is_i64() || value.is_string(), "an integer or a string"),
+        "int-or-string" => (is_int32 || value.is_string(), "a 32-bit integer or a string"),
         _ => {
             let at = message_of(group, kind);
-            // Embedded JSON and unions can have any type.
-            let Some(message) = SCHEMA.0.get(&at).filter(|message| !message.is_choice) else { return Ok(()) };
+            // Embedded JSON can have any type.
+            let Some(message) = SCHEMA.0.get(&at) else { return Ok(()) };
+            if message.is_choice {
+                let alternatives = message.fields.values().map(|field| check(at.0, field.kind, value, place));
+                return alternatives.reduce(|first, next| next.or(first)).unwrap_or(Ok(()));
+            }
             for field in message.fields.values() {
                 if field.name.is_empty() {
                     check(at.0, field.kind, value, place)?;
@@ -63,9 +88,18 @@ fn check(group: &'static str, kind: &'static str, value: &Value, place: &str) ->
     if is_valid { Ok(()) } else { Err(expected(what)) }
 }
 
-/// Go accepts no other separator than `T`.
+/// Unlike RFC 3339, Go accepts only a capital `T` and `Z`, and no leap second.
 fn is_time(text: &str) -> bool {
-    text.contains('T') && OffsetDateTime::parse(text, &Rfc3339).is_ok()
+    let is_leap_second = text.contains(":60");
+    text.contains('T')
+        && !text.ends_with('z')
+        && !is_leap_second
+        && OffsetDateTime::parse(text, &Rfc3339).is_ok()
+}
+
+fn is_microtime(text: &str) -> bool {
+    let decimals = text.split_once('.').map(|(_, rest)| rest.bytes().take_while(u8::is_ascii_digit).count());
+    is_time(text) && decimals == Some(6)
 }
 
 /// The grammar of `resource.Quantity` in k8s.io/apimachinery.
@@ -82,6 +116,29 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_repeated_field_is_rejected() {
+        let decodes = |rest| {
+            crate::decode(format!(r#"{{"apiVersion":"v1","kind":"Event",{rest}}}"#).as_bytes()).is_ok()
+        };
+        assert_eq!([r#""reason":"\":\\","count":1"#, r#""count":"x","count":1"#].map(decodes), [true, false]);
+    }
+
+    #[test]
+    fn values_that_go_cannot_decode_are_rejected() {
+        for (kind, field, valid, invalid) in [
+            ("Event", "count", json!(i32::MAX), json!(3_000_000_000_u32)),
+            ("Event", "metadata", json!({"generation": i64::MAX}), json!({"generation": u64::MAX})),
+            ("Event", "lastTimestamp", json!("2024-01-01T00:00:00+01:00"), json!("2024-01-01T00:00:00z")),
+            ("Event", "lastTimestamp", json!("2016-12-31T23:59:59Z"), json!("2016-12-31T23:59:60Z")),
+            ("Event", "eventTime", json!("2024-01-01T00:00:00.000000Z"), json!("2024-01-01T00:00:00Z")),
+            ("ServicePort", "targetPort", json!(80), json!(u32::MAX)),
+        ] {
+            let is_valid = |value| object(&json!({"apiVersion": "v1", "kind": kind, field: value})).is_ok();
+            assert_eq!([valid, invalid].map(is_valid), [true, false], "{field}");
+        }
+    }
 
     #[test]
     fn fields_of_the_wrong_type_are_named() {

@@ -61,7 +61,9 @@ pub fn decode(value: &[u8]) -> Result<Object, Error> {
         None => {
             let invalid =
                 |error| Error::Malformed(format!("it is neither protobuf nor valid JSON ({error})"));
-            Object { fields: serde_json::from_slice(value).map_err(invalid)?, unknown: Vec::new() }
+            let fields = serde_json::from_slice(value).map_err(invalid)?;
+            check::unique_names(value, &fields)?;
+            Object { fields, unknown: Vec::new() }
         }
     };
     check::object(&object.fields)?;

@@ -160,10 +160,10 @@ impl Reader<'_> {
         Ok(match (kind, wire) {
             ("s", _) => text(wire, place)?.into(),
             ("y", _) => STANDARD.encode(bytes(wire, place)?).into(),
-            ("i", Wire::Varint(number)) => number.cast_signed().into(),
+            ("i" | "l", Wire::Varint(number)) => number.cast_signed().into(),
             ("b", Wire::Varint(number)) => (number != 0).into(),
             ("d", Wire::Fixed64(bits)) => f64::from_bits(bits).into(),
-            ("i" | "b" | "d", _) => return Err(format!("{place} is no number")),
+            ("i" | "l" | "b" | "d", _) => return Err(format!("{place} is no number")),
             ("time" | "microtime", _) => time(bytes(wire, place)?, kind == "microtime", place)?,
             ("quantity", _) => {
                 part(bytes(wire, place)?, 1).map_or(Ok(String::new()), |part| text(part, place))?.into()

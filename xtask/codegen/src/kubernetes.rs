@@ -15,7 +15,7 @@
 //!   name.
 //! - `?` after the number: JSON leaves the field out if it is empty. No name: JSON has the fields of this
 //!   message among those around it.
-//! - Types: `s`tring, b`y`tes, `b`ool, `i`nteger, `d`ouble. `[]` stands before a list, `{}` before a map.
+//! - Types: `s`tring, b`y`tes, `b`ool, 32-bit `i`nteger, `l`ong integer, `d`ouble. `[]` stands before a list, `{}` before a map.
 //!   Longer names in lower case are types with their own form in JSON, all others are messages.
 //! - `|` after the name of a message: JSON has, in its place, the value of the last of its fields that is
 //!   present.
@@ -141,7 +141,8 @@ impl Known {
             "string" => "s",
             "bytes" => "y",
             "bool" => "b",
-            "int32" | "int64" | "uint32" | "uint64" => "i",
+            "int32" => "i",
+            "int64" | "uint32" | "uint64" => "l",
             "double" => "d",
             _ => "",
         };
