@@ -50,7 +50,7 @@ pub(crate) fn stale_peer_url() {
     let mut fixture = Fixture::start(3, &[]);
     let id = fixture.status(2)["header"]["member_id"].as_u64().expect("an ID");
     let update = |fixture: &Fixture, url: String| {
-        drop(fixture.ctl(0, &format!("member update {id:x} --peer-urls={url}")))
+        fixture.ctl(0, &format!("member update {id:x} --peer-urls={url}"));
     };
     update(&fixture, format!("http://127.0.0.1:{}", free_port()));
     broken_link(&fixture, "refused").about("m2");
