@@ -28,17 +28,33 @@ use by_age::ByAge;
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 /// Time between two checks of how many files are open, as in etcd.
 const FILES_INTERVAL: Duration = Duration::from_secs(600);
-/// Time between two returns of unused memory to the system.
-const MEMORY_INTERVAL: Duration = Duration::from_secs(5);
+/// Time between two measurements of memory, and how many of them pass between two returns of unused memory.
+const MEMORY_INTERVAL: Duration = Duration::from_secs(1);
+const GIVE_BACK_ROUNDS: u64 = 5;
 /// How long a proposed compaction may take to be applied, and how often that is checked.
 const COMPACTION_WAIT: Duration = Duration::from_secs(5);
 const COMPACTION_POLL: Duration = Duration::from_millis(5);
 
-/// Returns memory that a burst of requests no longer needs to the system, for as long as the process runs.
-pub(crate) async fn give_back_memory() {
-    loop {
+/// Adapts the memory budget to the limit and to the memory in use, and returns what a burst no longer needs to the system.
+pub(crate) async fn follow_memory(shared: Arc<Shared>) {
+    let budget = &shared.budget;
+    for round in 1.. {
+        // Memory that the allocator keeps must not count against clients who need it.
+        let is_needed = budget.used() > budget.capacity() / 2;
+        if is_needed || round % GIVE_BACK_ROUNDS == 0 {
+            memory::give_back(is_needed);
+        }
+        // The limit cannot be read while the process has no file descriptor left.
+        let before = budget.limit() as u64;
+        let limit = Some(memory::limit()).filter(|limit| *limit < u64::MAX).unwrap_or(before);
+        budget.resize(limit, memory::anonymous().unwrap_or(0));
+        if budget.limit() as u64 != before {
+            shared.logger.info(
+                "the memory limit has changed",
+                &[("from-bytes", before.into()), ("to-bytes", limit.into())],
+            );
+        }
         tokio::time::sleep(MEMORY_INTERVAL).await;
-        memory::give_back(false);
     }
 }
 

@@ -485,7 +485,7 @@ fn spawn_background_tasks(shared: &Arc<Shared>) {
     tokio::task::spawn_local(chores::compact(shared.clone()));
     tokio::task::spawn_local(chores::watch_files(shared.clone()));
     tokio::task::spawn_local(chores::recorder::run(shared.clone()));
-    tokio::task::spawn_local(chores::give_back_memory());
+    tokio::task::spawn_local(chores::follow_memory(shared.clone()));
     tokio::task::spawn_local(chores::advance_ticks(shared.clone()));
     tokio::task::spawn_local(versions::watch(shared.clone()));
     tokio::task::spawn_local(versions::end_downgrade(shared.clone()));

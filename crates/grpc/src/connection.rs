@@ -42,6 +42,8 @@ pub struct Settings {
     pub stream_window: u32,
     /// Flow-control window of the connection.
     pub connection_window: u32,
+    /// Whether the server limits the memory of incomplete requests and unsent replies, instead of each connection.
+    pub has_budget: bool,
 }
 
 impl Default for Settings {
@@ -58,6 +60,7 @@ impl Default for Settings {
             plain: Plain::Refused,
             stream_window: 1024 * 1024,
             connection_window: 8 * 1024 * 1024,
+            has_budget: false,
         }
     }
 }

@@ -154,7 +154,7 @@ impl Connection {
     fn collect<'a>(&mut self, slot: usize, data: &'a [u8]) -> Collected<'a> {
         let max = self.settings.max_message_bytes;
         let streams = &mut self.replies.streams;
-        let full = streams.partial + data.len() > PARTIAL_MAX_BYTES;
+        let full = streams.partial + data.len() > PARTIAL_MAX_BYTES && !self.settings.has_budget;
         let s = streams.at(slot);
         let before = s.body.len();
         let prefix = PREFIX_BYTES.saturating_sub(before).min(data.len());
@@ -327,7 +327,7 @@ impl Connection {
         // It may hold a message as text, which takes more room.
         let max = PLAIN_BODY_MAX_BYTES.max(self.settings.max_message_bytes.saturating_mul(2));
         let streams = &mut self.replies.streams;
-        let no_room = streams.partial + data.len() > PARTIAL_MAX_BYTES;
+        let no_room = streams.partial + data.len() > PARTIAL_MAX_BYTES && !self.settings.has_budget;
         let s = streams.at(slot);
         if no_room || s.body.len() + data.len() > max {
             let id = s.id;

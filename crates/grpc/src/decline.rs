@@ -142,19 +142,19 @@ impl Connection {
         }
     }
 
-    /// Ends the unanswered calls that began before this time and whose method is selected, with `Unavailable`. The sink
-    /// sees them as cancelled.
+    /// Ends the unanswered calls that began before this time and are selected by id and method, with `Unavailable`.
+    /// The sink sees them as cancelled.
     pub fn fail_calls<S: Sink>(
         &mut self,
         before_ms: u64,
-        is_selected: impl Fn(u16) -> bool,
+        is_selected: impl Fn(u32, u16) -> bool,
         message: &str,
         sink: &mut S,
     ) {
         for slot in self.replies.streams.open_slots().collect::<Vec<usize>>() {
             let stream = self.replies.streams.at(slot);
             let is_waiting = stream.id != 0 && stream.surfaced && !stream.plain && stream.is_answerable();
-            if is_waiting && stream.opened_ms < before_ms && is_selected(stream.method) {
+            if is_waiting && stream.opened_ms < before_ms && is_selected(stream.id, stream.method) {
                 self.fail_call(slot, code::UNAVAILABLE, message, sink);
             }
         }

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use crate::connection::{Connection, Settings, Stage};
-use crate::limits::{OPEN_STREAMS_MAX, QUEUED_MAX_BYTES};
+use crate::limits::OPEN_STREAMS_MAX;
 use crate::message::{PREFIX_BYTES, code};
 use crate::metadata::Metadata;
 use crate::sink::{Method, Sink};
@@ -36,7 +36,7 @@ impl Connection {
         connection
     }
 
-    /// Begins a call. Returns `None` if too many calls are open or too many bytes wait to be fetched.
+    /// Begins a call. Returns `None` if too many calls are open.
     /// `message` is the request of a `Unary` or `ServerStream` method, and ignored for the others.
     pub fn open<S: Sink>(
         &mut self,
@@ -47,10 +47,7 @@ impl Connection {
         sink: &mut S,
     ) -> Option<u32> {
         self.replies.now_ms = now_ms;
-        if self.replies.open_calls() >= OPEN_STREAMS_MAX as usize
-            || self.replies.queued_bytes() > QUEUED_MAX_BYTES
-            || self.is_closed()
-        {
+        if self.replies.open_calls() >= OPEN_STREAMS_MAX as usize || self.is_closed() {
             return None;
         }
         // After 2^32 calls the numbers start again, so skip those that are still open.

@@ -82,6 +82,7 @@ pub use inside::Taken;
 pub use message::code;
 pub use metadata::Metadata;
 pub use out::OutBuf;
+pub use paced::{PacedStream, Unsent};
 pub use reply::Replies;
 pub use sink::{Method, PlainRequest, Sink};
 pub use stream::Kind;

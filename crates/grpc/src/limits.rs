@@ -57,12 +57,16 @@ pub(crate) const OUTPUT_KEEP_BYTES: usize = 64 * 1024;
 pub(crate) const TURN_REPLIES_BYTES: usize = 4 * 1024 * 1024;
 
 /// Bytes of replies that wait for flow control, over all streams of a connection. Above this, new streams are
-/// answered with REFUSED_STREAM until the client has read some.
+/// answered with REFUSED_STREAM until the client has read some, unless the server has a budget.
 pub const QUEUED_MAX_BYTES: usize = 512 * 1024 * 1024;
 
 /// Bytes of incomplete requests, header fields included, over all streams of a connection. The message that
-/// would exceed it is answered with ResourceExhausted, the new stream with REFUSED_STREAM.
+/// would exceed it is answered with ResourceExhausted, the new stream with REFUSED_STREAM. If the server has a
+/// budget, it applies only to new streams with more than [`USUAL_HEADERS_BYTES`].
 pub(crate) const PARTIAL_MAX_BYTES: usize = 128 * 1024 * 1024;
+
+/// Longer header lists may be an attack: compression lets a few bytes of input stand for them.
+pub(crate) const USUAL_HEADERS_BYTES: usize = 4096;
 
 /// A stream that was full is reported as drained when no more than this is queued.
 pub(crate) const DRAINED_BYTES: usize = 16 * 1024;

@@ -17,8 +17,17 @@ use crate::limits::{OUTPUT_KEEP_BYTES, SHARE_MIN_BYTES};
 pub struct OutBuf {
     buf: Vec<u8>,
     head: usize,
-    shared: VecDeque<(usize, Bytes)>,
+    shared: VecDeque<Inserted>,
     shared_bytes: usize,
+    /// The part of `shared_bytes` that its owners account for.
+    pub(crate) accounted: usize,
+}
+
+#[derive(Debug)]
+struct Inserted {
+    pos: usize,
+    piece: Bytes,
+    is_accounted: bool,
 }
 
 impl OutBuf {
@@ -36,11 +45,11 @@ impl OutBuf {
     /// were filled.
     pub fn slices<'a>(&'a self, to: &mut [IoSlice<'a>], max: usize) -> usize {
         let (mut at, mut left, mut n) = (self.head, max, 0);
-        let shared = self.shared.iter().flat_map(|(pos, piece)| {
+        let shared = self.shared.iter().flat_map(|Inserted { pos, piece, .. }| {
             let own = &self.buf[std::mem::replace(&mut at, *pos)..*pos];
             [own, piece.as_ref()]
         });
-        let last = self.shared.back().map_or(self.head, |(pos, _)| *pos);
+        let last = self.shared.back().map_or(self.head, |Inserted { pos, .. }| *pos);
         for piece in shared.chain([&self.buf[last..]]) {
             if left == 0 || n == to.len() {
                 break;
@@ -80,18 +89,19 @@ impl OutBuf {
     }
 
     /// Appends a piece, by reference if it is long enough for that to be cheaper than a copy.
-    pub(crate) fn push(&mut self, piece: Bytes) {
+    pub(crate) fn push(&mut self, piece: Bytes, is_accounted: bool) {
         if piece.len() < SHARE_MIN_BYTES {
             self.buf.extend_from_slice(&piece);
         } else {
             self.shared_bytes += piece.len();
-            self.shared.push_back((self.buf.len(), piece));
+            self.accounted += if is_accounted { piece.len() } else { 0 };
+            self.shared.push_back(Inserted { pos: self.buf.len(), piece, is_accounted });
         }
     }
 
     #[cfg(test)]
     pub(crate) fn footprint(&self) -> usize {
-        self.buf.capacity() + self.shared.capacity() * size_of::<(usize, Bytes)>() + self.shared_bytes
+        self.buf.capacity() + self.shared.capacity() * size_of::<Inserted>() + self.shared_bytes
     }
 
     /// Frees the sent part of `buf` once it outweighs the rest. A client that reads more slowly than answers
@@ -99,7 +109,7 @@ impl OutBuf {
     fn compact(&mut self) {
         if self.head > OUTPUT_KEEP_BYTES && self.head > self.buf.len() - self.head {
             self.buf.drain(..self.head);
-            self.shared.iter_mut().for_each(|(pos, _)| *pos -= self.head);
+            self.shared.iter_mut().for_each(|Inserted { pos, .. }| *pos -= self.head);
             self.head = 0;
         }
     }
@@ -123,8 +133,8 @@ impl Buf for OutBuf {
 
     fn chunk(&self) -> &[u8] {
         match self.shared.front() {
-            Some((pos, piece)) if *pos == self.head => piece,
-            Some((pos, _)) => &self.buf[self.head..*pos],
+            Some(Inserted { pos, piece, .. }) if *pos == self.head => piece,
+            Some(Inserted { pos, .. }) => &self.buf[self.head..*pos],
             None => &self.buf[self.head..],
         }
     }
@@ -136,17 +146,18 @@ impl Buf for OutBuf {
     fn advance(&mut self, mut n: usize) {
         assert!(n <= self.len(), "advance beyond the output");
         while n > 0 {
-            let boundary = self.shared.front().map_or(self.buf.len(), |(pos, _)| *pos);
+            let boundary = self.shared.front().map_or(self.buf.len(), |Inserted { pos, .. }| *pos);
             if self.head < boundary {
                 let step = n.min(boundary - self.head);
                 self.head += step;
                 n -= step;
                 continue;
             }
-            let (_, piece) = self.shared.front_mut().expect("length was checked");
+            let Inserted { piece, is_accounted, .. } = self.shared.front_mut().expect("length was checked");
             let step = n.min(piece.len());
             piece.advance(step);
             self.shared_bytes -= step;
+            self.accounted -= if *is_accounted { step } else { 0 };
             n -= step;
             if piece.is_empty() {
                 self.shared.pop_front();
@@ -172,7 +183,7 @@ mod tests {
             all.extend_from_slice(&[i; 3]);
             let piece = vec![100 + i; if i % 2 == 0 { SHARE_MIN_BYTES } else { 10 }];
             all.extend_from_slice(&piece);
-            out.push(piece.into());
+            out.push(piece.into(), false);
         }
         (out, all)
     }
@@ -209,7 +220,7 @@ mod tests {
                 made += 1;
                 if made.is_multiple_of(5_000) {
                     let piece: Vec<u8> = (made..made + 2_000).flat_map(u32::to_be_bytes).collect();
-                    out.push(piece.into());
+                    out.push(piece.into(), false);
                     made += 2_000;
                 }
             }

@@ -26,13 +26,13 @@ impl Replies {
     /// Sends a part of the body of a plain answer. Returns how many bytes are then queued.
     pub fn plain_data(&mut self, call: u32, data: Bytes) -> usize {
         let Some(slot) = self.answerable(call) else { return 0 };
-        self.streams.enqueued(slot, data.len());
-        let stream = self.streams.at(slot);
+        let (stream, len) = (self.streams.at(slot), data.len());
         if stream.is_paced && !data.is_empty() {
             stream.queue.push_accounted(data);
         } else {
             stream.queue.push_shared(data);
         }
+        self.streams.enqueued(slot, len);
         self.queued_more(slot);
         self.streams.at(slot).queue.len()
     }

@@ -17,11 +17,11 @@ use crate::header_block::{put_declined, put_status};
 use crate::hpack::encode::{self, Encoder, index};
 use crate::limits::{
     CRUMB_BYTES, DIRECT_MAX_BYTES, ENDED_MAX, FRAME_MAX_BYTES, OUTPUT_PAUSE_BYTES, RESET_MEMORY,
-    SENT_MESSAGE_MAX_BYTES, TURN_OUTPUT_BYTES,
+    SENT_MESSAGE_MAX_BYTES, SHARE_MIN_BYTES, TURN_OUTPUT_BYTES,
 };
 use crate::message::{self, PREFIX_BYTES, code};
 use crate::out::OutBuf;
-use crate::stream::{Finish, Streams};
+use crate::stream::{Finish, SendQueue, Streams};
 use crate::tally::Tally;
 
 /// The replies to a connection's calls. The functions of [`Sink`](crate::Sink) get it as an argument. At
@@ -253,9 +253,9 @@ impl Replies {
         // As grpc-go: an empty message is not compressed.
         if s.gzip && !message.is_empty() {
             let packed = message::gzip(&message);
-            self.queue_framed(slot, 1, packed.len(), [packed.into()])
+            self.queue_framed(slot, 1, packed.len(), |queue| queue.push_shared(packed.into()))
         } else {
-            self.queue_framed(slot, 0, message.len(), [message.into()])
+            self.queue_framed(slot, 0, message.len(), |queue| queue.push_shared(message.into()))
         }
     }
 
@@ -271,7 +271,16 @@ impl Replies {
         }
         let method = self.streams.at(slot).method;
         self.tally.sent(method, n);
-        self.queue_framed(slot, 0, n, pieces)
+        let is_paced = self.streams.at(slot).is_paced;
+        self.queue_framed(slot, 0, n, |queue| {
+            for piece in pieces {
+                if is_paced && piece.len() >= SHARE_MIN_BYTES {
+                    queue.push_accounted(piece);
+                } else {
+                    queue.push_shared(piece);
+                }
+            }
+        })
     }
 
     fn queue_framed(
@@ -279,7 +288,7 @@ impl Replies {
         slot: usize,
         packed: u8,
         len: usize,
-        pieces: impl IntoIterator<Item = Bytes>,
+        push: impl FnOnce(&mut SendQueue),
     ) -> Result<(), Finish> {
         let max = self.message_max;
         if len > max {
@@ -291,7 +300,7 @@ impl Replies {
         let mut prefix = [packed, 0, 0, 0, 0];
         prefix[1..].copy_from_slice(&(len as u32).to_be_bytes());
         s.queue.push_copy(&prefix);
-        pieces.into_iter().for_each(|p| s.queue.push_shared(p));
+        push(&mut s.queue);
         self.streams.enqueued(slot, len + PREFIX_BYTES);
         self.queued_more(slot);
         Ok(())

@@ -7,6 +7,7 @@ use crate::head::{self, Encoding, RequestHead};
 use crate::hpack::name::Name;
 use crate::limits::{
     HEADER_BLOCK_MAX_BYTES, HEADER_LIST_MAX_BYTES, OPEN_STREAMS_MAX, PARTIAL_MAX_BYTES, QUEUED_MAX_BYTES,
+    USUAL_HEADERS_BYTES,
 };
 use crate::message::code;
 use crate::sink::{Method, Sink};
@@ -143,8 +144,9 @@ impl Connection {
         let max = self.settings.max_concurrent_streams.min(OPEN_STREAMS_MAX) as usize;
         self.timers.is_draining_last()
             || self.replies.open_calls() >= max
-            || self.replies.queued_bytes() > QUEUED_MAX_BYTES
-            || self.replies.streams.partial + self.meta.len() > PARTIAL_MAX_BYTES
+            || (self.replies.queued_bytes() > QUEUED_MAX_BYTES && !self.settings.has_budget)
+            || (self.replies.streams.partial + self.meta.len() > PARTIAL_MAX_BYTES
+                && (!self.settings.has_budget || self.meta.len() > USUAL_HEADERS_BYTES))
     }
 
     /// The checks of grpc-go's server, in the same order and with the same texts. The error holds HTTP

@@ -16,6 +16,7 @@ use crate::limits::{DRAINED_BYTES, FRAME_MAX_BYTES, SHARE_MIN_BYTES, SPARE_STREA
 use crate::message::PREFIX_BYTES;
 use crate::metadata::Metadata;
 use crate::out::OutBuf;
+use crate::paced::PacedStream;
 
 /// How a method exchanges messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,19 +56,27 @@ pub(crate) enum Finish {
 enum Piece {
     /// Copied bytes; the number says how many have been sent.
     Own(Vec<u8>, usize),
-    /// What is left of a piece, and how much memory it holds.
+    /// What is left of a piece, and how much memory it holds: none if its owner accounts for it.
     Shared(Bytes, usize),
 }
 
 /// What is left of a shared piece is copied once the piece holds more than this many times as much. Otherwise
 /// a client could read all of its answers but the last byte, and the server would keep them whole.
 const HELD_MAX_TIMES: usize = 8;
+/// What a piece takes besides its bytes. Thousands of stalled streams can each refer to hundreds of shared ones.
+const PIECE_OVERHEAD_BYTES: usize = 96;
 
 /// Content for DATA frames, not yet divided into frames.
 #[derive(Debug, Default)]
 pub(crate) struct SendQueue {
     pieces: VecDeque<Piece>,
     bytes: usize,
+    /// The part of `bytes` that its owners account for.
+    accounted: usize,
+    /// Its part of [`Streams::paced_memory`].
+    reported: usize,
+    /// A counter of the bytes that have left a paced queue.
+    sent: u64,
 }
 
 impl SendQueue {
@@ -96,6 +105,7 @@ impl SendQueue {
     /// Queues bytes whose owner accounts for them until they are dropped, so no part of them is copied.
     pub(crate) fn push_accounted(&mut self, data: Bytes) {
         self.bytes += data.len();
+        self.accounted += data.len();
         self.pieces.push_back(Piece::Shared(data, 0));
     }
 
@@ -115,7 +125,8 @@ impl SendQueue {
                 }
                 Piece::Shared(b, held) => {
                     let step = n.min(b.len());
-                    out.push(b.split_to(step));
+                    out.push(b.split_to(step), *held == 0);
+                    self.accounted -= if *held == 0 { step } else { 0 };
                     n -= step;
                     if b.is_empty() {
                         self.pieces.pop_front();
@@ -141,9 +152,10 @@ impl SendQueue {
     /// Takes the first `n` bytes. They are not copied if they are exactly one shared piece.
     fn take_bytes(&mut self, n: usize) -> Bytes {
         self.bytes -= n;
-        if let Some(Piece::Shared(whole, _)) = self.pieces.front().filter(|_| n > 0)
+        if let Some(Piece::Shared(whole, held)) = self.pieces.front().filter(|_| n > 0)
             && whole.len() == n
         {
+            self.accounted -= if *held == 0 { n } else { 0 };
             let whole = whole.clone();
             self.pieces.pop_front();
             return whole;
@@ -158,8 +170,10 @@ impl SendQueue {
                     *sent += step;
                     *sent == bytes.len()
                 }
-                Piece::Shared(bytes, _) => {
-                    taken.extend_from_slice(&bytes.split_to(left.min(bytes.len())));
+                Piece::Shared(bytes, held) => {
+                    let step = left.min(bytes.len());
+                    taken.extend_from_slice(&bytes.split_to(step));
+                    self.accounted -= if *held == 0 { step } else { 0 };
                     bytes.is_empty()
                 }
             };
@@ -168,11 +182,6 @@ impl SendQueue {
             }
         }
         taken.into()
-    }
-
-    fn clear(&mut self) {
-        self.bytes = 0;
-        self.pieces = VecDeque::new();
     }
 }
 
@@ -296,6 +305,10 @@ pub(crate) struct Streams {
     pub(crate) queued: usize,
     /// The part of `queued` that belongs to paced streams.
     pub(crate) paced: usize,
+    /// The memory of their queues, without the pieces that their owners account for.
+    pub(crate) paced_memory: usize,
+    /// A counter of the bytes that have left the other queues.
+    pub(crate) sent: u64,
     pub(crate) partial: usize,
     /// How often somebody went through all streams.
     #[cfg(test)]
@@ -331,13 +344,33 @@ impl Streams {
     /// Counts bytes that were added to the queue of a stream.
     pub(crate) fn enqueued(&mut self, slot: usize, bytes: usize) {
         self.queued += bytes;
-        self.paced += if self.slots[slot].is_paced { bytes } else { 0 };
+        if self.slots[slot].is_paced {
+            self.paced += bytes;
+            self.update_paced_memory(slot);
+        }
     }
 
     /// Counts bytes that were taken from it.
     pub(crate) fn dequeued(&mut self, slot: usize, bytes: usize) {
         self.queued -= bytes;
-        self.paced -= if self.slots[slot].is_paced { bytes } else { 0 };
+        if self.slots[slot].is_paced {
+            self.paced -= bytes;
+            self.slots[slot].queue.sent += bytes as u64;
+            self.update_paced_memory(slot);
+        } else {
+            self.sent += bytes as u64;
+        }
+    }
+
+    fn update_paced_memory(&mut self, slot: usize) {
+        let queue = &mut self.slots[slot].queue;
+        let memory = queue.bytes - queue.accounted + queue.pieces.len() * PIECE_OVERHEAD_BYTES;
+        self.paced_memory = self.paced_memory + memory - std::mem::replace(&mut queue.reported, memory);
+    }
+
+    pub(crate) fn paced_streams(&self) -> impl Iterator<Item = PacedStream> {
+        let paced = self.slots.iter().filter(|s| s.is_paced);
+        paced.map(|s| PacedStream { call: s.id, queued: s.queue.bytes, sent: s.queue.sent })
     }
 
     pub(crate) fn open(&self) -> usize {
@@ -402,7 +435,7 @@ impl Streams {
         s.subtype = None;
         s.finish = None;
         if s.queue.bytes > 0 || s.queue.pieces.capacity() > 0 {
-            s.queue.clear();
+            self.paced_memory -= std::mem::take(&mut s.queue).reported;
         }
         self.free.push(slot as u32);
         // Stale entries are dropped when their turn comes. While the connection's window is closed no turn

@@ -14,7 +14,7 @@ use prost::Message;
 
 const THREADS: &str = "--network-threads=4";
 
-fn put(key: &str, bytes: usize) -> pb::PutRequest {
+pub(crate) fn put(key: &str, bytes: usize) -> pb::PutRequest {
     pb::PutRequest { key: key.to_owned().into(), value: vec![b'v'; bytes].into(), ..Default::default() }
 }
 
@@ -69,15 +69,15 @@ fn a_compaction_cancels_only_the_watcher_that_has_missed_events() {
     runtime().block_on(async {
         let [writer, reader] = [(); 2].map(|()| Link::new(&cluster.member(0).client_url()));
         let (_requests, mut responses) = watch(&reader, &["busy", "quiet"]).await;
-        for _ in 0..100 {
-            writer.call(put("busy", 300_000)).await.unwrap();
+        for _ in 0..400 {
+            writer.call(put("busy", 75_000)).await.unwrap();
         }
-        writer.call(pb::CompactionRequest { revision: 101, physical: true }).await.unwrap();
+        writer.call(pb::CompactionRequest { revision: 401, physical: true }).await.unwrap();
         let mut response = next(&mut responses).await;
         while !response.canceled {
             response = next(&mut responses).await;
         }
-        assert_eq!((response.watch_id, response.compact_revision), (0, 101));
+        assert_eq!((response.watch_id, response.compact_revision), (0, 401));
         writer.call(put("quiet", 1)).await.unwrap();
         let response = next(&mut responses).await;
         assert_eq!((response.watch_id, response.events.len()), (1, 1));
@@ -119,7 +119,7 @@ fn with_the_flag_a_watcher_ends_with_its_permission_or_its_user_but_not_with_its
 }
 
 /// The server in a mount namespace in which the machine seems to have so much memory.
-fn with_memory(mebibytes: u64, dir: &Path) -> Option<Binaries> {
+pub(crate) fn with_memory(mebibytes: u64, dir: &Path) -> Option<Binaries> {
     use std::os::unix::fs::PermissionsExt;
     if run(Path::new("unshare"), &["--map-root-user", "--mount", "true"]).code != 0 {
         skip("needs user namespaces");
@@ -168,14 +168,14 @@ fn a_response_that_exceeds_the_memory_is_rejected_and_its_pages_are_not() {
     });
 }
 
-fn peak_mebibytes(pid: impl std::fmt::Display) -> u64 {
+pub(crate) fn peak_mebibytes(pid: impl std::fmt::Display) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status.lines().find(|line| line.starts_with("VmHWM:")).unwrap();
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() >> 10
 }
 
 /// Sends the same bytes as the request of so many calls, and returns once the server has read them.
-fn pipeline(endpoint: &str, method: &str, calls: u32, bytes: &[u8]) -> Raw {
+pub(crate) fn pipeline(endpoint: &str, method: &str, calls: u32, bytes: &[u8]) -> Raw {
     let (mut raw, headers) = (Raw::open(endpoint), request_headers(&format!("/etcdserverpb.{method}")));
     for stream in (0..calls).map(|call| 2 * call + 1) {
         assert!(raw.send(&frame(kind::HEADERS, flag::END_HEADERS, stream, &headers)));
@@ -241,6 +241,56 @@ fn unread_results_of_writes_and_incomplete_json_requests_stay_within_the_memory(
         let growth = peak_mebibytes(member.pid()) - before;
         assert!(growth < 300, "{growth} MiB");
     });
+}
+
+fn metric(member: &Member, series: &str) -> f64 {
+    let (_, page) = member.http("/metrics").unwrap();
+    page.lines().find_map(|line| line.strip_prefix(series)).unwrap().trim().parse().unwrap()
+}
+
+#[test]
+fn reads_wait_only_under_pressure_and_continue_when_the_limit_is_raised() {
+    let scratch = tempfile::tempdir().unwrap();
+    let Some(binaries) = with_memory(256, scratch.path()) else { return };
+    let cluster = Cluster::start(&[&binaries], scratch.path(), &[THREADS]);
+    let (member, get) = (cluster.member(0), message(&range("large", "").encode_to_vec()));
+    let used = || metric(member, r#"mainstay_memory_used_bytes{use="responses"}"#);
+    let delays = || metric(member, r#"mainstay_memory_shortages_total{action="delayed"}"#);
+    runtime().block_on(async {
+        let link = Link::new(&member.client_url());
+        link.call(put("large", 1_000_000)).await.unwrap();
+        let slow = [(); 6].map(|()| pipeline(&member.endpoint(), "KV/Range", 10, &get));
+        link.call(range("l", "m")).await.unwrap();
+        assert_eq!(delays(), 0.0);
+        let greedy = pipeline(&member.endpoint(), "KV/Range", 100, &get);
+        crate::limits::until("a delay", || member.log().contains("delaying a client for lack of memory"));
+        link.call(range("l", "m")).await.unwrap();
+        assert!(delays() > 0.0 && used() < 130e6);
+        std::fs::write(scratch.path().join("etcd.meminfo"), "MemTotal: 1048576 kB\n").unwrap();
+        crate::limits::until("the delayed responses", || used() > 155e6);
+        drop((slow, greedy));
+        crate::limits::until("the memory to be returned", || used() == 0.0);
+    });
+}
+
+/// A connection was limited to 128 MiB of requests, and shared events counted once for each watcher.
+#[test]
+fn nothing_is_rejected_while_memory_is_plentiful() {
+    let scratch = tempfile::tempdir().unwrap();
+    let Some(binaries) = with_memory(1024, scratch.path()) else { return };
+    let cluster = Cluster::start(&[&binaries], scratch.path(), &[]);
+    let (member, large, creations) = (cluster.member(0), put("key", 1_000_000), WATCH_KEY.repeat(70));
+    let _writer = pipeline(&member.endpoint(), "KV/Put", 160, &message(&large.encode_to_vec())[..900_000]);
+    assert!(metric(member, r#"mainstay_memory_used_bytes{use="requests"}"#) >= 144e6);
+    let _watchers =
+        [(); 10].map(|()| post(&member.endpoint(), "watch", creations.len(), &creations).unwrap());
+    crate::limits::until("the watchers", || metric(member, "etcd_debugging_mvcc_watcher_total") == 700.0);
+    runtime().block_on(async { Link::new(&member.client_url()).call(large).await.unwrap() });
+    crate::limits::until("the events", || metric(member, "etcd_debugging_mvcc_events_total") == 700.0);
+    let (get, mut status) = (r#"{"key":"a2V5"}"#, [0; 12]);
+    post(&member.endpoint(), "kv/range", get.len(), get).unwrap().read_exact(&mut status).unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
+    assert!(metric(member, r#"mainstay_memory_used_bytes{use="watches"}"#) < 100e6);
 }
 
 const WATCH_KEY: &str = r#"{"create_request":{"key":"a2V5"}}"#;
@@ -326,36 +376,4 @@ fn stalled_http2_watchers_share_the_text_of_an_event() {
         std::thread::spawn(move || child.wait());
         output
     });
-}
-
-/// The proxy queued 64 MiB for every stream.
-#[test]
-fn the_proxy_closes_stalled_streams_and_keeps_serving_one_that_is_read() {
-    let scratch = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(&[&ours()], scratch.path(), &[]);
-    let (address, endpoint) = (format!("127.0.0.1:{}", harness::free_port()), cluster.member(0).endpoint());
-    let arguments = [
-        "grpc-proxy",
-        "start",
-        "--listen-addr",
-        &address,
-        "--advertise-client-url",
-        &address,
-        "--endpoints",
-        &endpoint,
-    ];
-    let _proxy = e2e::process::Running::start(&ours().etcd, &arguments);
-    crate::limits::until("the proxy", || TcpStream::connect(&address).is_ok());
-    let create = pb::WatchCreateRequest { key: "key".into(), start_revision: 2, ..Default::default() };
-    let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let mut stalled = pipeline(&address, "Watch/Watch", 500, &message(&request.encode_to_vec()));
-    runtime().block_on(async {
-        let link = Link::new(&format!("http://{address}"));
-        let (_requests, mut responses) = watch(&link, &["key"]).await;
-        for version in 1..=200 {
-            link.call(put("key", 3000)).await.unwrap();
-            assert_eq!(next(&mut responses).await.events[0].kv.as_ref().unwrap().version, version);
-        }
-    });
-    assert!(stalled.wait_for(kind::RST_STREAM, PATIENCE).is_some());
 }

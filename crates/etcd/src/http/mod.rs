@@ -33,7 +33,7 @@ use std::time::Instant;
 use axum::Router;
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt;
 use hyper::body::Incoming;
 use hyper::service::{Service, service_fn};
@@ -43,7 +43,7 @@ use transport::http::plain::{self, PlainAnswer};
 use transport::http::response::{
     field, json, no_profiles, not_allowed, not_found, plain, redirect, set, text, typed, unless_get, verdict,
 };
-use transport::http::unread::{Account, Share};
+use transport::http::unread::Share;
 use transport::http::{Prefixed, admit, serve_until};
 use transport::net::io::Stream;
 
@@ -70,6 +70,8 @@ pub(crate) struct Arrival {
     pub(crate) port: Port,
     /// The network thread that serves it.
     pub(crate) thread: u16,
+    /// The number of its connection there.
+    pub(crate) connection: u32,
     /// Held by the task that keeps using the socket after its last request: that of a websocket.
     pub(crate) goes_on: Option<mpsc::Sender<()>>,
     /// Counts the answers of the JSON gateway until the client has read them.
@@ -80,9 +82,9 @@ pub(crate) struct Arrival {
 
 impl Arrival {
     /// A request on a port that is not for clients.
-    pub(crate) fn of(port: Port) -> Arrival {
-        let unread = Share::new(Account::new(usize::MAX, Arc::default()));
-        Arrival { port, thread: 0, goes_on: None, unread, source: Arc::default() }
+    fn of(port: Port, shared: &Shared) -> Arrival {
+        let unread = Share::new(shared.budget.clone());
+        Arrival { port, thread: 0, connection: 0, goes_on: None, unread, source: Arc::default() }
     }
 }
 
@@ -93,6 +95,7 @@ pub(crate) async fn serve_client(
     first: Vec<u8>,
     shared: Arc<Shared>,
     thread: u16,
+    connection: u32,
     unread: Arc<Share>,
     stops: impl Future<Output = ()>,
 ) {
@@ -105,7 +108,7 @@ pub(crate) async fn serve_client(
         Arc::new(accounting::Source::new(stream.remote(), &stream.common_name().unwrap_or_default()));
     let (goes_on, mut is_over) = mpsc::channel(1);
     let stream = Prefixed::new(stream, first).counted(unread.clone());
-    let arrival = Arrival { port, thread, goes_on: Some(goes_on), unread, source };
+    let arrival = Arrival { port, thread, connection, goes_on: Some(goes_on), unread, source };
     serve(stream, shared, arrival, stops).await;
     // If the connection has become a websocket, it counts as a connection until that ends.
     let _nobody_holds_it = is_over.recv().await;
@@ -113,28 +116,28 @@ pub(crate) async fn serve_client(
 
 /// Serves one connection of a peer or of a metrics listener.
 pub(crate) async fn serve_other(stream: Stream, shared: Arc<Shared>, port: Port) {
-    serve(Prefixed::new(stream, Vec::new()), shared, Arrival::of(port), std::future::pending()).await;
+    let arrival = Arrival::of(port, &shared);
+    serve(Prefixed::new(stream, Vec::new()), shared, arrival, std::future::pending()).await;
 }
 
 async fn serve(stream: Prefixed, shared: Arc<Shared>, arrival: Arrival, stops: impl Future<Output = ()>) {
     // A router takes several kilobytes, which would add up with many connections.
     static ROUTER: LazyLock<TowerToHyperService<Router>> =
         LazyLock::new(|| TowerToHyperService::new(Router::new().fallback(route)));
+    let context = Arc::new((shared, arrival));
     let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert((shared.clone(), arrival.clone()));
-        let caller =
-            client::is_json_api(request.uri().path()).then(|| (shared.clone(), arrival.source.clone()));
-        ROUTER.call(request).map(|Ok(response)| match caller {
-            Some((shared, source))
-                if response.status() == StatusCode::SERVICE_UNAVAILABLE && shared.sends_clients_away() =>
-            {
-                send_away(response, &shared.rejected_json, &source).ok_or("the member is degraded")
-            }
-            _ => Ok(response),
+        request.extensions_mut().insert(context.clone());
+        ROUTER.call(request).map(|Ok(response)| match response.extensions().get() {
+            Some(Withheld) => Err("the member is degraded"),
+            None => Ok(response),
         })
     });
     serve_until(stream, service, stops).await;
 }
+
+/// Marks a response that is not sent. Its connection is closed instead.
+#[derive(Clone)]
+struct Withheld;
 
 /// Makes the rejection of a JSON request the last response on its HTTP/1 connection. A client that comes straight back
 /// gets `None`, which closes the connection without a response.
@@ -153,20 +156,27 @@ fn send_away(
 }
 
 async fn route(mut request: Request) -> Response {
-    let (shared, arrival) = request.extensions_mut().remove().expect("the connection has inserted them");
-    answer(shared, arrival, request).await
+    let context: Arc<(Arc<Shared>, Arrival)> =
+        request.extensions_mut().remove().expect("the connection has inserted it");
+    let ((shared, arrival), is_json) = (&*context, client::is_json_api(request.uri().path()));
+    let response = answer(shared, arrival, request).await;
+    if is_json && response.status() == StatusCode::SERVICE_UNAVAILABLE && shared.sends_clients_away() {
+        return send_away(response, &shared.rejected_json, &arrival.source)
+            .unwrap_or_else(|| axum::Extension(Withheld).into_response());
+    }
+    response
 }
 
-async fn answer(shared: Arc<Shared>, arrival: Arrival, mut request: Request) -> Response {
+async fn answer(shared: &Arc<Shared>, arrival: &Arrival, mut request: Request) -> Response {
     if let Some(response) = admit(&mut request) {
         return response;
     }
     match arrival.port {
         Port::Client | Port::SecureClient | Port::NamedClient => {
-            client::answer(&shared, &arrival, request).await
+            client::answer(shared, arrival, request).await
         }
-        Port::Peer => peer::answer(&shared, request).await,
-        Port::Metrics => metrics_port(&shared, request).await,
+        Port::Peer => peer::answer(shared, request).await,
+        Port::Metrics => metrics_port(shared, request).await,
     }
 }
 
@@ -181,7 +191,7 @@ pub(crate) async fn answer_plain(
 ) {
     let is_head = request.method() == Method::HEAD;
     // The handlers' state is large, and a watch would otherwise keep it for as long as it runs.
-    let response = Box::pin(answer(shared, arrival, request)).await;
+    let response = Box::pin(answer(&shared, &arrival, request)).await;
     plain::send(response, is_head, permits, tell).await;
 }
 

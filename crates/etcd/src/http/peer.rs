@@ -64,7 +64,8 @@ pub(super) async fn serve(
         request.extensions_mut().insert(remote.clone());
         let (shared, place) = (shared.clone(), Place::take(&requests));
         async move {
-            let answer = super::answer(shared, Arrival::of(Port::Peer), request.map(Body::new)).await;
+            let arrival = Arrival::of(Port::Peer, &shared);
+            let answer = super::answer(&shared, &arrival, request.map(Body::new)).await;
             Ok::<_, Infallible>(answer.map(|body| Placed { body, _place: place }))
         }
     });

@@ -29,9 +29,29 @@ pub(crate) fn page(shared: &Shared) -> Page {
     shared.metrics.peers.put(&mut page, &api::ids::hex(shared.member_id).to_string());
     shared.metrics.scrub.put(&mut page);
     limits_and_audit(&mut page, shared);
+    memory(&mut page, &shared.budget);
     process(&mut page);
     never(&mut page);
     page
+}
+
+fn memory(page: &mut Page, budget: &budget::Budget) {
+    page.value("mainstay_memory_budget_bytes", budget.capacity() as f64);
+    page.value("mainstay_memory_limit_bytes", budget.limit() as f64);
+    for action in budget::Action::ALL {
+        page.labelled(
+            "mainstay_memory_shortages_total",
+            &[("action", action.label())],
+            budget.count(action) as f64,
+        );
+    }
+    for purpose in budget::Use::ALL {
+        page.labelled(
+            "mainstay_memory_used_bytes",
+            &[("use", purpose.label())],
+            budget.used_for(purpose) as f64,
+        );
+    }
 }
 
 fn limits_and_audit(page: &mut Page, shared: &Shared) {

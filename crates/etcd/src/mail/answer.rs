@@ -40,9 +40,7 @@ pub(crate) enum Mail {
     CompactionFinished(i64),
     /// What a task or a thread beside this one did for a call.
     Done(ReplyTo, Done),
-    /// The entry that issued the token of a call has been applied here.
-    TokenKnown(ReplyTo),
-    /// A request that a limit or the NOSPACE alarm has delayed may proceed.
+    /// A request that its token, the NOSPACE alarm or a limit has delayed may proceed.
     Admitted(ReplyTo),
     /// For the audit log: a call fails, although its client is going to see a success.
     HiddenError(ReplyTo, Status),

@@ -22,11 +22,11 @@ const AHEAD_MAX: usize = 4;
 /// No further message is made ready after this many bytes. Each is a copy, while the connection shares long ones.
 const AHEAD_BYTES: usize = 4 << 10;
 
-/// Who calls from within this process. Each kind has a connection of its own, without a socket.
+/// Who calls from within this process. Each has a connection of its own, without a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Door {
-    /// The JSON gateway, which calls on behalf of clients.
-    Gateway,
+    /// The JSON gateway, which calls on behalf of the client connection with this number.
+    Gateway(u32),
     /// A service that works by making other calls, such as locks. These calls are not counted, as in etcd.
     Services,
 }
@@ -35,14 +35,14 @@ impl Door {
     /// The number of its connection. Connections with sockets never have it.
     pub(crate) const fn connection(self) -> u32 {
         match self {
-            Door::Gateway => u32::MAX,
-            Door::Services => u32::MAX - 1,
+            Door::Gateway(socket) => CONNECTIONS_MAX | socket,
+            Door::Services => CONNECTIONS_MAX,
         }
     }
 }
 
-/// Connections with sockets have numbers below this.
-pub(crate) const CONNECTIONS_MAX: u32 = Door::Services.connection();
+/// Connections with sockets have numbers above 0 and below this.
+pub(crate) const CONNECTIONS_MAX: u32 = 1 << 31;
 
 /// What a caller wants of the network thread.
 pub(crate) struct Order {
@@ -60,6 +60,8 @@ pub(crate) enum What {
     /// The caller has emptied the pipe, and more waits on the connection.
     More,
     Cancel,
+    /// The caller has no memory for a response.
+    Rejected(budget::Use),
 }
 
 /// What the network thread has ready for one call.

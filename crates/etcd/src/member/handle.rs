@@ -68,6 +68,9 @@ pub(crate) struct Shared {
     pub(crate) member_id: u64,
     pub(crate) request_ids: RequestIds,
     pub(crate) grpc: grpc::Settings,
+    /// The memory that is held for clients.
+    pub(crate) budget: Arc<budget::Budget>,
+    pub(crate) watch_memory: Arc<watchstream::WatchMemory>,
     /// State for readers, replaced after every batch of applied entries.
     pub(crate) published: ArcSwap<State>,
     /// Settings of `etcdserver`.
@@ -149,8 +152,11 @@ impl Shared {
         let unix_ms =
             SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
         let request_timeout = std::time::Duration::from_nanos(parts.core.request_timeout_ns());
+        let budget = budget::Budget::new(telemetry::system::memory::limit());
         Arc::new(Shared {
             grpc: grpc_settings(&parts.config),
+            watch_memory: watchstream::WatchMemory::new(budget.clone()),
+            budget,
             request_ids: etcdserver::raft::request_ids(parts.member_id, unix_ms),
             config: parts.config,
             logger: parts.logger,
@@ -341,6 +347,7 @@ fn grpc_settings(config: &Config) -> grpc::Settings {
         keepalive_min_ms: min,
         keepalive_interval_ms: interval,
         keepalive_timeout_ms: timeout,
+        has_budget: true,
         ..usual
     }
 }

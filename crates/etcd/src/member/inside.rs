@@ -1,8 +1,8 @@
 //! Calls that start in this process: those of the JSON gateway, and those that `Lock` and `Election` consist
 //! of.
 //!
-//! They reach the same handlers as the calls of clients, on a connection without a socket that every network
-//! thread has. The caller holds a [`Call`]. The thread prepares only a few messages for it at a time. The
+//! They reach the same handlers as the calls of clients, on a connection without a socket (`Door`).
+//! The caller holds a [`Call`]. The thread prepares only a few messages for it at a time. The
 //! rest waits in the same place as messages for a slow client, so a slow reader holds up only its own stream.
 
 use std::sync::Arc;
@@ -80,6 +80,11 @@ impl Call {
     /// Tells the handler that no more messages follow.
     pub(crate) fn close_side(&self) {
         self.order(What::CloseSide);
+    }
+
+    /// Reports that the call fails for lack of memory.
+    pub(crate) fn report_rejection(&self, purpose: budget::Use) {
+        self.order(What::Rejected(purpose));
     }
 
     /// Makes the call get its messages in time slices. To be polled before each [`poll_next`](Call::poll_next).

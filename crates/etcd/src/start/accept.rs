@@ -11,7 +11,7 @@ use transport::net::io::{Socket, Stream};
 
 use crate::http::{self, Port};
 use crate::member::handle::Shared;
-use crate::v3rpc::{Entrances, MemoryBudget, Thread};
+use crate::v3rpc::{AlarmBarrier, Entrances, Thread};
 
 /// The default number of network threads is at most this. One member thread applies all writes, so more rarely help.
 const DEFAULT_THREADS_MAX: usize = 16;
@@ -36,13 +36,13 @@ pub(super) fn serve_clients(
             (listener.address(), protocols.serves, protocols.in_clear, protocols.tls.is_some())
         })
         .collect();
-    let memory = MemoryBudget::within(telemetry::system::memory::limit());
+    let barrier = AlarmBarrier::new();
     let networks =
         (0..).zip(Entrances::for_threads(shared.networks.len(), listeners)).map(|(number, entrances)| {
-            let (shared, memory) = (shared.clone(), memory.clone());
+            let (shared, barrier) = (shared.clone(), barrier.clone());
             thread::Builder::new()
                 .name(format!("net-{number}"))
-                .spawn(move || network(number, shared, memory, entrances))
+                .spawn(move || network(number, shared, barrier, entrances))
                 .expect("failed to start a thread")
         });
     let networks = networks.collect();
@@ -65,9 +65,9 @@ pub(super) fn serve_clients(
     networks
 }
 
-fn network(number: u16, shared: Arc<Shared>, memory: MemoryBudget, entrances: Entrances) {
+fn network(number: u16, shared: Arc<Shared>, barrier: AlarmBarrier, entrances: Entrances) {
     let runtime = runtime::of_one_thread().expect("failed to start the runtime");
-    runtime.block_on(Thread::new(number, shared, memory).run(entrances));
+    runtime.block_on(Thread::new(number, shared, barrier).run(entrances));
     // Workers of calls that have ended may still read the file. They end by themselves.
     runtime.shutdown_background();
 }

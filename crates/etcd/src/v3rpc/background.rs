@@ -7,16 +7,11 @@ use std::time::{Duration, Instant};
 use watchstream::Outlook;
 
 use super::thread::{Connections, Thread};
-use crate::mail::CONNECTIONS_MAX;
 
 /// While calls come, the thread rests after so much work on the history of watchers. The system lets a thread that is
 /// always busy wait for several milliseconds when others are ready, and the calls would wait with it.
 const HISTORY_SPELL: Duration = Duration::from_micros(500);
 const HISTORY_REST: Duration = Duration::from_millis(1);
-/// How often to look for clients that do not read their answers, while lists wait.
-const STUCK_INTERVAL: Duration = Duration::from_secs(5);
-/// How often waiting range requests check whether other threads have freed memory.
-const MEMORY_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Thread {
     /// Sends waiting events and history, one slice at a time, and periodic progress.
@@ -53,18 +48,8 @@ impl Thread {
     /// Answers the lists that were postponed, one in each turn.
     pub(super) async fn list_worker(self: Rc<Thread>) {
         let wake = self.connections.borrow().services.lists_wake.clone();
-        // Each further list wakes this task, and must not delay the next look.
-        let mut look = tokio::time::interval(STUCK_INTERVAL);
         loop {
-            let some_wait = self.connections.borrow().services.some_wait();
-            tokio::select! {
-                () = wake.notified() => {}
-                () = tokio::time::sleep(MEMORY_INTERVAL), if some_wait => {}
-                _ = look.tick(), if some_wait => self.close_stuck(),
-            }
-            if !some_wait {
-                look.reset();
-            }
+            wake.notified().await;
             while self.next_list() {
                 self.flush.notify_one();
                 tokio::task::yield_now().await;
@@ -72,33 +57,8 @@ impl Thread {
         }
     }
 
-    /// Closes connections whose clients do not read their answers, because lists wait for the memory.
-    fn close_stuck(&self) {
-        let stuck: Vec<u32> = {
-            let Connections { clients, visitors, services, .. } = &mut *self.connections.borrow_mut();
-            let now = services.now_ms();
-            for visitor in
-                visitors.values_mut().filter_map(|visitor| visitor.is_stuck(now).then_some(visitor))
-            {
-                services.warn_of_closing(&visitor.remote);
-                visitor.end.notify_one();
-            }
-            // What waits for callers in this process is that of their own clients.
-            let stuck = clients.iter().filter(|(number, _)| **number < CONNECTIONS_MAX);
-            let stuck = stuck.filter(|(_, client)| client.backlog.is_stuck(now));
-            stuck
-                .inspect(|(_, client)| services.warn_of_closing(&client.remote()))
-                .map(|(number, _)| *number)
-                .collect()
-        };
-        for number in stuck {
-            self.close(number);
-        }
-    }
-
     fn next_list(&self) -> bool {
         let Connections { clients, services, .. } = &mut *self.connections.borrow_mut();
-        services.excuse_largest(clients);
         services.next_list(clients)
     }
 }

@@ -5,14 +5,17 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use accounting::Source;
+use budget::{Action, Budget, Use};
 use bytes::Buf;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use tokio::sync::Notify;
+use transport::http::unread::Share;
 use transport::net::io::Stream;
 use watchstream::pacing::WatchPacing;
 
-use super::unread::Backlog;
+use super::faults::Fault;
+use super::memory::Holdings;
 use super::usage::Attribution;
 use super::{Handler, Services, Waiting};
 use crate::mail::{Door, Pipes};
@@ -68,46 +71,47 @@ pub(crate) struct Client {
     pub(crate) wake: Rc<Notify>,
     /// When `on_time` is due, as entered in the thread's timers.
     pub(crate) timer: Option<u64>,
-    /// Answers that the client has not read yet.
-    pub(crate) backlog: Backlog,
-    /// What its watch streams have queued, as far as the budget knows.
-    pub(super) watch_bytes: usize,
-    /// The same for its incomplete requests.
-    pub(super) incomplete_bytes: usize,
+    pub(super) memory: Holdings,
+    /// What the socket holds, if the calls come from an HTTP/1 connection.
+    pub(super) http1: Option<Arc<Share>>,
 }
 
 impl Client {
     /// A connection whose first bytes, already read, are `first`.
     pub(crate) fn new(
         settings: grpc::Settings,
-        now_ms: u64,
+        services: &Services,
         stream: Rc<Stream>,
         common_name: Option<Arc<str>>,
         first: Vec<u8>,
     ) -> Client {
-        let connection = grpc::Connection::new(settings, now_ms);
+        let connection = grpc::Connection::new(settings, services.now_ms());
         let source = Source::new(stream.remote(), &stream.common_name().unwrap_or_default());
-        let attribution = Attribution::new(Arc::new(source));
-        Client { stream: Some(stream), common_name, attribution, carry: first, ..Client::of(connection) }
+        Client {
+            stream: Some(stream),
+            common_name,
+            carry: first,
+            ..Client::of(connection, Arc::new(source), &services.shared.budget)
+        }
     }
 
-    /// A connection for calls that begin in this process. Their times are kept if they are to be measured.
-    pub(crate) fn inside(settings: grpc::Settings, now_ms: u64, measures_calls: bool) -> Client {
-        let mut connection = grpc::Connection::inside(settings, now_ms);
-        if measures_calls {
+    /// A connection for calls that begin in this process.
+    pub(crate) fn inside(door: Door, services: &Services, source: Arc<Source>) -> Client {
+        let mut connection = grpc::Connection::inside(services.shared.grpc.clone(), services.now_ms());
+        if door != Door::Services && services.metrics().measures_calls() {
             connection.replies().tally().keep_times();
         }
-        Client { pipes: Some(Box::default()), ..Client::of(connection) }
+        Client { pipes: Some(Box::default()), ..Client::of(connection, source, &services.shared.budget) }
     }
 
-    fn of(connection: grpc::Connection) -> Client {
+    pub(super) fn of(connection: grpc::Connection, source: Arc<Source>, budget: &Arc<Budget>) -> Client {
         Client {
             connection,
             calls: Calls::default(),
             stream: None,
             pipes: None,
             common_name: None,
-            attribution: Attribution::new(Arc::default()),
+            attribution: Attribution::new(source),
             carry: Vec::new(),
             wants_write: false,
             has_had_its_turn: false,
@@ -116,9 +120,8 @@ impl Client {
             is_dirty: false,
             wake: Rc::new(Notify::new()),
             timer: None,
-            backlog: Backlog::default(),
-            watch_bytes: 0,
-            incomplete_bytes: 0,
+            memory: Holdings::new(budget),
+            http1: None,
         }
     }
 
@@ -139,6 +142,7 @@ impl Client {
             Ok(Some(read)) => read,
             Ok(None) => return State::Open,
         };
+        self.memory.read += read as u64;
         if self.carry.is_empty() {
             let (state, used) = self.receive(number, services, &buffer[..read]);
             self.carry.extend_from_slice(&buffer[used..read]);
@@ -192,11 +196,7 @@ impl Client {
         }
         self.wants_write = false;
         self.has_had_its_turn = false;
-        if number != Door::Services.connection() {
-            services.count(self.connection.replies());
-        }
-        services.end_audits(number, self.connection.replies());
-        services.end_traces(number, self.connection.replies(), self.stream.as_deref());
+        services.settle(number, self.connection.replies(), self.stream.as_deref());
         let Some(stream) = self.stream.clone() else { return self.hand_on(number, services) };
         if self.connection.replies().is_refusing() {
             services.record_refusal(self);
@@ -218,6 +218,7 @@ impl Client {
             match stream.write(&slices[..filled]) {
                 Ok(Some(written)) => {
                     share -= written;
+                    self.memory.written += written as u64;
                     self.attribution.account.sent_bytes.add(written as u64);
                     self.connection.output().advance(written);
                     self.connection.replies().set_blocked(false);
@@ -237,7 +238,7 @@ impl Client {
     fn hand_on(&mut self, number: u32, services: &mut Services) -> State {
         if let Some(pipes) = &mut self.pipes {
             pipes.fill(&mut self.connection, |source, bytes| {
-                if number == Door::Gateway.connection() {
+                if number != Door::Services.connection() {
                     services.registry.open(&source.id).sent_bytes.add(bytes as u64);
                 }
             });
@@ -292,9 +293,9 @@ impl Client {
         let mut handler =
             Handler::new(services, &mut self.calls, number, self.common_name.as_ref(), &mut self.attribution);
         self.connection.abandon(&mut handler);
-        services.count(self.connection.replies());
-        services.end_audits(number, self.connection.replies());
-        services.end_traces(number, self.connection.replies(), self.stream.as_deref());
+        if !Fault::DisconnectSkipsAudit.is_planted() {
+            services.settle(number, self.connection.replies(), self.stream.as_deref());
+        }
         services.forget_traces(number);
         let watches = self
             .calls
@@ -302,48 +303,14 @@ impl Client {
             .filter(|(_, waiting)| matches!(waiting, Waiting::Watch { .. }))
             .map(|(call, _)| call);
         services.watch.drop_connection(number, watches);
-        services.watch.delivery.memory().count(&mut self.watch_bytes, 0);
-        services.incomplete.change(std::mem::take(&mut self.incomplete_bytes), 0);
-        services.watch_wake.notify_one();
-    }
-
-    /// Updates the budget of incomplete requests. Returns whether this connection has just added to a full one.
-    pub(super) fn count_incomplete(&mut self, services: &Services) -> bool {
-        let before = std::mem::replace(&mut self.incomplete_bytes, self.connection.incomplete_bytes());
-        if before != self.incomplete_bytes {
-            services.incomplete.change(before, self.incomplete_bytes);
-        }
-        self.incomplete_bytes > before && services.incomplete.is_full()
     }
 
     pub(super) fn reject_incomplete(&mut self, number: u32, services: &mut Services) {
+        services.report_shortage(Action::Rejected, Use::Requests, &self.attribution.source.remote);
         let mut handler =
             Handler::new(services, &mut self.calls, number, self.common_name.as_ref(), &mut self.attribution);
         self.connection.reject_incomplete(api::ErrorCode::TooManyRequests.message(), &mut handler);
-        self.count_incomplete(services);
+        self.charge_incomplete();
         services.touch(number, self);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use api::methods::Method;
-    use grpc::Metadata;
-
-    use super::*;
-    use crate::v3rpc::sink::tests::Echo;
-    use crate::v3rpc::sink_method;
-
-    /// The histogram of handling times had no calls of the JSON gateway.
-    #[test]
-    fn calls_of_the_gateway_are_measured() {
-        for is_wanted in [false, true] {
-            let mut client = Client::inside(grpc::Settings::default(), 5, is_wanted);
-            let method = sink_method(Method::KvRange);
-            client.connection.open(7, method, Metadata::default(), b"", &mut Echo).unwrap();
-            let mut times = Vec::new();
-            client.connection.replies().tally().take_times(|time| times.push(time));
-            assert_eq!(times, if is_wanted { vec![(method.id, 7)] } else { Vec::new() });
-        }
     }
 }

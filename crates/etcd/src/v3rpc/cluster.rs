@@ -15,17 +15,18 @@ use super::{Handler, Waiting};
 use crate::mail::Done;
 use crate::mail::Mail;
 use crate::member::change;
-use crate::member::handle::Shared;
+use crate::member::handle::{Shared, State};
 
 impl Handler<'_> {
     pub(super) fn member_list(
         &mut self,
+        state: &State,
         replies: &mut Replies,
         call: u32,
         message: &[u8],
     ) -> Result<(), Status> {
         let request: pb::MemberListRequest = api::wire::decode(Bytes::copy_from_slice(message))?;
-        self.read(replies, call, Method::MemberList, message, !request.linearizable)
+        self.read(state, replies, call, Method::MemberList, message, !request.linearizable)
     }
 
     pub(super) fn member_add(&mut self, call: u32, message: &[u8]) -> Result<(), Status> {

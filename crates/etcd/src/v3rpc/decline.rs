@@ -2,12 +2,13 @@
 //!
 //! Invariant: [`Services::decline`] makes clients repeat a call, so it is only for calls that have had no effect.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use accounting::Source;
 use api::Status;
 use api::error::Code;
-use api::methods::{Kind, Method, Right};
+use api::methods::{Kind, Method};
 use client::{NOT_TAKEN, REASON_TRAILER};
 use grpc::{Fingerprint, Library, Replies};
 use transport::net::io::Stream;
@@ -16,7 +17,7 @@ use super::client::Client;
 use super::reads::Request;
 use super::{Clients, Handler, Services, Waiting, method_of};
 use crate::member::availability::{CHECK_INTERVAL, Degradation, is_diagnostic};
-use crate::member::handle::Shared;
+use crate::member::handle::{Shared, State};
 
 /// The debug data of a GOAWAY, which some libraries add to their error.
 const REFUSAL: &str = "this etcd member is degraded; use another member, and run etcdctl doctor";
@@ -55,24 +56,28 @@ fn is_serializable_read(method: Method, message: &[u8]) -> bool {
         })
 }
 
+fn needs_no_raft(waiting: &Waiting) -> bool {
+    match waiting {
+        Waiting::Read(read) => is_serializable_read(read.method, &read.request),
+        other => matches!(other, Waiting::Queued(_) | Waiting::Running(_)),
+    }
+}
+
 impl Handler<'_> {
-    /// Declines a new call if the member does not serve it, and returns whether it has done so.
-    pub(super) fn declines(&self, replies: &mut Replies, call: u32, method: Method, message: &[u8]) -> bool {
-        let shared = &self.services.shared;
-        let state = shared.published.load();
-        let Some(degradation) = Degradation::of(shared, &state) else { return false };
+    /// Why the member does not serve a call, if it does not.
+    #[inline]
+    pub(super) fn unserved(
+        &self,
+        state: &State,
+        method: Method,
+        message: &[u8],
+        lacks_token: bool,
+    ) -> Option<Degradation> {
+        let degradation = Degradation::of(&self.services.shared, state)?;
         let is_served = degradation.serves(method)
             || (degradation.serves_serializable_reads() && is_serializable_read(method, message));
         // The member would wait in vain for the entry that has created the token.
-        let lacks_token = degradation == Degradation::DiskFull
-            && method.row().right != Right::None
-            && state.store.auth.enabled()
-            && shared.auth.awaits(&self.who).is_some_and(|index| index > state.store.applied);
-        if is_served && !lacks_token {
-            return false;
-        }
-        self.services.decline(replies, call, &degradation.status());
-        true
+        (!is_served || (lacks_token && degradation == Degradation::DiskFull)).then_some(degradation)
     }
 }
 
@@ -142,6 +147,13 @@ impl Services {
         };
         let before_ms = self.now_ms().saturating_sub(CHECK_INTERVAL.as_millis() as u64);
         for (number, client) in clients.iter_mut().filter(|(_, client)| client.connection.has_unanswered()) {
+            let local: BTreeSet<u32> = client
+                .calls
+                .iter()
+                .filter(|(_, waiting)| needs_no_raft(waiting))
+                .map(|(call, _)| *call)
+                .collect();
+            let is_stalled = |call, method| is_stalled(method) && !local.contains(&call);
             let name = client.common_name.as_ref();
             let mut handler = Handler::new(self, &mut client.calls, *number, name, &mut client.attribution);
             client.connection.fail_calls(before_ms, is_stalled, &status.message, &mut handler);

@@ -3,13 +3,14 @@
 use api::Status;
 use api::error::ErrorCode;
 use axum::http::StatusCode;
+use budget::{Action, Use};
 use etcdserver::apply::reply::Reply;
-use etcdserver::effect::{LeaseQuestion, ReplyTo};
+use etcdserver::effect::ReplyTo;
 use grpc::Replies;
 use transport::http::plain::PlainAnswer;
 
 use super::client::Client;
-use super::{Clients, Read, Services, Waiting, stats};
+use super::{Clients, Services, Waiting, stats};
 use crate::mail::Mail;
 
 impl Services {
@@ -30,7 +31,7 @@ impl Services {
             Mail::ReadReady(waiting) => {
                 self.begin_reads();
                 for to in waiting {
-                    self.deliver_read(to, clients);
+                    self.resume(to, clients);
                 }
             }
             Mail::Renewed(renewed) => self.deliver_renewed(renewed, clients),
@@ -68,9 +69,11 @@ impl Services {
                 let _caller_may_have_gone = sender.send(summary);
             }
             Mail::Plain(to, part) => self.deliver_plain(to, part, clients),
-            Mail::TokenKnown(to) => self.release(to, clients),
             Mail::Inside(order) => self.take_order(order, clients),
-            Mail::Admitted(to) => self.resume(to, clients),
+            Mail::Admitted(to) => {
+                self.begin_reads();
+                self.resume(to, clients);
+            }
             Mail::HiddenError(..) | Mail::Stop => {}
         }
     }
@@ -102,9 +105,6 @@ impl Services {
     /// Sends a part of the answer to an HTTP request that is not gRPC.
     fn deliver_plain(&mut self, to: ReplyTo, part: PlainAnswer, clients: &mut Clients) {
         let Some(client) = clients.get_mut(&to.connection) else { return };
-        if let PlainAnswer::Evict(reason) = part {
-            self.shared.logger.warn(reason, &[("remote-addr", client.remote().into())]);
-        }
         let replies = client.connection.replies();
         match part {
             PlainAnswer::Head(status, _) => {
@@ -117,7 +117,7 @@ impl Services {
                 let Some(Waiting::Feed(feed)) = client.calls.get_mut(&to.stream) else { return };
                 feed.sent(part.tell(replies, to.stream));
             }
-            PlainAnswer::End | PlainAnswer::Evict(_) => {
+            PlainAnswer::End => {
                 client.calls.remove(&to.stream);
                 part.tell(replies, to.stream);
             }
@@ -169,6 +169,7 @@ impl Services {
                 Err(status)
             }
             (Ok(reply), _) if !self.admits_reply(&reply, client.connection.replies()) => {
+                self.report_shortage(Action::Rejected, Use::Responses, &client.source_of(to.stream).remote);
                 Err(super::memory::TXN_RESPONSE_TOO_LARGE)
             }
             (Ok(Reply::Deferred(txn)), _) => {
@@ -202,54 +203,6 @@ impl Services {
         }
     }
 
-    pub(super) fn deliver_read(&mut self, to: ReplyTo, clients: &mut Clients) {
-        let Some(client) = clients.get_mut(&to.connection) else { return };
-        let read = match client.calls.remove(&to.stream) {
-            Some(Waiting::Read(read)) => read,
-            Some(waiting @ Waiting::TimeToLive { id, .. }) => {
-                client.calls.insert(to.stream, waiting);
-                return self.turn.questions.push(LeaseQuestion { reply_to: to, lease: Some(id) });
-            }
-            Some(Waiting::Doubtful(proposal)) => {
-                let tried = super::kv::try_proposal(&self.shared.published.load(), &proposal);
-                match tried {
-                    Ok(()) => self.turn.proposals.push(proposal),
-                    Err(status) => {
-                        self.release_reservation(to);
-                        client.connection.replies().reply_status(to.stream, status.code, &status.message);
-                        self.touch(to.connection, client);
-                    }
-                }
-                return;
-            }
-            other => {
-                let is_stream = matches!(other, Some(Waiting::RangeStream(_)));
-                client.calls.extend(other.map(|other| (to.stream, other)));
-                if is_stream {
-                    self.go_on_with_range(to.connection, to.stream, clients);
-                }
-                return;
-            }
-        };
-        if self.has_no_room(read.method, &read.request, client.connection.replies()) {
-            client.calls.insert(to.stream, Waiting::Read(read));
-            return self.put_off(to);
-        }
-        self.note_answer(to, client, false);
-        let state = self.shared.published.load_full();
-        let Client { connection, calls, .. } = &mut **client;
-        let replies = connection.replies();
-        self.reading = to.connection;
-        let Read { method, request, since, who } = read;
-        if let Err(status) =
-            self.serve_read(&state, (method, since, &who), &request, replies, to.stream, calls)
-        {
-            replies.reply_status(to.stream, status.code, &status.message);
-        }
-        self.charge_work(client, to.stream);
-        self.touch(to.connection, client);
-    }
-
     pub(super) fn deliver_compaction(&mut self, revision: i64, clients: &mut Clients) {
         for (number, client) in clients.iter_mut() {
             let done: Vec<u32> = client
@@ -280,14 +233,12 @@ impl Services {
             let calls: Vec<u32> = waiting.map(|(call, _)| *call).collect();
             were_any |= !calls.is_empty();
             for call in calls {
-                if let Some(Waiting::Watch { .. }) = client.calls.remove(&call) {
-                    // Once the watchers are gone, nothing could evict a stalled stream.
-                    if self.watch.is_full(*number, call) {
-                        client.connection.replies().evict(call, &status.message);
-                    }
-                    self.watch.drop_call(*number, call);
+                let replies = client.connection.replies();
+                // The status would wait behind the events that the client does not read.
+                if self.watch.is_full(*number, call) {
+                    replies.evict(call, &status.message);
                 }
-                client.connection.replies().finish(call, status.code, &status.message);
+                self.end(self.address(*number, call), &mut client.calls, replies, Some(status));
                 self.touch(*number, client);
             }
         }

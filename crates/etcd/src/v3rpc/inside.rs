@@ -3,6 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use api::Status;
+use api::error::{Code, ErrorCode};
+use budget::Action;
+
 use super::client::Client;
 use super::usage::Attribution;
 use super::{Clients, Handler, Services, sink_method};
@@ -13,10 +17,12 @@ impl Services {
     pub(super) fn take_order(&mut self, order: Order, clients: &mut Clients) {
         let Order { door, common_name, source, pipe, what } = order;
         let (number, now) = (door.connection(), self.now_ms());
-        let client = clients.entry(number).or_insert_with(|| {
-            let measures_calls = door == Door::Gateway && self.metrics().measures_calls();
-            Box::new(Client::inside(self.shared.grpc.clone(), now, measures_calls))
-        });
+        let has_ended = |socket| !clients.contains_key(&number) && !clients.contains_key(&socket);
+        if matches!(door, Door::Gateway(socket) if has_ended(socket)) {
+            return pipe.end(Status::new(Code::Unavailable, "transport is closing"));
+        }
+        let client =
+            clients.entry(number).or_insert_with(|| Box::new(Client::inside(door, self, source.clone())));
         self.begin_reads();
         client.attribution = Attribution::new(source);
         let Client { connection, calls, pipes, attribution, .. } = &mut **client;
@@ -33,8 +39,11 @@ impl Services {
                         pipe.source.get_or_init(|| handler.attribution.source.clone());
                         pipes.open.insert(call, pipe);
                     }
-                    None => pipe.end(self.refuse_for_unread()),
+                    None => pipe.end(ErrorCode::TooManyRequests.into()),
                 }
+            }
+            What::Rejected(purpose) => {
+                self.report_shortage(Action::Rejected, purpose, &attribution.source.remote)
             }
             _ if !is_open => {}
             What::Message(message) => connection.give(now, call, &message, &mut handler),

@@ -7,6 +7,7 @@ use api::error::ErrorCode;
 use api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, TxnRequest};
 use api::methods::Method;
 use authn::Credentials;
+use budget::{Action, SMALL_BYTES, Use};
 use bytes::Bytes;
 use etcdserver::apply::policy::field;
 use etcdserver::apply::quota;
@@ -19,38 +20,38 @@ use etcdserver::read::{self, RangeStream};
 use grpc::Replies;
 use prost::Message;
 
-use super::client::Calls;
+use super::client::{Calls, Client};
 use super::offload::{Class, Work};
-use super::reads::Request;
+use super::reads::{Request, may_be_long, reads_lists};
 use super::{Clients, Handler, Read, Services, Waiting};
 use crate::member::handle::State;
 
 /// If reads have made more bytes of answers than this in one turn, lists wait for a turn of their own.
 /// Otherwise the lists of one connection would delay everybody's gets.
-const TURN_ANSWER_BYTES: usize = 256 << 10;
+pub(super) const TURN_ANSWER_BYTES: usize = 256 << 10;
 /// A read that returns little counts there as if it had made this many bytes for each unit of its work.
 const BYTES_PER_WORK: usize = 16;
 
 type CheckNeed<'a> = dyn FnMut(Need<'_>) -> Result<(), ErrorCode> + 'a;
 
 impl Handler<'_> {
-    pub(super) fn put(&mut self, call: u32, message: &[u8]) -> Result<(), Status> {
+    pub(super) fn put(&mut self, state: &State, call: u32, message: &[u8]) -> Result<(), Status> {
         let put = Put::parse(message)?;
         let cost = quota::put_cost(&put);
-        if self.exceeds_quota(cost) {
+        if super::quota::is_exceeded(state, cost) {
             return self.refuse_for_quota(call);
         }
         validate::put(&put)?;
-        self.propose_at_cost(cost, call, field::PUT, to_propose::<PutRequest>(message, put.odd)?)?;
-        self.count_write(put.key, |check| put_needs(&put).try_for_each(check));
+        self.propose_at_cost(state, cost, call, field::PUT, to_propose::<PutRequest>(message, put.odd)?)?;
+        self.count_write(state, put.key, |check| put_needs(&put).try_for_each(check));
         Ok(())
     }
 
-    pub(super) fn delete_range(&mut self, call: u32, message: &[u8]) -> Result<(), Status> {
+    pub(super) fn delete_range(&mut self, state: &State, call: u32, message: &[u8]) -> Result<(), Status> {
         let delete = DeleteRange::parse(message)?;
         validate::delete_range(&delete)?;
         self.propose(call, field::DELETE_RANGE, to_propose::<DeleteRangeRequest>(message, delete.odd)?)?;
-        self.count_write(delete.key, |check| delete_needs(&delete).try_for_each(check));
+        self.count_write(state, delete.key, |check| delete_needs(&delete).try_for_each(check));
         self.doubt_under_alarm(call)
     }
 
@@ -65,6 +66,7 @@ impl Handler<'_> {
 
     pub(super) fn range(
         &mut self,
+        state: &State,
         replies: &mut Replies,
         call: u32,
         method: Method,
@@ -76,37 +78,50 @@ impl Handler<'_> {
         } else {
             validate::range(&range)?;
         }
-        self.read(replies, call, method, message, range.serializable)
+        self.read(state, replies, call, method, message, range.serializable)
     }
 
-    pub(super) fn txn(&mut self, replies: &mut Replies, call: u32, message: &[u8]) -> Result<(), Status> {
+    pub(super) fn txn(
+        &mut self,
+        state: &State,
+        replies: &mut Replies,
+        call: u32,
+        message: &[u8],
+    ) -> Result<(), Status> {
         let txn = Txn::parse(message)?;
         let cost = quota::txn_cost(&txn);
-        if self.exceeds_quota(cost) {
+        if super::quota::is_exceeded(state, cost) {
             return self.refuse_for_quota(call);
         }
         validate::txn(&txn, self.services.shared.config.max_txn_ops as usize)?;
         if txn.is_read_only() {
-            return self.read(replies, call, Method::KvTxn, message, txn.is_serializable());
+            return self.read(state, replies, call, Method::KvTxn, message, txn.is_serializable());
         }
         // Its answer is made when it is applied, which cannot wait for others to read theirs.
-        if (self.services.unread.is_full() || self.services.offload.is_backlogged())
-            && super::unread::reads_lists(&txn)
+        let allowance = self.services.shared.budget.response_allowance(replies.unpaced_bytes());
+        if (allowance.is_some_and(|bytes| bytes <= SMALL_BYTES) || self.services.offload.is_backlogged())
+            && reads_lists(&txn)
         {
-            return Err(self.services.refuse_for_unread());
+            self.services.report_shortage(Action::Rejected, Use::Responses, &self.attribution.source.remote);
+            return Err(ErrorCode::TooManyRequests.into());
         }
-        self.propose_at_cost(cost, call, field::TXN, to_propose::<TxnRequest>(message, txn.odd)?)?;
-        self.count_write(accounting::first_key(&txn), |check| for_each_need(&txn, check));
-        if validate::may_keep_deleted(&txn) || self.may_split_members(&txn) {
+        self.propose_at_cost(state, cost, call, field::TXN, to_propose::<TxnRequest>(message, txn.odd)?)?;
+        self.count_write(state, accounting::first_key(&txn), |check| for_each_need(&txn, check));
+        if validate::may_keep_deleted(&txn) || self.may_split_members(state, &txn) {
             self.doubt_last(call)?;
         }
         Ok(())
     }
 
     /// Attributes the write that a call has just proposed to its client, unless it is going to be denied.
-    fn count_write(&self, key: &[u8], check_needs: impl FnOnce(&mut CheckNeed<'_>) -> Result<(), ErrorCode>) {
+    fn count_write(
+        &self,
+        state: &State,
+        key: &[u8],
+        check_needs: impl FnOnce(&mut CheckNeed<'_>) -> Result<(), ErrorCode>,
+    ) {
         let Some(proposal) = self.services.turn.proposals.last() else { return };
-        let store = &self.services.shared.published.load().store;
+        let store = &state.store;
         // Checking a lease takes time in proportion to its keys.
         let mut check = |need: Need<'_>| match need {
             Need::LeaseKeys(_) => Ok(()),
@@ -118,9 +133,9 @@ impl Handler<'_> {
     }
 
     /// Whether older members could carry out the last transaction of the batch although it must be refused.
-    fn may_split_members(&self, txn: &Txn<'_>) -> bool {
+    fn may_split_members(&self, state: &State, txn: &Txn<'_>) -> bool {
         let last = self.services.turn.proposals.last();
-        last.is_some_and(|last| read::may_split_members(&self.state().store, caller_of(last), txn))
+        last.is_some_and(|last| read::may_split_members(&state.store, caller_of(last), txn))
     }
 
     /// Doubts the last request of the batch if older members could carry it out for somebody who has no right to it.
@@ -147,16 +162,16 @@ impl Handler<'_> {
     /// Answers a read now if the published state will do, else lets it wait for a read index.
     pub(super) fn read(
         &mut self,
+        state: &State,
         replies: &mut Replies,
         call: u32,
         method: Method,
         message: &[u8],
         serializable: bool,
     ) -> Result<(), Status> {
-        let state = self.state();
         if serializable || state.store.reads_are_local {
             let since = self.services.lap;
-            if self.services.has_no_room(method, message, replies) {
+            if self.services.needs_own_turn(method, message) {
                 let to = self.reply_to(call);
                 self.wait_to_read(call, method, message, since);
                 self.services.put_off(to);
@@ -164,7 +179,7 @@ impl Handler<'_> {
             }
             self.services.reading = self.connection;
             let read = (method, since, &self.who);
-            let served = self.services.serve_read(&state, read, message, replies, call, self.calls);
+            let served = self.services.serve_read(state, read, message, replies, call, self.calls);
             self.attribution.account.work.add(std::mem::take(&mut self.services.work));
             return served;
         }
@@ -175,46 +190,52 @@ impl Handler<'_> {
     }
 
     fn wait_to_read(&mut self, call: u32, method: Method, message: &[u8], since: Instant) {
-        let read = Read { method, request: Bytes::copy_from_slice(message), since, who: self.who.clone() };
+        let read = self.services.keep_read((method, since, &self.who), message);
         self.calls.insert(call, Waiting::Read(read));
     }
 }
 
 impl Services {
-    /// Whether a read has to wait for a later turn. While too much is unread, a connection that reads its own responses
-    /// may still try it with a small budget, so that short lists do not wait for other clients.
-    pub(super) fn has_no_room(&self, method: Method, request: &[u8], replies: &Replies) -> bool {
-        if self.is_overfull() && super::unread::is_behind(replies) {
-            return true;
-        }
-        let must_wait = if self.unread.is_full() {
-            method == Method::KvRangeStream
-                || replies.queued_bytes() - replies.paced_bytes() > TURN_ANSWER_BYTES
-        } else {
-            self.answered_bytes > TURN_ANSWER_BYTES
-        };
-        must_wait && super::unread::may_be_long(method, request)
+    /// Whether a read has to wait for a later turn.
+    fn needs_own_turn(&self, method: Method, request: &[u8]) -> bool {
+        self.answered_bytes > TURN_ANSWER_BYTES && may_be_long(method, request)
     }
 
-    pub(super) fn is_overfull(&self) -> bool {
-        self.unread.is_overfull_with(self.answered_bytes)
+    fn keep_read(&self, (method, since, who): (Method, Instant, &Credentials), request: &[u8]) -> Read {
+        let memory = (request.len() > SMALL_BYTES)
+            .then(|| Box::new(self.shared.budget.charge(Use::Requests, request.len())));
+        Read { method, request: Bytes::copy_from_slice(request), since, who: who.clone(), memory }
+    }
+
+    /// Serves a read that has got its read index or its turn.
+    pub(super) fn resume_read(&mut self, to: ReplyTo, read: Read, client: &mut Client) -> Result<(), Status> {
+        if self.needs_own_turn(read.method, &read.request) {
+            client.calls.insert(to.stream, Waiting::Read(read));
+            self.put_off(to);
+            return Ok(());
+        }
+        self.note_answer(to, client, false);
+        self.reading = to.connection;
+        let (state, replies) = (self.shared.published.load(), client.connection.replies());
+        let Read { method, request, since, who, .. } = &read;
+        let served =
+            self.serve_read(&state, (*method, *since, who), request, replies, to.stream, &mut client.calls);
+        self.charge_work(client, to.stream);
+        served
     }
 
     /// Puts a read off to a turn of its own.
-    pub(super) fn put_off(&mut self, to: ReplyTo) {
+    fn put_off(&mut self, to: ReplyTo) {
         self.lists.push(to.connection, 1, to);
         self.lists_wake.notify_one();
     }
 
-    /// Answers one read that was put off. Returns whether there was one, and room for its answer.
+    /// Answers one read that was put off. Returns whether there was one.
     pub(crate) fn next_list(&mut self, clients: &mut Clients) -> bool {
-        if self.unread.is_full() {
-            return false;
-        }
         let Some(to) = self.lists.pop() else { return false };
         self.answered_bytes = 0;
         self.begin_reads();
-        self.deliver_read(to, clients);
+        self.resume(to, clients);
         true
     }
 
@@ -233,12 +254,8 @@ impl Services {
         match method {
             Method::KvRange | Method::KvTxn => {
                 let parsed = Request::parse(method, request)?;
-                let is_crowded = if parsed.is_single_key() {
-                    self.is_overfull()
-                } else {
-                    self.answered_bytes > TURN_ANSWER_BYTES || self.unread.is_full()
-                };
-                let (budget, began) = (self.offload.budget(is_crowded), self.lap);
+                let is_crowded = self.answered_bytes > TURN_ANSWER_BYTES && !parsed.is_single_key();
+                let (budget, began) = (self.offload.budget(is_crowded, self.allowance(replies)), self.lap);
                 let response = parsed.execute(&state.store, caller, &budget, self.buffer_for(&parsed));
                 self.count_read(state, &parsed);
                 self.work += budget.spent().max(1);
@@ -248,12 +265,7 @@ impl Services {
                     Some(why) => {
                         self.begin_reads();
                         let to = self.address(self.reading, call);
-                        let read = Read {
-                            method,
-                            request: Bytes::copy_from_slice(request),
-                            since,
-                            who: who.clone(),
-                        };
+                        let read = self.keep_read((method, since, who), request);
                         self.offload.push(to, Class::of(&parsed, why), Work::Read(read, why), calls)
                     }
                 };
@@ -267,9 +279,7 @@ impl Services {
                 let range = Range::parse(request)?;
                 self.reads.count(state.store.view.accounts(), range.key);
                 let stream = Box::new(RangeStream::new(&state.store, caller, &range, bytes)?);
-                let (queued, to) = (replies.queued_bytes(), self.address(self.reading, call));
-                self.feed_range(stream, to, replies, calls)?;
-                self.answered_bytes += replies.queued_bytes().saturating_sub(queued);
+                self.feed_range(stream, self.address(self.reading, call), replies, calls)?;
             }
             Method::MemberList => {
                 let members = read::members(&state.store, caller)?;

@@ -17,19 +17,20 @@ use telemetry::tracing;
 
 use super::client::Client;
 use super::{Clients, Handler, Services, Waiting, on_stream};
+use crate::member::handle::State;
 
 /// While more than this is queued for a stream of keepalives, its client is not reading the answers, and no
 /// more are made. It must be more than the codec reports as drained.
 const ANSWERS_MAX_BYTES: usize = 64 << 10;
 
 impl Handler<'_> {
-    pub(super) fn lease_grant(&mut self, call: u32, message: &[u8]) -> Result<(), Status> {
+    pub(super) fn lease_grant(&mut self, state: &State, call: u32, message: &[u8]) -> Result<(), Status> {
         let mut request: pb::LeaseGrantRequest = api::wire::decode(Bytes::copy_from_slice(message))?;
         if request.id == 0 {
             request.id = self.services.shared.request_ids.next_lease();
             self.trace_lease(call, request.id);
         }
-        self.propose_at_cost(LEASE_COST, call, field::LEASE_GRANT, request.encode_to_vec().into())
+        self.propose_at_cost(state, LEASE_COST, call, field::LEASE_GRANT, request.encode_to_vec().into())
     }
 
     pub(super) fn lease_revoke(&mut self, call: u32, message: &[u8]) -> Result<(), Status> {

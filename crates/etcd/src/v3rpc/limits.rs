@@ -10,9 +10,9 @@ use etcdserver::apply::alarm::NOSPACE;
 use etcdserver::apply::request::{Put, Range, Txn};
 use etcdserver::auth::{Access, Caller};
 use etcdserver::effect::ReplyTo;
-use grpc::Replies;
 use limits::{CallId, Charge, Limiter, Request, Size, Space, Store, Stored, Write};
 
+use super::call::{Call, Stage, Wait};
 use super::{Handler, Services};
 use crate::mail::{Door, Mail};
 use crate::member::handle::{Shared, State};
@@ -40,17 +40,15 @@ impl Store for UserView<'_> {
 }
 
 impl Handler<'_> {
-    /// Handles a call with one request on a member that has limits.
+    /// Pays for a call and reserves the space of its puts, or returns what it must wait for.
     #[cold]
-    pub(super) fn dispatch_within_limits(
+    pub(super) fn apply_limits(
         &mut self,
-        replies: &mut Replies,
-        call: u32,
-        method: Method,
+        Call { id: call, method, stage, .. }: Call,
         message: &[u8],
-    ) -> Result<(), Status> {
+    ) -> Result<Option<Wait>, Status> {
         let charges = with_request(method, message, |request| {
-            let charges = self.charges(request)?;
+            let charges = if stage == Stage::Paid { Vec::new() } else { self.charges(request)? };
             // A write that would be rejected must not wait, or use up the allowance of others.
             self.reserve(call, method, request)?;
             let is_doomed = || {
@@ -59,35 +57,7 @@ impl Handler<'_> {
             };
             Ok(if !charges.is_empty() && is_doomed() { Vec::new() } else { charges })
         })?;
-        let Some(delay) = self.delay(call, charges) else {
-            return self.dispatch_reserved(replies, call, method, message);
-        };
-        self.services.release_reservation(self.reply_to(call));
-        self.postpone(call, method, message, delay)
-    }
-
-    /// Continues a call whose delay is over.
-    pub(super) fn dispatch_delayed(
-        &mut self,
-        replies: &mut Replies,
-        call: u32,
-        method: Method,
-        message: &[u8],
-    ) -> Result<(), Status> {
-        self.admit(method.row(), &grpc::Metadata::default(), message)?;
-        with_request(method, message, |request| self.reserve(call, method, request))?;
-        self.dispatch_reserved(replies, call, method, message)
-    }
-
-    fn dispatch_reserved(
-        &mut self,
-        replies: &mut Replies,
-        call: u32,
-        method: Method,
-        message: &[u8],
-    ) -> Result<(), Status> {
-        self.dispatch(replies, call, method, message)
-            .inspect_err(|_| self.services.release_reservation(self.reply_to(call)))
+        Ok(self.delay(call, charges).inspect(|_| self.services.release_reservation(self.reply_to(call))))
     }
 
     /// Counts a request toward the rate of its client, and returns what it must wait for. A call of the lock or election

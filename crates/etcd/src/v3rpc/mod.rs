@@ -4,8 +4,8 @@
 //! turns. A call is answered at once if the published state is enough for that. Otherwise it is kept in the
 //! connection's table of waiting calls, and its request goes to the member thread with the turn's batch.
 //!
-//! Reading order: this file, `sink.rs`, `waiting.rs`, `dispatch.rs`, `thread.rs`, `background.rs`,
-//! `client.rs`, `http1.rs`, `memory.rs`, `unread.rs` and `stop.rs`
+//! Reading order: this file, `call.rs` (the path of a call), `sink.rs`, `waiting.rs`, `dispatch.rs`, `thread.rs`, `background.rs`,
+//! `client.rs`, `http1.rs`, `memory.rs` and `stop.rs`
 //! (connections), `deliver.rs` (answers of other threads), `decline.rs`, `kv.rs`, `reads.rs`, `offload.rs`,
 //! `quota.rs`, `alarm_barrier.rs`, `lease.rs`,
 //! `watch.rs`, `cluster.rs`, `maintenance.rs`, `snapshot.rs`, `downgrade.rs`, `health.rs`; `rights.rs` (callers
@@ -17,6 +17,7 @@ mod alarm_barrier;
 mod audit;
 mod auth;
 mod background;
+mod call;
 mod client;
 mod cluster;
 mod decline;
@@ -24,6 +25,7 @@ mod deliver;
 mod dispatch;
 mod downgrade;
 mod election;
+mod faults;
 mod health;
 mod http1;
 mod inside;
@@ -46,19 +48,20 @@ mod stop;
 mod thread;
 mod throttle;
 mod traces;
-mod unread;
 mod usage;
 mod waiting;
 mod watch;
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::Status;
 use api::error::ErrorCode;
-use api::methods::{self, Method, OnLearner};
+use api::methods::{self, Method};
 use authn::Credentials;
+use budget::{Action, Charge, Use};
 use bytes::Bytes;
 use etcdserver::apply::quota::LEASE_COST;
 use etcdserver::effect::{LeaseQuestion, Proposal, RaftInput, Renewal, ReplyTo};
@@ -71,13 +74,12 @@ use telemetry::logging::Level;
 use telemetry::metrics;
 use telemetry::tracing::CallTraces;
 use tokio::sync::Notify;
-use transport::http::unread::Account;
 
 use crate::mail::{Door, MemberInput};
 use crate::member::handle::{Shared, State};
+pub(crate) use alarm_barrier::AlarmBarrier;
 use client::{Calls, Client};
 pub(crate) use dispatch::{DESCRIPTORS_RESERVED, Entrances};
-pub(crate) use memory::MemoryBudget;
 use sink::{on_stream, sink_method};
 pub(crate) use thread::Thread;
 pub(crate) use waiting::{Read, Waiting};
@@ -130,20 +132,19 @@ pub(crate) struct Services {
     offload: offload::Offload,
     /// Requests and messages of streams in this turn.
     received: usize,
-    pub(crate) lists_wake: Arc<Notify>,
+    pub(crate) lists_wake: Rc<Notify>,
     /// Bytes of answers to reads in this turn.
     answered_bytes: usize,
     /// Bytes of the last answer to a list.
     list_bytes: usize,
     /// An empty buffer for the next short answer to a read.
     short_answer: Vec<u8>,
-    /// Answers that clients have not read yet.
-    pub(crate) unread: Arc<Account>,
-    /// Requests that have arrived only in part.
-    incomplete: Arc<Account>,
+    /// The responses of this turn, until their connections are charged.
+    unflushed: Charge,
+    /// When each kind of shortage may be logged again.
+    next_log_ms: [Cell<u64>; Action::ALL.len()],
     throttle: throttle::Throttle,
-    memory: MemoryBudget,
-    refusals: unread::Refusals,
+    alarm_barrier: AlarmBarrier,
     batch: Vec<MemberInput>,
     drained: Vec<u32>,
     /// The version that the last client has sent, and the place of its counter.
@@ -156,8 +157,8 @@ pub(crate) struct Services {
     pub(crate) is_asked: bool,
     /// How long a read, and how long a whole call, may take without a log line.
     limits: (Duration, Duration),
-    /// Bytes of calls whose tokens are not known here yet.
-    held: rights::HeldBytes,
+    /// Calls whose tokens are not known here yet. Their clients have not proved anything.
+    token_queue: call::Queue,
     /// Spans of calls; `None` without distributed tracing.
     traces: Option<Box<CallTraces>>,
     /// Records of open calls; `None` without an audit log.
@@ -184,23 +185,21 @@ pub(crate) struct Handler<'a> {
 
 impl Services {
     /// The services of network thread `thread`.
-    pub(crate) fn new(thread: u16, shared: Arc<Shared>, memory: MemoryBudget) -> Services {
-        let watch = WatchService::new(&shared, memory.watches.clone());
+    pub(crate) fn new(thread: u16, shared: Arc<Shared>, alarm_barrier: AlarmBarrier) -> Services {
+        let watch = WatchService::new(&shared, shared.watch_memory.clone());
         let unknown = shared.metrics.thread(thread).client_version(b"unknown");
         let limits = (shared.config.slow_apply, shared.slow_call());
-        let lists_wake = Arc::<Notify>::default();
-        let unread = memory.responses.account(shared.networks.len(), lists_wake.clone());
         Services {
             client_version: (b"unknown".to_vec(), unknown),
             lap: Instant::now(),
             reading: 0,
             is_asked: false,
             limits,
-            held: rights::HeldBytes::default(),
+            token_queue: call::Queue::new(rights::PARKED_CALL_BYTES),
             traces: shared.traces.as_ref().map(|traces| Box::new(CallTraces::new(traces))),
             audit: shared.audit.clone().map(|log| Box::new(audit::CallAudit::new(log))),
-            incomplete: memory.requests.account(shared.networks.len(), Arc::default()),
-            throttle: throttle::Throttle::new(),
+            unflushed: shared.budget.charge(Use::Responses, 0),
+            throttle: throttle::Throttle::default(),
             thread,
             shared,
             turn: Turn::default(),
@@ -210,13 +209,12 @@ impl Services {
             lists: FairQueue::new(1),
             offload: offload::Offload::new(),
             received: 0,
-            lists_wake,
+            lists_wake: Rc::default(),
             answered_bytes: 0,
             list_bytes: 0,
             short_answer: Vec::new(),
-            unread,
-            memory,
-            refusals: unread::Refusals::default(),
+            alarm_barrier,
+            next_log_ms: Default::default(),
             batch: Vec::new(),
             drained: Vec::new(),
             registry: accounting::Registry::default(),
@@ -237,14 +235,6 @@ impl Services {
     /// The metrics of this thread.
     pub(crate) fn metrics(&self) -> &metrics::Thread {
         self.shared.metrics.thread(self.thread)
-    }
-
-    /// Adds what a connection's codec has counted to the metrics.
-    pub(crate) fn count(&self, replies: &mut Replies) {
-        let tally = replies.tally();
-        if !tally.is_empty() {
-            self.metrics().take(tally, || self.now_ms());
-        }
     }
 
     fn call_started(&mut self, connection: u32, method: Method, meta: &Metadata, bytes: Option<usize>) {
@@ -298,12 +288,8 @@ impl Services {
     /// Continues the streams of a connection that have room again after a write.
     pub(crate) fn after_flush(&mut self, number: u32, clients: &mut Clients) {
         let Some(client) = clients.get_mut(&number) else { return };
-        let unsent = client.connection.output().len();
-        let replies = client.connection.replies();
-        self.watch.delivery.memory().count(&mut client.watch_bytes, replies.paced_bytes());
-        let left = unsent + replies.queued_bytes() - replies.paced_bytes();
-        self.offload.client_has_read(client.backlog.bytes().saturating_sub(left));
-        client.backlog.note(left, &self.unread, || self.shared.now_ms());
+        client.connection.output();
+        client.charge_unsent();
         if !client.connection.replies().has_drained() {
             return;
         }
@@ -340,29 +326,6 @@ impl Handler<'_> {
         self.services.shared.published.load_full()
     }
 
-    /// The checks before the handler of every call, in etcd's order.
-    fn admit(&self, row: &methods::Row, meta: &Metadata, message: &[u8]) -> Result<(), Status> {
-        let state = self.services.shared.published.load();
-        if state.role.is_learner {
-            let serializable = row.on_learner == OnLearner::Serializable
-                && etcdserver::apply::request::Range::parse(message).is_ok_and(|range| range.serializable);
-            if row.on_learner != OnLearner::Yes && !serializable {
-                return Err(ErrorCode::NotSupportedForLearner.into());
-            }
-        }
-        if meta.client_api_version().is_some_and(|version| std::str::from_utf8(version).is_err()) {
-            return Err(ErrorCode::InvalidClientApiVersion.into());
-        }
-        if meta.has_leader() && state.role.leader == 0 {
-            return Err(ErrorCode::NoLeader.into());
-        }
-        if row.since.minor as u64 > self.services.shared.config.emulated_minor {
-            let (service, name) = row.method.service_and_name();
-            return Err(Status::unknown_method(name, service));
-        }
-        Ok(())
-    }
-
     /// Puts a request into the turn's batch.
     fn propose(&mut self, call: u32, field: u32, body: Bytes) -> Result<(), Status> {
         if body.len() > self.services.shared.config.max_request_bytes as usize {
@@ -375,51 +338,27 @@ impl Handler<'_> {
         Ok(())
     }
 
-    fn unary(
-        &mut self,
-        replies: &mut Replies,
-        call: u32,
-        method: Method,
-        message: &[u8],
-    ) -> Result<(), Status> {
-        if self.waits_at_alarm_barrier(call, method, message) {
-            return Ok(());
-        }
-        self.limit_and_dispatch(replies, call, method, message)
-    }
-
-    fn limit_and_dispatch(
-        &mut self,
-        replies: &mut Replies,
-        call: u32,
-        method: Method,
-        message: &[u8],
-    ) -> Result<(), Status> {
-        match self.services.shared.limits {
-            None => self.dispatch(replies, call, method, message),
-            Some(_) => self.dispatch_within_limits(replies, call, method, message),
-        }
-    }
-
+    /// Passes an admitted call to its service.
     fn dispatch(
         &mut self,
+        state: &State,
         replies: &mut Replies,
         call: u32,
         method: Method,
         message: &[u8],
     ) -> Result<(), Status> {
         // etcd checks the quota before the permission.
-        if method == Method::LeaseGrant && self.exceeds_quota(LEASE_COST) {
+        if method == Method::LeaseGrant && quota::is_exceeded(state, LEASE_COST) {
             return self.refuse_for_quota(call);
         }
         self.authorize(method, message)?;
         match method {
-            Method::KvRange | Method::KvRangeStream => self.range(replies, call, method, message),
-            Method::KvPut => self.put(call, message),
-            Method::KvDeleteRange => self.delete_range(call, message),
-            Method::KvTxn => self.txn(replies, call, message),
+            Method::KvRange | Method::KvRangeStream => self.range(state, replies, call, method, message),
+            Method::KvPut => self.put(state, call, message),
+            Method::KvDeleteRange => self.delete_range(state, call, message),
+            Method::KvTxn => self.txn(state, replies, call, message),
             Method::KvCompact => self.compact(call, message),
-            Method::LeaseGrant => self.lease_grant(call, message),
+            Method::LeaseGrant => self.lease_grant(state, call, message),
             Method::LeaseRevoke => self.lease_revoke(call, message),
             Method::LeaseTimeToLive => self.lease_time_to_live(call, message),
             Method::LeaseLeases => self.lease_leases(call, message),
@@ -428,7 +367,7 @@ impl Handler<'_> {
             Method::MemberUpdate => self.member_update(call, message),
             Method::MemberPromote => self.member_promote(call, message),
             Method::MaintenanceDowngrade => self.downgrade(call, message),
-            Method::MemberList => self.member_list(replies, call, message),
+            Method::MemberList => self.member_list(state, replies, call, message),
             Method::MaintenanceAlarm => self.alarm(call, message),
             Method::MaintenanceStatus => self.status(replies, call, message),
             Method::MaintenanceDefragment => self.defragment(call, message),
@@ -471,3 +410,6 @@ impl Handler<'_> {
 fn method_of(number: u16) -> Method {
     methods::TABLE[usize::from(number)].method
 }
+
+#[cfg(test)]
+mod tests;

@@ -6,14 +6,20 @@
 //!
 //! Switching threads costs more than reading one key from a fast disk. So a worker takes several such gets, starts all
 //! their reads, and then waits for them.
+//!
+//! The size of a response is unknown until it has been made. Under memory pressure, the work of a read is therefore limited
+//! by the allowance of its connection. A read that needs more is starved: it holds nothing, and is tried again when the
+//! allowance has doubled or the pressure has ended.
 
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use api::Status;
 use api::error::ErrorCode;
+use budget::{Action, Pressure, SMALL_BYTES, Use};
 use bytes::Bytes;
 use etcdserver::apply::deferred::Deferred;
 use etcdserver::effect::ReplyTo;
@@ -24,12 +30,12 @@ use mvcc::{Budget, DiskAccess, Interruption, Revision};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::client::Calls;
-use super::memory::{RESPONSE_TOO_LARGE, TXN_RESPONSE_TOO_LARGE};
-use super::reads::{Request, Response};
+use super::client::{Calls, Client};
+use super::faults::Fault;
+use super::memory::{RESPONSE_TOO_LARGE, ReadGuard, TXN_RESPONSE_TOO_LARGE};
+use super::reads::{self, Request, Response};
 use super::thread::{Connections, Thread};
-use super::{Clients, Read, Services, Waiting, range_stream, unread};
-use crate::mail::Door;
+use super::{Clients, Read, Services, Waiting, range_stream};
 use crate::member::handle::Shared;
 use crate::member::workers::readers;
 
@@ -42,11 +48,13 @@ const CHECKS_AFTER_SLOW: u32 = 32;
 const CHECKS_AFTER_MISS: u32 = 1 << 16;
 /// A larger read checks each of its records, so it counts as one more for every so much work.
 const WORK_PER_CHECK: u64 = 32;
-/// While clients are busy reading more than this, further bulk responses would only wait in memory.
-const BULK_AHEAD_BYTES: usize = 64 << 20;
-/// Clients that read less than this in such an interval are not worth waiting for.
-const DRAIN_MIN_BYTES: usize = 2 << 20;
-const DRAIN_INTERVAL: Duration = Duration::from_millis(100);
+/// One unit of work adds at most this much to a response.
+const RESPONSE_BYTES_PER_WORK: usize = 128;
+/// The work of finding a record, whatever its size.
+const LOOKUP_WORK: u64 = 8;
+/// How often starved reads check whether any thread has freed memory, and how many of them at a time.
+const STARVED_INTERVAL: Duration = Duration::from_millis(20);
+const STARVED_BATCH: usize = 1_024;
 
 const DEFERRED_TXNS_MAX: usize = 4_096;
 
@@ -64,17 +72,17 @@ pub(super) enum Class {
 }
 
 impl Class {
-    const ALL: [Class; 4] = [Class::Scan, Class::Bulk, Class::Disk, Class::Get];
+    pub(super) const ALL: [Class; 4] = [Class::Scan, Class::Bulk, Class::Disk, Class::Get];
 
     pub(super) fn of(request: &Request<'_>, why: Interruption) -> Class {
         let any = |wanted| match request {
-            Request::Range(range) => unread::is_range_of(range, wanted),
-            Request::Txn(txn) => unread::has_range_of(txn, wanted),
+            Request::Range(range) => reads::is_range_of(range, wanted),
+            Request::Txn(txn) => reads::has_range_of(txn, wanted),
         };
         match why {
-            _ if any(unread::Size::Bulk) => Class::Bulk,
+            _ if any(reads::Size::Bulk) => Class::Bulk,
             Interruption::Uncached(_) if request.is_single_key() => Class::Get,
-            Interruption::Uncached(_) if !any(unread::Size::List) => Class::Disk,
+            Interruption::Uncached(_) if !any(reads::Size::List) => Class::Disk,
             _ => Class::Scan,
         }
     }
@@ -121,34 +129,57 @@ impl Drop for CancelOnDrop {
     }
 }
 
-struct Job {
-    to: ReplyTo,
-    work: Work,
-    budget: Budget,
+/// The work that keeps a response within an allowance.
+fn work_within(allowance: Option<usize>) -> u64 {
+    allowance.map_or(u64::MAX, |bytes| (bytes / RESPONSE_BYTES_PER_WORK) as u64 + LOOKUP_WORK)
 }
 
-enum Output {
+/// A call in a queue.
+#[derive(Clone, Copy)]
+struct Ticket {
+    to: ReplyTo,
+    class: Class,
+    /// With a smaller allowance, it is not worth trying.
+    needs: usize,
+}
+
+/// One attempt at the work of a call.
+pub(super) struct Job {
+    ticket: Ticket,
+    /// Its guard keeps the response charged until the network thread has it.
+    budget: Budget,
+    /// The allowance, if that limits the budget.
+    allowance: Option<usize>,
+    /// See [`ReadGuard::new`].
+    yielded: Arc<AtomicUsize>,
+}
+
+pub(super) enum Output {
     Read {
         read: Read,
         response: Response,
         took: Duration,
         work: u64,
     },
-    /// The read needs more than its class allows.
-    Exhausted(Read),
+    /// The read needs more than its budget allows.
+    Interrupted(Work),
     Encoded([Bytes; 2]),
     Stream(Box<RangeStream>, Option<Bytes>),
 }
 
 /// Runs the jobs of one worker.
-fn run_batch(shared: &Shared, jobs: Vec<Job>) -> Vec<(ReplyTo, Result<Output, Status>)> {
+pub(super) fn run_batch(shared: &Shared, jobs: Vec<(Job, Work)>) -> Vec<(Job, Result<Output, Status>)> {
     if jobs.len() > 1 {
         let state = shared.published.load_full();
-        for revision in jobs.iter().filter_map(|job| job.work.uncached()) {
+        for revision in jobs.iter().filter_map(|(_, work)| work.uncached()) {
             state.store.view.start_loading(revision);
         }
     }
-    jobs.into_iter().map(|Job { to, work, budget }| (to, work.run_within_memory(shared, &budget))).collect()
+    let run = |(job, work): (Job, Work)| {
+        let output = work.run_within_memory(shared, &job);
+        (job, output)
+    };
+    jobs.into_iter().map(run).collect()
 }
 
 impl Work {
@@ -160,15 +191,25 @@ impl Work {
         }
     }
 
-    fn run_within_memory(self, shared: &Shared, budget: &Budget) -> Result<Output, Status> {
+    /// Whether its work says nothing about the size of its response, as for a count, or the oldest key of a lock.
+    fn is_search(&self) -> bool {
+        let Work::Read(Read { method, request, .. }, _) = self else { return false };
+        !reads::may_be_long(*method, request)
+            && Request::parse(*method, request).is_ok_and(|it| !it.is_single_key())
+    }
+
+    fn run_within_memory(self, shared: &Shared, Job { budget, yielded, .. }: &Job) -> Result<Output, Status> {
         let too_large =
             if matches!(self, Work::Txn { .. }) { TXN_RESPONSE_TOO_LARGE } else { RESPONSE_TOO_LARGE };
         let output = self.run(shared, budget);
         if budget.interruption() != Some(Interruption::OutOfMemory) {
             return output;
         }
-        drop(output);
+        let output = output.ok().filter(|_| yielded.load(Ordering::Relaxed) > 0);
         telemetry::system::memory::give_back(true);
+        if let Some(interrupted) = output {
+            return Ok(interrupted);
+        }
         shared.logger.warn("rejected a read whose response does not fit into memory", &[]);
         Err(too_large)
     }
@@ -183,15 +224,18 @@ impl Work {
                 let caller = authn::caller(identity.as_deref());
                 let response =
                     Request::parse(read.method, &read.request)?.execute(&state, caller, budget, Vec::new());
-                if budget.interruption() == Some(Interruption::Exhausted) {
-                    return Ok(Output::Exhausted(read));
+                if let Some(why) = budget.interruption() {
+                    return Ok(Output::Interrupted(Work::Read(read, why)));
                 }
                 Ok(Output::Read { read, response, took: began.elapsed(), work: budget.spent() })
             }
             Work::Stream(mut stream) => {
                 let mut message = Vec::new();
-                let has_message = stream.next(&state, budget, &mut message)?;
-                Ok(Output::Stream(stream, has_message.then(|| message.into())))
+                let has_message = stream.next(&state, budget, &mut message);
+                if budget.interruption().is_some() {
+                    return Ok(Output::Interrupted(Work::Stream(stream)));
+                }
+                Ok(Output::Stream(stream, has_message?.then(|| message.into())))
             }
             Work::Txn { txn, .. } => Ok(Output::Encoded(txn.finish(budget)?.into_pieces(&state.ids))),
         }
@@ -201,18 +245,15 @@ impl Work {
 /// The reads of one network thread that wait for a worker, or have one.
 pub(super) struct Offload {
     /// Both by [`Class`]. The flows are connections.
-    queues: [FairQueue<u32, ReplyTo>; Class::ALL.len()],
+    queues: [FairQueue<u32, Ticket>; Class::ALL.len()],
     running: [usize; Class::ALL.len()],
     /// Each deferred transaction holds a reference.
     deferred: Arc<()>,
     pub(super) wake: Rc<Notify>,
     /// How many of the next reads check the page cache.
     checks: u32,
-    /// Bytes that clients have read since `drain_since`.
-    drained: usize,
-    drain_since: Instant,
-    /// Whether they have read quickly in the interval before.
-    is_draining: bool,
+    /// The reads that wait for memory.
+    starved: VecDeque<Ticket>,
 }
 
 impl Offload {
@@ -223,9 +264,7 @@ impl Offload {
             deferred: Arc::default(),
             wake: Rc::default(),
             checks: 0,
-            drained: 0,
-            drain_since: Instant::now(),
-            is_draining: true,
+            starved: VecDeque::new(),
         }
     }
 
@@ -244,9 +283,10 @@ impl Offload {
     }
 
     /// The budget of a read on the network thread.
-    pub(super) fn budget(&self, is_crowded: bool) -> Budget {
+    pub(super) fn budget(&self, is_crowded: bool, allowance: Option<usize>) -> Budget {
         let disk = if self.checks > 0 { DiskAccess::Avoid } else { DiskAccess::Unchecked };
-        Budget::of(if is_crowded { CROWDED_READ_WORK } else { INLINE_READ_WORK }).with_disk(disk)
+        let work = if is_crowded { CROWDED_READ_WORK } else { INLINE_READ_WORK };
+        Budget::of(work.min(work_within(allowance))).with_disk(disk)
     }
 
     /// Learns from a read on the network thread whether the database is in the page cache.
@@ -259,24 +299,6 @@ impl Offload {
         } else if took > CACHED_READ_MAX * (1 + budget.spent() / CROWDED_READ_WORK) as u32 {
             self.checks = CHECKS_AFTER_SLOW;
         }
-    }
-
-    /// Notes that a client has read so many bytes of its responses.
-    pub(super) fn client_has_read(&mut self, bytes: usize) {
-        if bytes > 0 && self.has_bulk() {
-            self.drained += bytes;
-            self.wake.notify_one();
-        }
-    }
-
-    /// Whether a further bulk read should wait for the `unread` bytes of earlier ones.
-    fn is_ahead(&mut self, unread: usize) -> bool {
-        if self.drain_since.elapsed() >= DRAIN_INTERVAL || unread <= BULK_AHEAD_BYTES {
-            self.is_draining =
-                std::mem::take(&mut self.drained) >= DRAIN_MIN_BYTES || unread <= BULK_AHEAD_BYTES;
-            self.drain_since = Instant::now();
-        }
-        self.is_draining && unread > BULK_AHEAD_BYTES
     }
 
     /// Lets a call wait for a worker.
@@ -293,7 +315,7 @@ impl Offload {
             return Err(ErrorCode::TooManyRequests.into());
         }
         calls.insert(to.stream, Waiting::Queued(work));
-        queue.push(to.connection, 1, to);
+        queue.push(to.connection, 1, Ticket { to, class, needs: 0 });
         self.wake.notify_one();
         Ok(())
     }
@@ -301,17 +323,12 @@ impl Offload {
 
 impl Services {
     /// Takes the next reads of a class, if a worker is free for them.
-    fn next_batch(&mut self, class: Class, clients: &mut Clients) -> Option<Vec<Job>> {
-        let running = self.offload.running[class as usize];
-        // Responses count as unread only once they are complete. Those in progress probably resemble the last one.
-        let is_busy = running >= class.workers()
-            || (class == Class::Bulk && running > 0 && !self.unread.has_space_for(running * self.list_bytes));
-        let is_full = self.unread.is_full();
-        if is_busy || (class == Class::Bulk && !is_full && self.offload.is_ahead(self.unread.bytes())) {
+    pub(super) fn next_batch(&mut self, class: Class, clients: &mut Clients) -> Option<Vec<(Job, Work)>> {
+        if self.offload.running[class as usize] >= class.workers() {
             return None;
         }
-        let jobs: Vec<Job> =
-            std::iter::from_fn(|| self.next_job(class, is_full, clients)).take(class.batch_max()).collect();
+        let jobs: Vec<_> =
+            std::iter::from_fn(|| self.next_job(class, clients)).take(class.batch_max()).collect();
         if jobs.is_empty() {
             return None;
         }
@@ -319,55 +336,95 @@ impl Services {
         Some(jobs)
     }
 
-    fn next_job(&mut self, class: Class, is_full: bool, clients: &mut Clients) -> Option<Job> {
+    fn next_job(&mut self, class: Class, clients: &mut Clients) -> Option<(Job, Work)> {
         loop {
-            let to = self.offload.queues[class as usize].pop()?;
-            let Some(client) = clients.get_mut(&to.connection) else { continue };
-            let must_wait = self.unread.is_overfull_with(0)
-                && (unread::is_behind(client.connection.replies())
-                    || (class == Class::Scan && self.memory.is_tight()));
-            let calls = &mut client.calls;
-            match calls.remove(&to.stream) {
-                Some(Waiting::Queued(Work::Read(read, _)))
-                    if must_wait || (is_full && unread::may_be_long(read.method, &read.request)) =>
-                {
-                    calls.insert(to.stream, Waiting::Read(read));
-                    self.put_off(to);
-                }
-                Some(Waiting::Queued(Work::Stream(stream))) if self.unread.is_overfull_with(0) => {
-                    calls.insert(to.stream, Waiting::RangeStream(stream));
-                    self.put_off(to);
-                }
+            let ticket = self.offload.queues[class as usize].pop()?;
+            let Some(client) = clients.get_mut(&ticket.to.connection) else { continue };
+            let allowance = self.allowance(client.connection.replies());
+            if allowance.is_some_and(|bytes| bytes < ticket.needs) {
+                self.offload.starved.push_back(ticket);
+                continue;
+            }
+            match client.calls.remove(&ticket.to.stream) {
                 Some(Waiting::Queued(work)) => {
-                    let cancelled = Arc::new(AtomicBool::new(false));
-                    calls.insert(to.stream, Waiting::Running(CancelOnDrop(cancelled.clone())));
-                    let disk = if self.offload.checks > CHECKS_AFTER_SLOW {
-                        DiskAccess::Wait
-                    } else {
-                        DiskAccess::Unchecked
-                    };
-                    // The JSON gateway joins the pieces of a response. A stream grows its message, and then copies it.
-                    let copies = match work {
-                        Work::Stream(_) => 2,
-                        _ => u64::from(to.connection == Door::Gateway.connection()),
-                    };
-                    let budget = Budget::until(cancelled)
-                        .with_limit(class.work_max())
-                        .with_disk(disk)
-                        .with_guard(self.memory.guard(copies));
-                    return Some(Job { to, work, budget });
+                    return Some((self.start_job(ticket, &work, allowance, client), work));
                 }
                 // The call has ended.
-                other => calls.extend(other.map(|other| (to.stream, other))),
+                other => client.calls.extend(other.map(|other| (ticket.to.stream, other))),
             }
         }
     }
 
-    fn finish_job(&mut self, to: ReplyTo, output: Result<Output, Status>, clients: &mut Clients) {
+    fn start_job(&self, ticket: Ticket, work: &Work, allowance: Option<usize>, client: &mut Client) -> Job {
+        let (cancelled, yielded) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
+        client.calls.insert(ticket.to.stream, Waiting::Running(CancelOnDrop(cancelled.clone())));
+        let disk =
+            if self.offload.checks > CHECKS_AFTER_SLOW { DiskAccess::Wait } else { DiskAccess::Unchecked };
+        // The JSON gateway joins the pieces of a response. A stream grows its message, and then copies it.
+        let copies = if matches!(work, Work::Stream(_)) { 2 } else { u64::from(client.pipes.is_some()) };
+        let (can_wait, work_max) = (!matches!(work, Work::Txn { .. }), ticket.class.work_max());
+        let allowance = allowance.filter(|bytes| {
+            can_wait && work_within(allowance) < work_max && (*bytes < SMALL_BYTES || !work.is_search())
+        });
+        let budget = Budget::until(cancelled)
+            .with_limit(work_max.min(work_within(allowance)))
+            .with_disk(disk)
+            .with_guard(ReadGuard::new(&self.shared.budget, copies, can_wait.then(|| yielded.clone())));
+        Job { ticket, budget, allowance, yielded }
+    }
+
+    /// Lets a read wait for memory, unless the waiting reads themselves take too much.
+    fn starve(&mut self, ticket: Ticket, work: Work, calls: &mut Calls, remote: &str) -> Result<(), Status> {
+        let budget = &self.shared.budget;
+        let is_large = matches!(&work, Work::Read(read, _) if read.memory.is_some());
+        if self.offload.starved.len() >= READS_MAX || (is_large && budget.is_major(Use::Requests)) {
+            return Err(ErrorCode::TooManyRequests.into());
+        }
+        if budget.pressure() > Pressure::None {
+            self.report_shortage(Action::Delayed, Use::Responses, remote);
+        }
+        calls.insert(ticket.to.stream, Waiting::Queued(work));
+        if !Fault::StarvedReadIsLost.is_planted() {
+            self.offload.starved.push_back(ticket);
+        }
+        Ok(())
+    }
+
+    /// Returns the starved reads that may succeed now to their queues.
+    pub(super) fn retry_starved(&mut self, clients: &mut Clients) {
+        for _ in 0..self.offload.starved.len().min(STARVED_BATCH) {
+            let Some(ticket @ Ticket { to, class, needs }) = self.offload.starved.pop_front() else { break };
+            let client =
+                clients.get_mut(&to.connection).filter(|client| client.calls.contains_key(&to.stream));
+            let Some(client) = client else { continue };
+            match self.allowance(client.connection.replies()) {
+                Some(allowance) if allowance < needs => self.offload.starved.push_back(ticket),
+                _ => self.offload.queues[class as usize].push(to.connection, 1, ticket),
+            }
+        }
+        if !self.offload.starved.is_empty() && self.shared.budget.pressure() > Pressure::None {
+            self.shared.budget.record(Action::Delayed);
+        }
+    }
+
+    /// Sends the results of a worker.
+    pub(super) fn finish_batch(
+        &mut self,
+        outputs: Vec<(Job, Result<Output, Status>)>,
+        clients: &mut Clients,
+    ) {
+        self.offload.running[outputs[0].0.ticket.class as usize] -= 1;
+        outputs.into_iter().for_each(|(job, output)| self.finish_job(job, output, clients));
+    }
+
+    fn finish_job(&mut self, job: Job, output: Result<Output, Status>, clients: &mut Clients) {
+        let (to, yielded) = (job.ticket.to, job.yielded.load(Ordering::Relaxed));
         let Some(client) = clients.get_mut(&to.connection) else { return };
         if client.calls.remove(&to.stream).is_none() {
             return;
         }
+        drop(job.budget);
+        let remote = &client.attribution.source.remote;
         let replies = client.connection.replies();
         let sent = output.and_then(|output| match output {
             Output::Read { read, response, took, work } => {
@@ -376,13 +433,14 @@ impl Services {
                 let request = Request::parse(read.method, &read.request)?;
                 self.respond((&request, &read.request, read.since), response, replies, to.stream)
             }
-            Output::Exhausted(read) => self.offload.push(
-                to,
-                Class::Scan,
-                Work::Read(read, Interruption::Exhausted),
-                &mut client.calls,
-            ),
+            Output::Interrupted(work) => match job.allowance.unwrap_or(yielded) {
+                0 => self.offload.push(to, Class::Scan, work, &mut client.calls),
+                tried => {
+                    self.starve(Ticket { needs: 2 * tried, ..job.ticket }, work, &mut client.calls, remote)
+                }
+            },
             Output::Stream(stream, message) => {
+                self.count_response(message.as_ref().map_or(0, Bytes::len));
                 let stream = range_stream::send(stream, message, to.stream, replies, &mut client.calls);
                 stream.map_or(Ok(()), |stream| self.feed_range(stream, to, replies, &mut client.calls))
             }
@@ -395,7 +453,12 @@ impl Services {
             }
         });
         if let Err(status) = sent {
-            replies.reply_status(to.stream, status.code, &status.message);
+            if [RESPONSE_TOO_LARGE, TXN_RESPONSE_TOO_LARGE, ErrorCode::TooManyRequests.into()]
+                .contains(&status)
+            {
+                self.report_shortage(Action::Rejected, Use::Responses, remote);
+            }
+            self.end(to, &mut client.calls, replies, Some(&status));
         }
         self.charge_work(client, to.stream);
         self.touch(to.connection, client);
@@ -406,32 +469,31 @@ impl Thread {
     /// Starts workers, and sends their results.
     pub(super) async fn offload_worker(self: Rc<Thread>) {
         let wake = self.connections.borrow().services.offload.wake.clone();
-        let mut running = JoinSet::new();
+        let (mut running, mut retry_at) = (JoinSet::new(), Instant::now());
         loop {
-            let has_bulk = {
+            let has_starved = {
                 let Connections { clients, services, .. } = &mut *self.connections.borrow_mut();
+                if !services.offload.starved.is_empty() && retry_at <= Instant::now() {
+                    retry_at = Instant::now() + STARVED_INTERVAL;
+                    services.retry_starved(clients);
+                }
                 for class in Class::ALL {
                     while let Some(jobs) = services.next_batch(class, clients) {
                         let shared = services.shared.clone();
-                        running
-                            .spawn_blocking_on(move || (class, run_batch(&shared, jobs)), readers().handle());
+                        running.spawn_blocking_on(move || run_batch(&shared, jobs), readers().handle());
                     }
                 }
-                services.offload.has_bulk()
+                !services.offload.starved.is_empty()
             };
             let first = tokio::select! {
                 Some(done) = running.join_next() => done,
                 () = wake.notified() => continue,
-                () = tokio::time::sleep(DRAIN_INTERVAL), if has_bulk => continue,
+                () = tokio::time::sleep_until(retry_at.into()), if has_starved => continue,
             };
             for done in std::iter::once(first).chain(std::iter::from_fn(|| running.try_join_next())) {
-                let (class, outputs) =
-                    done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+                let outputs = done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
                 let Connections { clients, services, .. } = &mut *self.connections.borrow_mut();
-                services.offload.running[class as usize] -= 1;
-                for (to, output) in outputs {
-                    services.finish_job(to, output, clients);
-                }
+                services.finish_batch(outputs, clients);
             }
             self.flush_turn();
             // The JSON gateway must take over its responses before the next read starts, or they would not count.

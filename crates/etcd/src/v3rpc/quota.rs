@@ -14,13 +14,14 @@ use prost::Message;
 
 use super::client::Calls;
 use super::{Handler, Services, Waiting};
+use crate::member::handle::State;
+
+/// Whether a request of this cost would take the database past its quota.
+pub(super) fn is_exceeded(state: &State, cost: u64) -> bool {
+    cost > 0 && !state.store.has_room(cost)
+}
 
 impl Handler<'_> {
-    /// Whether a request of this cost would take the database past its quota.
-    pub(super) fn exceeds_quota(&self, cost: u64) -> bool {
-        cost > 0 && !self.services.shared.published.load().store.has_room(cost)
-    }
-
     /// Refuses a request that exceeds the quota: at once if this member's alarm is raised, else after raising it.
     pub(super) fn refuse_for_quota(&mut self, call: u32) -> Result<(), Status> {
         let member = self.services.shared.member_id;
@@ -37,6 +38,7 @@ impl Handler<'_> {
     /// requests that free some.
     pub(super) fn propose_at_cost(
         &mut self,
+        state: &State,
         cost: u64,
         call: u32,
         field: u32,
@@ -44,7 +46,7 @@ impl Handler<'_> {
     ) -> Result<(), Status> {
         // As in etcd, an oversized request or an invalid token gets its own error first.
         self.propose(call, field, body)?;
-        let alarms = &self.state().store.alarms;
+        let alarms = &state.store.alarms;
         if cost > 0 && alarms.any(NOSPACE) && !alarms.any(CORRUPT) {
             self.services.turn.proposals.pop();
             return Err(ErrorCode::NoSpace.into());

@@ -43,12 +43,14 @@ impl Services {
     ) -> Result<(), Status> {
         let (state, mut next) = (self.shared.published.load_full(), Some(stream));
         while let Some(mut stream) = next {
-            let (budget, began, mut message) = (self.offload.budget(false), Instant::now(), Vec::new());
+            let (budget, began, mut message) =
+                (self.offload.budget(false, self.allowance(replies)), Instant::now(), Vec::new());
             let has_message = stream.next(&state.store, &budget, &mut message);
             self.offload.observe(&budget, began.elapsed());
             if budget.interruption().is_some() {
                 return self.offload.push(to, Class::Scan, Work::Stream(stream), calls);
             }
+            self.count_response(message.len());
             next = send(stream, has_message?.then(|| message.into()), to.stream, replies, calls);
         }
         Ok(())
@@ -58,11 +60,9 @@ impl Services {
     pub(super) fn go_on_with_range(&mut self, connection: u32, call: u32, clients: &mut Clients) {
         let Some(client) = clients.get_mut(&connection) else { return };
         let Some(Waiting::RangeStream(stream)) = client.calls.remove(&call) else { return };
-        let replies = client.connection.replies();
-        if let Err(status) =
-            self.feed_range(stream, self.address(connection, call), replies, &mut client.calls)
-        {
-            replies.finish(call, status.code, &status.message);
+        let (to, replies) = (self.address(connection, call), client.connection.replies());
+        if let Err(status) = self.feed_range(stream, to, replies, &mut client.calls) {
+            self.end(to, &mut client.calls, replies, Some(&status));
         }
         self.touch(connection, client);
     }

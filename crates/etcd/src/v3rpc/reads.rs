@@ -6,7 +6,7 @@ use api::Status;
 use api::error::Code;
 use api::methods::Method;
 use bytes::Bytes;
-use etcdserver::apply::request::{Range, Txn};
+use etcdserver::apply::request::{Op, Range, Txn};
 use etcdserver::auth::Caller;
 use etcdserver::read::{self, Published, Served};
 use grpc::Replies;
@@ -27,6 +27,49 @@ const PIECE_BYTES: usize = 1 << 20;
 const KEY_ROOM_BYTES: usize = 16 << 10;
 /// From this size on, a piece is sent as it is when it has no more room. Shorter ones grow, which copies them.
 const PIECE_MIN_BYTES: usize = 64 << 10;
+
+/// The largest limit with which a range is one page of a list.
+const PAGE_KEYS_MAX: i64 = 1_000;
+
+/// How many keys a range may return.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Size {
+    /// More than one. Neither a count nor a single record of an interval is a list: locks and elections read the
+    /// oldest key of theirs.
+    List,
+    /// More than a page.
+    Bulk,
+}
+
+pub(super) fn is_range_of(range: &Range<'_>, size: Size) -> bool {
+    let least = if size == Size::List { 1 } else { PAGE_KEYS_MAX };
+    !range.end.is_empty() && !(1..=least).contains(&range.limit) && !range.count_only
+}
+
+pub(super) fn has_range_of(txn: &Txn<'_>, size: Size) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|op| match op {
+        Op::Range(range) => is_range_of(range, size),
+        Op::Txn(txn) => has_range_of(txn, size),
+        Op::Empty | Op::Put(_) | Op::DeleteRange(_) => false,
+    })
+}
+
+fn is_list(range: &Range<'_>) -> bool {
+    is_range_of(range, Size::List)
+}
+
+/// Whether a transaction may read lists.
+pub(super) fn reads_lists(txn: &Txn<'_>) -> bool {
+    has_range_of(txn, Size::List)
+}
+
+/// Whether a read may have a long response. Any transaction may: it can read many keys one by one.
+pub(super) fn may_be_long(method: Method, request: &[u8]) -> bool {
+    match method {
+        Method::KvRange | Method::KvRangeStream => Range::parse(request).is_ok_and(|range| is_list(&range)),
+        method => method == Method::KvTxn,
+    }
+}
 
 /// A request that reads keys.
 pub(super) enum Request<'a> {
@@ -110,7 +153,7 @@ impl Services {
                 if let Err(error) = served {
                     return self.fail_read(replies, call, error);
                 }
-                self.answered_bytes += bytes;
+                self.count_response(bytes);
                 if !range.end.is_empty() {
                     self.list_bytes = bytes + bytes / 16;
                 }
@@ -127,7 +170,7 @@ impl Services {
                 if let Err(error) = ranges {
                     return self.fail_read(replies, call, error);
                 }
-                self.answered_bytes += response.len();
+                self.count_response(response.len());
                 replies.reply_bytes(call, response.into());
             }
             _ => unreachable!("a response is of the kind of its request"),
@@ -198,7 +241,22 @@ fn fitted(mut answer: Vec<u8>) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use etcdserver::apply::request::Put;
+
     use super::*;
+
+    #[test]
+    fn a_transaction_reads_lists_in_whichever_branch_and_depth() {
+        let list = Range { key: b"a", end: b"b", ..Range::default() };
+        let with = |op: Op<'static>| Txn { failure: vec![Op::Put(Put::default()), op], ..Txn::default() };
+        assert!(reads_lists(&with(Op::Range(list))));
+        assert!(reads_lists(&with(Op::Txn(with(Op::Range(list))))));
+        for small in
+            [Range { end: b"", ..list }, Range { limit: 1, ..list }, Range { count_only: true, ..list }]
+        {
+            assert!(!reads_lists(&with(Op::Range(small))), "{small:?}");
+        }
+    }
 
     /// A list after a shorter one, such as the first page after the last one, was copied again and again while its
     /// buffer grew.

@@ -6,6 +6,7 @@ use api::Status;
 use api::error::Code;
 use api::methods::{self, Method};
 use authn::Credentials;
+use futures_util::FutureExt;
 use grpc::{Metadata, PlainRequest, Replies};
 use tokio::sync::Semaphore;
 use transport::http::plain;
@@ -49,53 +50,11 @@ impl grpc::Sink for Handler<'_> {
     }
 
     fn on_unary(&mut self, replies: &mut Replies, call: u32, method: u16, meta: &Metadata, message: &[u8]) {
-        let method = method_of(method);
-        self.services.call_started(self.connection, method, meta, Some(message.len()));
-        self.trace(replies, call, method, meta, Some(message));
-        self.who = Credentials::of(meta, self.common_name);
-        self.attribute();
-        self.count_request(method, message.len());
-        self.audit_call(replies, call, method, message);
-        self.with_leader = meta.has_leader();
-        if self.declines(replies, call, method, message) {
-            return;
-        }
-        let answer = self.admit(method.row(), meta, message).and_then(|()| {
-            match self.is_held(call, method, meta.has_leader(), Some(message)) {
-                true => Ok(()),
-                false => self.unary(replies, call, method, message),
-            }
-        });
-        if self.services.logs_all_calls() && (answer.is_err() || !replies.is_open(call)) {
-            self.services.note_other(self.connection, call, method);
-        }
-        if let Err(status) = answer {
-            let status = if method.row().kind == methods::Kind::Unary { status } else { on_stream(status) };
-            replies.reply_status(call, status.code, &status.message);
-        }
+        self.begin(replies, call, method_of(method), meta, Some(message));
     }
 
     fn on_open(&mut self, replies: &mut Replies, call: u32, method: u16, meta: &Metadata) {
-        let method = method_of(method);
-        self.services.call_started(self.connection, method, meta, None);
-        self.trace(replies, call, method, meta, None);
-        self.who = Credentials::of(meta, self.common_name);
-        self.attribute();
-        self.count_request(method, 0);
-        self.audit_call(replies, call, method, &[]);
-        if self.declines(replies, call, method, &[]) {
-            return;
-        }
-        if let Err(status) = self.admit(method.row(), meta, &[]) {
-            replies.finish(call, status.code, &status.message);
-            return;
-        }
-        if method == Method::Watch {
-            replies.pace(call);
-        }
-        if !self.is_held(call, method, meta.has_leader(), None) {
-            self.open(call, method, meta.has_leader());
-        }
+        self.begin(replies, call, method_of(method), meta, None);
     }
 
     fn on_message(&mut self, replies: &mut Replies, call: u32, method: u16, message: &[u8]) {
@@ -108,29 +67,21 @@ impl grpc::Sink for Handler<'_> {
     }
 
     fn on_half_close(&mut self, replies: &mut Replies, call: u32) {
-        self.decide(call);
-        // A watch goes on: the client may still want events.
-        match self.calls.get_mut(&call) {
-            Some(Waiting::KeepAlive { renewals, .. }) => {
-                renewals.end_with(Ok(()));
-                self.renew(replies, call);
-            }
-            Some(Waiting::Held(held)) => held.half_closed(),
-            _ => {}
-        }
+        self.half_close(replies, call);
     }
 
-    fn on_cancelled(&mut self, _replies: &mut Replies, call: u32) {
+    fn on_cancelled(&mut self, replies: &mut Replies, call: u32) {
+        let to = self.reply_to(call);
         if Waiting::is_proposed(self.calls.get(&call)) {
-            let to = self.reply_to(call);
+            self.calls.remove(&call);
             self.services.turn.abandoned.push(to);
+        } else {
+            self.services.end(to, self.calls, replies, None);
         }
-        self.forget(call);
     }
 
     fn on_rejected(&mut self, method: u16, meta: &Metadata) {
-        self.who = Credentials::of(meta, self.common_name);
-        self.attribute();
+        self.act_for(Credentials::of(meta, self.common_name));
         self.audit_rejection(method_of(method));
     }
 
@@ -151,101 +102,16 @@ impl grpc::Sink for Handler<'_> {
         let permits = Arc::new(Semaphore::new(PLAIN_AHEAD));
         self.calls.insert(call, Waiting::Feed(maintenance::Feed::new(&permits, Some(listener), false)));
         let (shared, thread, to) = (self.services.shared.clone(), self.services.thread, self.reply_to(call));
-        let unread = Share::new(self.services.unread.clone());
+        let unread = Share::new(shared.budget.clone());
         let is_named = self.common_name.is_some_and(|name| !name.is_empty());
         let port = if is_named { http::Port::NamedClient } else { http::Port::SecureClient };
         let source = self.attribution.source.clone();
         tokio::task::spawn_local(async move {
-            let arrival = http::Arrival { port, thread, goes_on: None, unread: unread.clone(), source };
+            let arrival =
+                http::Arrival { port, thread, connection: to.connection, goes_on: None, unread, source };
             let tell = |part| shared.tell_call(to, Mail::Plain(to, part));
             let answer = http::answer_plain(shared.clone(), arrival, request, &permits, &tell);
-            let _client_may_go = gone
-                .or(async {
-                    tokio::select! {
-                        () = answer => {}
-                        _ = unread.stalled() => tell(plain::PlainAnswer::Evict(super::watch::EVICTED)),
-                    }
-                    Ok(())
-                })
-                .await;
+            let _client_may_go = gone.or(answer.map(Ok)).await;
         });
-    }
-}
-
-impl Handler<'_> {
-    /// Begins a stream.
-    pub(super) fn open(&mut self, call: u32, method: Method, with_leader: bool) {
-        let who = self.who.clone();
-        match method {
-            Method::Watch => {
-                let source = self.attribution.source.clone();
-                self.calls.insert(call, Waiting::Watch { with_leader, who, source, delayed: None });
-                self.services.open_watches(self.connection, call);
-            }
-            Method::LeaseKeepAlive => {
-                self.calls.insert(call, Waiting::KeepAlive { renewals: Box::default(), with_leader, who });
-            }
-            _ => unreachable!("{method:?} is not a bidirectional stream"),
-        }
-    }
-
-    /// A message on a stream.
-    pub(super) fn message(&mut self, replies: &mut Replies, call: u32, method: Method, message: &[u8]) {
-        self.decide(call);
-        let answer = match self.calls.get_mut(&call) {
-            Some(Waiting::Held(held)) => held.push(message),
-            _ => match method {
-                Method::Watch => match self.postpones_watch(replies, call, message) {
-                    Ok(false) => self.watch_message(replies, call, message),
-                    postponed => postponed.map(drop),
-                },
-                Method::LeaseKeepAlive => {
-                    self.keep_alive(replies, call, message);
-                    Ok(())
-                }
-                _ => Ok(()),
-            },
-        };
-        if let Err(status) = answer.map_err(on_stream) {
-            self.forget(call);
-            replies.finish(call, status.code, &status.message);
-        }
-    }
-
-    pub(super) fn forget(&mut self, call: u32) {
-        if let Some(Waiting::Watch { .. }) = self.calls.remove(&call) {
-            self.services.watch.drop_call(self.connection, call);
-            // The watch worker updates the metrics about streams and watchers.
-            self.services.watch_wake.notify_one();
-        }
-    }
-}
-
-#[cfg(test)]
-pub(super) mod tests {
-    use bytes::Bytes;
-
-    use super::*;
-
-    /// Answers each call and message with itself.
-    pub(crate) struct Echo;
-
-    impl grpc::Sink for Echo {
-        fn method(&mut self, _: &[u8]) -> Option<grpc::Method> {
-            None
-        }
-        fn has_service(&mut self, _: &[u8]) -> bool {
-            false
-        }
-        fn on_unary(&mut self, replies: &mut Replies, call: u32, _: u16, _: &Metadata, message: &[u8]) {
-            replies.reply_bytes(call, Bytes::copy_from_slice(message));
-        }
-        fn on_open(&mut self, _: &mut Replies, _: u32, _: u16, _: &Metadata) {}
-        fn on_message(&mut self, replies: &mut Replies, call: u32, _: u16, message: &[u8]) {
-            replies.send_bytes(call, Bytes::copy_from_slice(message));
-        }
-        fn on_half_close(&mut self, _: &mut Replies, _: u32) {}
-        fn on_cancelled(&mut self, _: &mut Replies, _: u32) {}
-        fn on_plain(&mut self, _: &mut Replies, _: u32, _: &PlainRequest<'_>) {}
     }
 }

@@ -45,16 +45,19 @@ impl Thread {
         // Upstream stops a removed member's server before its listeners, so pending requests get the server's error.
         let status = if was_removed { ErrorCode::Stopped.into() } else { closing };
         self.end_calls(&status, |_| true);
-        let account = self.connections.borrow().services.unread.clone();
+        let unsent = || -> usize {
+            let holders = super::memory::holders(&mut self.connections.borrow_mut().clients);
+            holders.iter().filter(|it| it.purpose == budget::Use::Responses).map(|it| it.held).sum()
+        };
         loop {
-            let before = account.bytes();
+            let before = unsent();
             let gone = async {
-                while self.has_clients() {
+                while self.serving.get() > 0 {
                     self.closing.notified().await;
                 }
             };
             let all_left = tokio::time::timeout(PATIENCE, gone).await.is_ok();
-            if all_left || account.bytes() >= before || Instant::now() >= deadline {
+            if all_left || unsent() >= before || Instant::now() >= deadline {
                 return;
             }
         }
@@ -70,10 +73,5 @@ impl Thread {
         };
         self.flush_turn();
         is_busy
-    }
-
-    /// Whether any connection is open. Those that only wait for their clients to read the last bytes count too.
-    fn has_clients(&self) -> bool {
-        self.serving.get() > 0 || !self.connections.borrow().visitors.is_empty()
     }
 }

@@ -6,7 +6,7 @@
 //! were ready. It sends the batch and writes the answers.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +22,8 @@ use watchstream::pacing::POSTPONED_ITERATIONS_MAX;
 
 use super::client::{Client, State};
 use super::dispatch::{Assignment, Entrances, Inbox};
-use super::http1::Visitor;
-use super::{MemoryBudget, Services};
-use crate::mail::CONNECTIONS_MAX;
-use crate::mail::Mail;
+use super::{AlarmBarrier, Services};
+use crate::mail::{CONNECTIONS_MAX, Door, Mail};
 use crate::member::handle::Shared;
 
 /// Bytes read from a socket at a time.
@@ -62,7 +60,7 @@ fn settings_for(mut settings: grpc::Settings, is_secure: bool, serves: Serves) -
     settings
 }
 
-/// The number for a new connection, given the last one. After 2^32 connections the numbers start again, so it skips
+/// The number for a new connection, given the last one. After 2^31 connections the numbers start again, so it skips
 /// those that are still open: two clients with one number would get each other's answers.
 fn next_number(last: u32, is_taken: impl Fn(u32) -> bool) -> u32 {
     let mut number = last;
@@ -79,12 +77,19 @@ pub(crate) struct Connections {
     pub(super) clients: HashMap<u32, Box<Client>, FixedState>,
     /// The number that was given last.
     last_client: u32,
-    /// Those that do not speak HTTP/2.
-    pub(super) visitors: BTreeMap<u64, Visitor>,
-    pub(super) next_visitor: u64,
     pub(crate) services: Services,
     buffer: Vec<u8>,
     timers: BTreeSet<(u64, u32)>,
+}
+
+impl Connections {
+    pub(super) fn next_number(&mut self) -> u32 {
+        let is_taken = |number| {
+            [number, Door::Gateway(number).connection()].iter().any(|it| self.clients.contains_key(it))
+        };
+        self.last_client = next_number(self.last_client, is_taken);
+        self.last_client
+    }
 }
 
 /// The connections of a thread, and what wakes its tasks.
@@ -94,10 +99,10 @@ pub(crate) struct Thread {
     /// Connections with much input pass here one at a time while the thread is crowded.
     gate: Semaphore,
     timer_moved: Notify,
-    /// Tasks that serve a connection of HTTP/2. Each of them keeps its socket open a little longer than the
+    /// Tasks that serve a connection. Each of them keeps its socket open a little longer than the
     /// connection is in the table.
     pub(super) serving: Cell<usize>,
-    /// Notified when such a task, or a connection of HTTP/1.1, has ended.
+    /// Notified when such a task has ended.
     pub(super) closing: Notify,
     /// Set when the thread has to end.
     stopping: Cell<bool>,
@@ -105,14 +110,12 @@ pub(crate) struct Thread {
 
 impl Thread {
     /// The state of network thread `number`.
-    pub(crate) fn new(number: u16, shared: Arc<Shared>, memory: MemoryBudget) -> Rc<Thread> {
+    pub(crate) fn new(number: u16, shared: Arc<Shared>, barrier: AlarmBarrier) -> Rc<Thread> {
         Rc::new(Thread {
             connections: RefCell::new(Connections {
                 clients: HashMap::default(),
                 last_client: 0,
-                visitors: BTreeMap::new(),
-                next_visitor: 0,
-                services: Services::new(number, shared, memory),
+                services: Services::new(number, shared, barrier),
                 buffer: vec![0; READ_BUFFER_BYTES],
                 timers: BTreeSet::new(),
             }),
@@ -141,6 +144,7 @@ impl Thread {
                 tokio::task::spawn_local(self.clone().watch_worker());
                 tokio::task::spawn_local(self.clone().list_worker());
                 tokio::task::spawn_local(self.clone().offload_worker());
+                tokio::task::spawn_local(self.clone().reclaimer());
                 self.clone().mail().await;
                 self.stopping.set(true);
                 accepting.iter().for_each(tokio::task::JoinHandle::abort);
@@ -164,9 +168,9 @@ impl Thread {
     }
 
     fn lacks_memory_for_connections(&self) -> bool {
-        let Connections { clients, visitors, services, .. } = &*self.connections.borrow();
-        (clients.len() + visitors.len()) * services.shared.networks.len() >= GUARANTEED_CONNECTIONS
-            && services.memory.is_critical()
+        let shared = &self.connections.borrow().services.shared;
+        self.serving.get() * shared.networks.len() >= GUARANTEED_CONNECTIONS
+            && super::memory::is_critical(&shared.budget)
     }
 
     /// Gives a connection a task of its own; waits while too many handshakes are under way.
@@ -222,6 +226,7 @@ impl Thread {
         {
             return;
         }
+        self.serving.update(|count| count + 1);
         match greeting {
             _ if self.stopping.get() => {}
             Some((Greeting::Http2, first)) => self.serve(stream, first, serves).await,
@@ -230,21 +235,19 @@ impl Thread {
             None => {}
         }
         drop(open);
+        self.serving.update(|count| count - 1);
+        self.closing.notify_one();
     }
 
     /// Serves one HTTP/2 connection until it ends.
-    async fn serve(self: Rc<Thread>, stream: Stream, first: Vec<u8>, serves: Serves) {
-        self.serving.update(|count| count + 1);
+    async fn serve(&self, stream: Stream, first: Vec<u8>, serves: Serves) {
         let stream = Rc::new(stream);
         let (number, wake) = {
             let connections = &mut *self.connections.borrow_mut();
-            let clients = &connections.clients;
-            let number = next_number(connections.last_client, |number| clients.contains_key(&number));
-            connections.last_client = number;
-            let now = connections.services.now_ms();
+            let number = connections.next_number();
             let settings = settings_for(connections.services.shared.grpc.clone(), stream.is_secure(), serves);
             let name = connections.services.shared.auth.name_that_counts(stream.common_name());
-            let client = Box::new(Client::new(settings, now, stream.clone(), name, first));
+            let client = Box::new(Client::new(settings, &connections.services, stream.clone(), name, first));
             let wake = client.wake.clone();
             connections.clients.insert(number, client);
             (number, wake)
@@ -287,9 +290,8 @@ impl Thread {
             }
         }
         self.close(number);
+        self.close(Door::Gateway(number).connection());
         stream.linger().await;
-        self.serving.update(|count| count - 1);
-        self.closing.notify_one();
     }
 
     /// Makes a connection with much input wait for an iteration of its own while the thread is crowded. A hundred of
@@ -338,11 +340,8 @@ impl Thread {
             client.is_dirty = true;
             services.turn.dirty.push(number);
         }
-        if client.count_incomplete(services)
-            && let Some((number, largest)) =
-                clients.iter_mut().max_by_key(|(_, client)| client.incomplete_bytes)
-        {
-            largest.reject_incomplete(*number, services);
+        if client.charge_incomplete() {
+            services.shed_incomplete(clients);
         }
         drop(connections);
         self.move_timer(number);
@@ -359,7 +358,6 @@ impl Thread {
         client.flush(number, services);
         client.say_goodbye();
         client.abandon(number, services);
-        client.backlog.note(0, &services.unread, || 0);
         client.wake.notify_one();
         if let Some(at) = client.timer {
             timers.remove(&(at, number));
@@ -380,6 +378,7 @@ impl Thread {
         let mut connections = self.connections.borrow_mut();
         let Connections { clients, services, .. } = &mut *connections;
         services.send_turn();
+        let flushed = services.unflushed.bytes();
         let mut dirty = std::mem::take(&mut services.turn.dirty);
         for number in dirty.drain(..) {
             let Some(client) = clients.get_mut(&number) else { continue };
@@ -395,6 +394,7 @@ impl Thread {
             }
             services.after_flush(number, clients);
         }
+        services.unflushed.set(services.unflushed.bytes() - flushed);
         if services.turn.dirty.is_empty() {
             services.turn.dirty = dirty;
         }

@@ -17,7 +17,7 @@ pub(crate) struct Attribution {
     pub(super) source: Arc<Source>,
     pub(super) account: Rc<Account>,
     /// The credentials of the user in `source`; `None` while they have to be checked for every call.
-    checked: Option<Credentials>,
+    pub(super) checked: Option<Credentials>,
     has_calls: bool,
 }
 
@@ -75,15 +75,14 @@ impl Handler<'_> {
     /// Counts a message on a stream, for the user who has opened the stream.
     pub(super) fn count_message(&mut self, call: u32, method: Method, bytes: usize) {
         if let Some(Waiting::Watch { who, .. } | Waiting::KeepAlive { who, .. }) = self.calls.get(&call) {
-            self.who = who.clone();
-            self.attribute();
+            self.act_for(who.clone());
         }
         self.count_request(method, bytes);
     }
 }
 
 impl Client {
-    /// Where an open call comes from. The calls of the gateway share a connection, and each has its own source.
+    /// Where an open call comes from. On a connection without a socket, each has its own source.
     pub(super) fn source_of(&self, call: u32) -> &Arc<Source> {
         let pipe = self.pipes.as_ref().and_then(|pipes| pipes.open.get(&call));
         pipe.and_then(|pipe| pipe.source.get()).unwrap_or(&self.attribution.source)

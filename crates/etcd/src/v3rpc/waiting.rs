@@ -11,16 +11,15 @@ use etcdserver::apply::reply::Reply;
 use etcdserver::effect::{Identity, Proposal};
 use etcdserver::renewals::Renewals;
 
-use super::alarm_barrier::PendingWrite;
+use super::call::{Parked, Stage};
 use super::offload::{CancelOnDrop, Work};
-use super::throttle::Delayed;
 use super::{lock_queue, maintenance, rights};
 
 /// A call that cannot be answered yet, and what is needed to answer it.
 pub(crate) enum Waiting {
     /// A linearizable read that waits for its read index, or a list that waits for its turn.
     Read(Read),
-    /// An expensive read that waits for a worker.
+    /// An expensive read that waits for a worker, or for memory.
     Queued(Work),
     /// One that has a worker.
     Running(#[expect(dead_code, reason = "what counts is that it is dropped")] CancelOnDrop),
@@ -28,8 +27,6 @@ pub(crate) enum Waiting {
     Doubtful(Proposal),
     /// A write that found no space. It is refused once the NOSPACE alarm is applied.
     Alarm,
-    /// A write that waits for a read index, in case the NOSPACE alarm has been disarmed.
-    AlarmBarrier(Box<PendingWrite>),
     /// A compaction with `physical`: its answer waits until everything up to this revision is compacted.
     Compaction(Result<Reply, Status>, i64),
     /// A compaction with `physical` that is not applied yet.
@@ -63,12 +60,10 @@ pub(crate) enum Waiting {
         /// Its client.
         source: Arc<accounting::Source>,
         /// The requests that a limit delays.
-        delayed: Option<Box<Delayed>>,
+        delayed: Option<Box<Parked>>,
     },
-    /// A write that a limit delays.
-    Delayed(Method, Credentials, Box<Delayed>),
-    /// A call whose token is not known here yet.
-    Held(Box<rights::Held>),
+    /// A call that waits to be admitted.
+    Parked(Box<Parked>),
     /// A streamed range, which goes on when the queued messages have been sent.
     RangeStream(Box<etcdserver::read::RangeStream>),
     /// A stream that a worker or a task feeds, such as a snapshot.
@@ -101,9 +96,8 @@ impl Waiting {
     /// Whether it only ends when its client or another one does something.
     pub(super) fn is_endless(&self) -> bool {
         match self {
-            Waiting::Watch { .. } | Waiting::KeepAlive { .. } | Waiting::Health | Waiting::Delayed(..) => {
-                true
-            }
+            Waiting::Watch { .. } | Waiting::KeepAlive { .. } | Waiting::Health => true,
+            Waiting::Parked(parked) => parked.call.stage == Stage::Paid,
             Waiting::ForLock(listener) => listener.is_endless(),
             Waiting::Feed(feed) => feed.is_endless,
             _ => false,
@@ -119,6 +113,8 @@ pub(crate) struct Read {
     pub(super) since: Instant,
     /// Who reads.
     pub(super) who: Credentials,
+    /// The charge for a large request.
+    pub(super) memory: Option<Box<budget::Charge>>,
 }
 
 #[cfg(test)]

@@ -51,7 +51,7 @@ fn only_older_calls_of_selected_methods_fail() {
     pair.head(3, "/t.T/Bidi", &[], false);
     pair.now += 1;
     pair.call(5, "/t.T/Later", b"");
-    pair.c.fail_calls(pair.now, |method| method == LATER, "full", &mut pair.server);
+    pair.c.fail_calls(pair.now, |_, method| method == LATER, "full", &mut pair.server);
     assert_eq!([1, 3, 5].map(|call| pair.c.replies().is_open(call)), [false, true, true]);
     assert_eq!(pair.server.told.last(), Some(&Told::Cancelled(1)));
     assert_eq!(pair.take(1).message(), "full");

@@ -312,6 +312,22 @@ fn incomplete_messages_stay_bounded() {
 }
 
 #[test]
+fn shared_pieces_of_paced_streams_are_left_to_their_producer() {
+    let mut p = Pair::new(Settings::default());
+    p.head(1, "/t.T/Bidi", &[], false);
+    p.c.replies().pace(1);
+    p.c.replies().send_pieces(1, [vec![0; 10].into(), vec![0; 1 << 20].into()]);
+    assert!((15..300).contains(&p.c.replies().unsent().paced));
+    p.c.output();
+    let unsent = p.c.replies().unsent();
+    assert!(unsent.paced < 100 && unsent.other < 200 && unsent.shared_output > 60_000, "{unsent:?}");
+    assert_eq!(p.c.replies().paced_streams().map(|stream| stream.sent).sum::<u64>(), 65_535);
+    p.c.replies().evict(1, "");
+    p.c.output().take_all();
+    assert_eq!(p.c.replies().unsent(), crate::Unsent::default());
+}
+
+#[test]
 fn tiny_windows_end_the_connection() {
     let mut p = Pair::new(Settings::default());
     p.frame(kind::SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 1]);

@@ -215,7 +215,6 @@ mod tests {
     use super::*;
     use crate::http::response::text;
     use crate::http::serve_connection;
-    use crate::http::unread::Account;
     use crate::net::io::Socket;
 
     fn page() -> Response {
@@ -241,17 +240,17 @@ mod tests {
     #[tokio::test]
     async fn a_client_makes_progress_as_long_as_its_socket_takes_something() {
         let (mut client, socket) = UnixStream::pair().unwrap();
-        let share = Share::new(Account::new(0, Arc::default()));
+        let share = Share::new(budget::Budget::new(0));
         let _answer = share.hold(1);
         let mut io = Prefixed::new(Stream::plain(Socket::Unix(socket)), Vec::new()).counted(share.clone());
         let (answer, mut taken) = (vec![0; 4 << 20], 0);
         for _ in 0..3 {
-            assert_eq!(share.progress(), Some(taken));
+            assert_eq!(share.holder((), budget::Use::Responses).transferred, taken as u64);
             let count = io.write(&answer).await.unwrap();
             assert!(count > 0 && count < answer.len());
             client.read_exact(&mut vec![0; count]).await.unwrap();
             taken += count;
         }
-        assert_eq!(share.progress(), Some(taken));
+        assert_eq!(share.holder((), budget::Use::Responses).transferred, taken as u64);
     }
 }

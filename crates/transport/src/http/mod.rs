@@ -10,7 +10,6 @@ mod normalize;
 pub mod plain;
 pub mod response;
 pub mod slices;
-mod texts;
 pub mod unread;
 
 use axum::response::Response;

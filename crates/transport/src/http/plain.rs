@@ -22,8 +22,6 @@ pub enum PlainAnswer {
     /// A part of the body.
     Data(Bytes),
     End,
-    /// Resets the stream for this reason, and frees what is unsent.
-    Evict(&'static str),
 }
 
 impl PlainAnswer {
@@ -37,10 +35,6 @@ impl PlainAnswer {
                 0
             }
             PlainAnswer::Data(data) => replies.plain_data(stream, data),
-            PlainAnswer::Evict(reason) => {
-                replies.evict(stream, reason);
-                0
-            }
             PlainAnswer::End => {
                 replies.plain_end(stream);
                 0

@@ -1,257 +1,128 @@
-//! The memory of answers that clients have not read yet: one account for each network thread, and a share in
-//! it for each of its connections that speak HTTP/1.1.
+//! What an HTTP/1 connection, or an HTTP/2 stream that is not gRPC, holds of the memory budget.
 //!
-//! - An answer counts from the moment it leaves the handlers until its last byte was written to the socket.
-//! - Whoever waits for room is woken when the account is no longer full.
+//! A request counts until its response begins, and a response until its last byte has been written to the socket.
 
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
+use budget::{Budget, Charge, Holder, SHARED_BYTES_MIN, SMALL_BYTES, Use};
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
-
-use super::texts::{SharedText, Texts};
 
 /// Bytes that are given to the connection at a time.
 const PIECE_BYTES: usize = 64 << 10;
 /// Unsent bytes of a streamed response beyond which its producer waits.
 const STREAM_AHEAD_BYTES: usize = 2 << 10;
-/// From this length on, equal parts of streams share their text.
-const SHARED_PART_BYTES: usize = 4 << 10;
-/// A request of up to this size is never rejected for lack of memory.
-const SMALL_REQUEST_BYTES: usize = 16 << 10;
 /// A request counts as at most this much, because the excess of a body is read but not kept.
 const REQUEST_BYTES_MAX: usize = 8 << 20;
-/// Longer than the default request timeout, because a complete request counts until its response.
-const UPLOAD_PATIENCE: Duration = Duration::from_secs(10);
 
-/// The limit of unread responses that all network threads share.
-///
-/// A thread may use all of it. When it is used up, each thread may still use an equal part, so a thread waits only for
-/// its own clients.
-#[derive(Debug)]
-pub struct Pool {
-    bytes: AtomicUsize,
-    max: usize,
-    texts: Arc<Texts>,
-}
-
-impl Pool {
-    pub fn new(max: usize) -> Arc<Pool> {
-        Arc::new(Pool { bytes: AtomicUsize::new(0), max, texts: Texts::new(max) })
-    }
-
-    /// The account of one of so many threads. `room` is notified when its own clients have made space.
-    pub fn account(self: &Arc<Pool>, threads: usize, room: Arc<Notify>) -> Arc<Account> {
-        let (bytes, excused) = (AtomicUsize::new(0), AtomicUsize::new(0));
-        Arc::new(Account { pool: self.clone(), bytes, guaranteed: self.max / threads, excused, room })
-    }
-}
-
-/// The unread answers of one network thread, in bytes.
-#[derive(Debug)]
-pub struct Account {
-    bytes: AtomicUsize,
-    pool: Arc<Pool>,
-    guaranteed: usize,
-    /// How many of the bytes do not count; see [`Account::excuse`].
-    excused: AtomicUsize,
-    room: Arc<Notify>,
-}
-
-impl Account {
-    /// An account that is full above `max` bytes. `room` is notified when it is no longer.
-    pub fn new(max: usize, room: Arc<Notify>) -> Arc<Account> {
-        Pool::new(max).account(1, room)
-    }
-
-    pub fn bytes(&self) -> usize {
-        self.bytes.load(Ordering::Relaxed)
-    }
-
-    pub fn is_full(&self) -> bool {
-        !self.has_space_for(0)
-    }
-
-    /// Whether the account would not be full with so many bytes more.
-    pub fn has_space_for(&self, bytes: usize) -> bool {
-        self.bytes().saturating_add(bytes) <= self.limit()
-    }
-
-    /// Whether the account would hold about twice its limit with so many bytes more.
-    pub fn is_overfull_with(&self, bytes: usize) -> bool {
-        let total = self.bytes().saturating_add(bytes);
-        total > self.guaranteed && total - self.guaranteed > self.limit()
-    }
-
-    fn limit(&self) -> usize {
-        let of_others = self.pool.bytes.load(Ordering::Relaxed).saturating_sub(self.bytes());
-        self.pool.max.saturating_sub(of_others).max(self.guaranteed).saturating_add(self.excused())
-    }
-
-    pub fn excused(&self) -> usize {
-        self.excused.load(Ordering::Relaxed)
-    }
-
-    /// Sets how many of the bytes do not count. They are those of one client, which may read slowly.
-    pub fn excuse(&self, bytes: usize) {
-        self.excused.store(bytes, Ordering::Relaxed);
-    }
-
-    /// Notes that something took up `before` bytes, and now takes up `after`.
-    pub fn change(&self, before: usize, after: usize) {
-        self.pool.bytes.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
-        if after >= before {
-            self.bytes.fetch_add(after - before, Ordering::Relaxed);
-            return;
-        }
-        let less = before - after;
-        let had = self.bytes.fetch_sub(less, Ordering::Relaxed);
-        let limit = self.limit();
-        if had > limit && had - less <= limit {
-            self.room.notify_one();
-        }
-    }
-}
-
-/// What a client has stopped transferring.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stall {
-    Request,
-    Response,
-}
-
-/// The part of one connection.
+/// The part of one connection or stream.
 #[derive(Debug)]
 pub struct Share {
-    account: Arc<Account>,
-    bytes: AtomicUsize,
-    taken: AtomicUsize,
-    /// The producer of a streamed response that waits for the socket.
-    producer: Mutex<Option<Waker>>,
-    /// How many shared texts are unsent.
-    shared_texts: AtomicUsize,
-    /// The account of incomplete requests, if the connection speaks HTTP/1.
-    requests: Option<Arc<Account>>,
+    budget: Arc<Budget>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
     /// The bytes received since the last response.
-    received: AtomicUsize,
+    request: Charge,
+    was_rejected: bool,
+    /// By [`Use`], including shared texts.
+    unsent: [usize; Use::ALL.len()],
+    /// A counter of the bytes in both directions.
+    transferred: u64,
+    /// The producer of a streamed response that waits for the socket.
+    producer: Option<Waker>,
 }
 
 impl Share {
-    pub fn new(account: Arc<Account>) -> Arc<Share> {
-        Share::with_requests(account, None)
+    pub fn new(budget: Arc<Budget>) -> Arc<Share> {
+        let request = budget.charge(Use::Requests, 0);
+        let state = State {
+            request,
+            was_rejected: false,
+            unsent: Default::default(),
+            transferred: 0,
+            producer: None,
+        };
+        Arc::new(Share { budget, state: Mutex::new(state) })
     }
 
-    /// The part of an HTTP/1 connection, whose requests count in `requests` until they are answered.
-    pub fn with_requests(account: Arc<Account>, requests: Option<Arc<Account>>) -> Arc<Share> {
-        let [bytes, taken, shared_texts, received] = [0; 4].map(AtomicUsize::new);
-        Arc::new(Share {
-            account,
-            bytes,
-            taken,
-            producer: Mutex::default(),
-            shared_texts,
-            requests,
-            received,
-        })
+    pub fn budget(&self) -> &Arc<Budget> {
+        &self.budget
     }
 
     /// Counts bytes of a request. Returns false if it must be rejected.
     pub(super) fn receive(&self, bytes: usize) -> bool {
-        let received = (self.received.load(Ordering::Relaxed) + bytes).min(REQUEST_BYTES_MAX);
-        let is_large = bytes > 0 && received > SMALL_REQUEST_BYTES;
-        let full = self.requests.as_ref().filter(|requests| is_large && !requests.has_space_for(bytes));
-        self.set_received(if full.is_some() { 0 } else { received });
-        full.inspect(|requests| requests.room.notify_waiters()).is_none()
+        let mut state = self.state.lock();
+        let received = (state.request.bytes() + bytes).min(REQUEST_BYTES_MAX);
+        let is_admitted = bytes == 0 || self.budget.admits_requests(received);
+        state.request.set(if is_admitted { received } else { 0 });
+        state.transferred += bytes as u64;
+        state.was_rejected |= !is_admitted;
+        is_admitted
     }
 
-    /// Returns when a large request has made no progress after another one was rejected.
-    async fn upload_stalled(&self) {
-        let Some(requests) = &self.requests else { return std::future::pending().await };
-        let progress = || [&self.received, &self.taken].map(|bytes| bytes.load(Ordering::Relaxed));
-        loop {
-            requests.room.notified().await;
-            let before = progress();
-            tokio::time::sleep(UPLOAD_PATIENCE).await;
-            if before[0] > SMALL_REQUEST_BYTES && before == progress() {
-                return;
-            }
-        }
+    /// Whether a request was rejected for lack of memory, which ends its connection.
+    pub fn was_rejected(&self) -> bool {
+        self.state.lock().was_rejected
     }
 
-    fn set_received(&self, bytes: usize) {
-        let before = self.received.swap(bytes, Ordering::Relaxed);
-        if let Some(requests) = self.requests.as_ref().filter(|_| before != bytes) {
-            requests.change(before, bytes);
-        }
-    }
-
-    /// The same part of a stream, in memory that connections with an equal one share. `None` if there is no memory.
-    pub fn shared_part(self: &Arc<Share>, part: Bytes) -> Option<Bytes> {
-        // An HTTP/2 stream can be closed only for a shared text, so its short parts count there too.
-        if part.len() < SHARED_PART_BYTES && self.requests.is_some() {
-            return Some(part);
-        }
-        let Some(text) = self.account.pool.texts.share(&part) else {
-            return (!self.account.is_full()).then_some(part);
+    /// What it holds for one purpose.
+    pub fn holder<K>(&self, id: K, purpose: Use) -> Holder<K> {
+        let state = self.state.lock();
+        let held = match purpose {
+            // A small request may be complete, and wait for a lock.
+            Use::Requests if state.request.bytes() > SMALL_BYTES => state.request.bytes(),
+            _ => state.unsent[purpose as usize],
         };
-        self.shared_texts.fetch_add(1, Ordering::Relaxed);
-        Some(Bytes::from_owner(SharedPart { text, share: self.clone() }))
+        Holder { id, purpose, held, transferred: state.transferred }
     }
 
-    /// Returns when the connection or HTTP/2 stream must be closed, because it makes no progress while others wait for its
-    /// memory.
-    pub async fn stalled(&self) -> Stall {
-        let progress =
-            || (self.shared_texts.load(Ordering::Relaxed) > 0).then(|| self.taken.load(Ordering::Relaxed));
-        tokio::select! {
-            () = self.account.pool.texts.stalled(progress) => Stall::Response,
-            () = self.upload_stalled() => Stall::Request,
+    /// A line of a watch stream, in memory that streams with an equal one share. `None` if there is no memory.
+    pub fn watch_part(self: &Arc<Share>, text: Vec<u8>) -> Option<Bytes> {
+        let (len, own) = (text.len(), text.as_ptr());
+        let text = self.budget.share(text.into());
+        if len > SMALL_BYTES
+            && text.as_ptr() == own
+            && self.budget.used_for(Use::Watches) > self.budget.capacity()
+        {
+            return None;
         }
-    }
-
-    fn wake_producer(&self) {
-        if let Some(producer) = self.producer.lock().take() {
-            producer.wake();
-        }
-    }
-
-    /// How much the socket has taken, which grows as long as its client reads; `None` if there are no unread
-    /// answers.
-    pub fn progress(&self) -> Option<usize> {
-        (self.bytes.load(Ordering::Relaxed) > 0).then(|| self.taken.load(Ordering::Relaxed))
+        let charged = if len < SHARED_BYTES_MIN { len } else { 0 };
+        Some(Bytes::from_owner(Text { text, _held: self.hold_for(Use::Watches, len, charged) }))
     }
 
     /// Ready when so little is unsent that the next part of a streamed response should be made.
     pub fn poll_drained(&self, cx: &Context<'_>) -> Poll<()> {
-        let mut producer = self.producer.lock();
-        if self.bytes.load(Ordering::Relaxed) <= STREAM_AHEAD_BYTES
-            && self.shared_texts.load(Ordering::Relaxed) == 0
-        {
+        let mut state = self.state.lock();
+        if state.unsent.iter().sum::<usize>() <= STREAM_AHEAD_BYTES {
             return Poll::Ready(());
         }
-        *producer = Some(cx.waker().clone());
+        state.producer = Some(cx.waker().clone());
         Poll::Pending
     }
 
     /// Notes that the socket took so many bytes.
     pub(super) fn took(&self, bytes: usize) {
-        self.taken.fetch_add(bytes, Ordering::Relaxed);
-        self.set_received(0);
+        let mut state = self.state.lock();
+        state.transferred += bytes as u64;
+        state.request.set(0);
     }
 
-    /// Counts these bytes until the result is dropped.
+    /// Counts these bytes of a response until the result is dropped.
     pub fn hold(self: &Arc<Share>, bytes: usize) -> Held {
-        self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.account.change(0, bytes);
-        Held { share: self.clone(), bytes }
+        self.hold_for(Use::Responses, bytes, bytes)
+    }
+
+    fn hold_for(self: &Arc<Share>, purpose: Use, bytes: usize, charged: usize) -> Held {
+        self.state.lock().unsent[purpose as usize] += bytes;
+        Held { share: self.clone(), purpose, bytes, _charge: self.budget.charge(purpose, charged) }
     }
 
     /// A body that counts until it was sent. Without `has_length` it is sent in chunks.
@@ -280,54 +151,31 @@ impl Share {
 /// Bytes that count.
 pub struct Held {
     share: Arc<Share>,
+    purpose: Use,
     bytes: usize,
+    _charge: Charge,
 }
 
 impl Drop for Held {
     fn drop(&mut self) {
-        self.share.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
-        self.share.account.change(self.bytes, 0);
-        self.share.wake_producer();
-    }
-}
-
-impl Drop for Share {
-    fn drop(&mut self) {
-        self.set_received(0);
-    }
-}
-
-struct SharedPart {
-    text: Arc<SharedText>,
-    share: Arc<Share>,
-}
-
-impl AsRef<[u8]> for SharedPart {
-    fn as_ref(&self) -> &[u8] {
-        &self.text.bytes
-    }
-}
-
-impl Drop for SharedPart {
-    fn drop(&mut self) {
-        // An HTTP/2 stream has no socket of its own that would report its progress.
-        if self.share.requests.is_none() {
-            self.share.took(self.text.bytes.len());
+        let mut state = self.share.state.lock();
+        state.unsent[self.purpose as usize] -= self.bytes;
+        if let Some(producer) = state.producer.take() {
+            drop(state);
+            producer.wake();
         }
-        self.share.shared_texts.fetch_sub(1, Ordering::Relaxed);
-        self.share.wake_producer();
     }
 }
 
 /// A text that counts.
-struct Text {
-    text: Vec<u8>,
+struct Text<T> {
+    text: T,
     _held: Held,
 }
 
-impl AsRef<[u8]> for Text {
+impl<T: AsRef<[u8]>> AsRef<[u8]> for Text<T> {
     fn as_ref(&self) -> &[u8] {
-        &self.text
+        self.text.as_ref()
     }
 }
 
@@ -367,40 +215,29 @@ mod tests {
 
     #[tokio::test]
     async fn an_answer_counts_until_its_last_piece_is_gone() {
-        let room = Arc::new(Notify::new());
-        let account = Account::new(100_000, room.clone());
-        let share = Share::new(account.clone());
-        assert_eq!(share.progress(), None);
+        let budget = Budget::new(1 << 20);
+        let share = Share::new(budget.clone());
         let mut body = share.body(vec![b'x'; 150_000], true);
-        assert_eq!((account.is_full(), body.size_hint().exact()), (true, Some(150_000)));
+        assert_eq!(body.size_hint().exact(), Some(150_000));
         let mut pieces = Vec::new();
         while let Some(frame) = body.frame().await {
             pieces.push(frame.unwrap().into_data().unwrap());
         }
-        // Nothing of it has reached the socket yet.
-        assert_eq!(share.progress(), Some(0));
         drop(body);
         assert_eq!((pieces.len(), pieces.concat()), (3, vec![b'x'; 150_000]));
         pieces.truncate(1);
-        assert_eq!((account.is_full(), account.bytes()), (true, 150_000));
+        assert_eq!((budget.used(), share.holder((), Use::Responses).held), (150_000, 150_000));
         pieces.clear();
-        assert_eq!((account.bytes(), share.progress()), (0, None));
-        room.notified().await;
-        let part = share.part(vec![b'x'; 10]);
-        share.took(7);
-        assert_eq!((account.bytes(), share.progress()), (10, Some(7)));
-        drop(part);
-        assert_eq!(share.progress(), None);
+        assert_eq!((budget.used(), share.holder((), Use::Responses).held), (0, 0));
     }
 
-    /// The limit was divided by the number of threads.
     #[test]
-    fn a_thread_may_use_the_whole_pool_but_keeps_its_part() {
-        let pool = Pool::new(800);
-        let [first, second] = [(); 2].map(|()| pool.account(8, Arc::default()));
-        first.change(0, 800);
-        assert!(!first.is_full() && second.has_space_for(100) && !second.has_space_for(101));
-        first.change(800, 300);
-        assert!(second.has_space_for(500) && !second.has_space_for(501));
+    fn equal_lines_count_once_and_others_fail_beyond_the_capacity() {
+        let budget = Budget::new(300_000);
+        let lines = [1, 1, 2, 1].map(|byte| Share::new(budget.clone()).watch_part(vec![byte; 100_000]));
+        assert_eq!(
+            (lines.each_ref().map(Option::is_some), budget.used()),
+            ([true, true, false, true], 100_000)
+        );
     }
 }

@@ -14,6 +14,7 @@ use api::error::Code;
 use api::methods::{Kind, Method, Row};
 use api::schema::{self, Message};
 use axum::body::{Body, HttpBody};
+use budget::Use;
 use bytes::Bytes;
 use gotext::syntax::Scanner;
 use http_body_util::BodyExt;
@@ -238,7 +239,7 @@ impl Lines {
             ready!(self.call.poll_slice(&mut self.slices, cx));
         }
         let line = ready!(self.call.poll_next(cx))
-            .and_then(|message| message.map(|message| self.share(self.line(&message)?)).transpose());
+            .and_then(|message| message.map(|message| self.line(&message)).transpose());
         self.is_over = !matches!(line, Ok(Some(_)));
         Poll::Ready(line.transpose())
     }
@@ -249,6 +250,22 @@ impl Lines {
     }
 
     fn line(&self, message: &[u8]) -> Result<Bytes, Status> {
+        if !self.is_watch {
+            return Ok(self.unread.part(self.text(message)?));
+        }
+        let budget = self.unread.budget();
+        // The message is a copy, and both it and its text must fit.
+        let text = match message.len() {
+            ..super::LAZY_BYTES => Some(self.text(message)?),
+            len => budget.try_charge(Use::Watches, 2 * len).map(|_charge| self.text(message)).transpose()?,
+        };
+        text.and_then(|text| self.unread.watch_part(text)).ok_or_else(|| {
+            self.call.report_rejection(Use::Watches);
+            STREAMS_EXHAUSTED
+        })
+    }
+
+    fn text(&self, message: &[u8]) -> Result<Vec<u8>, Status> {
         let mut out = Vec::with_capacity(message.len() * 4 / 3 + 512);
         if self.is_stream {
             out.extend_from_slice(b"{\"result\":");
@@ -258,14 +275,7 @@ impl Lines {
             write::message(self.kind, message, Style::Whole, &mut out)?;
         }
         out.push(b'\n');
-        Ok(self.unread.part(out))
-    }
-
-    fn share(&self, line: Bytes) -> Result<Bytes, Status> {
-        if !self.is_watch {
-            return Ok(line);
-        }
-        self.unread.shared_part(line).ok_or(STREAMS_EXHAUSTED)
+        Ok(out)
     }
 
     /// The line that tells an error.

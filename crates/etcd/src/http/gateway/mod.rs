@@ -51,7 +51,7 @@ pub(super) async fn answer(shared: &Arc<Shared>, arrival: &Arrival, request: Req
     let caller = Caller {
         shared: shared.clone(),
         thread: arrival.thread,
-        door: Door::Gateway,
+        door: Door::Gateway(arrival.connection),
         common_name: None,
         source: arrival.source.clone(),
     };
