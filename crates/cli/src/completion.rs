@@ -39,7 +39,10 @@ fn collect(path: &mut Vec<&'static Command>, places: &mut Vec<Place>) {
         command.children.iter().map(|child| (child.name.to_owned(), child.short.to_owned())).collect();
     words.extend(command.choices.iter().map(|choice| ((*choice).to_owned(), String::new())));
     for flag in command.flags.iter().chain(path.iter().flat_map(|above| above.persistent)) {
-        words.push((format!("--{}", flag.name), flag.help.to_owned()));
+        let word = format!("--{}", flag.name);
+        if !words.iter().any(|(known, _)| *known == word) {
+            words.push((word, flag.help.to_owned()));
+        }
     }
     words.push(("--help".into(), "show help".into()));
     let inherited = path.iter().skip(usize::from(path.len() > 1)).rev().map(|above| above.persistent);

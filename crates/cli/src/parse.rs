@@ -115,7 +115,8 @@ fn child(command: &Command, name: &[u8]) -> Option<&'static Command> {
     if let Some(exact) = command.children.iter().find(|child| child.name.as_bytes() == name) {
         return Some(exact);
     }
-    if name.is_empty() {
+    // Whoever types `set` means the command of the v2 API, not `setup`, and needs the suggestion of `put`.
+    if name.is_empty() || name == b"set" {
         return None;
     }
     let matching = command.children.iter().filter(|child| child.name.as_bytes().starts_with(name));

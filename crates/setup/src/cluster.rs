@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::Write;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::http::{Route, send_via};
@@ -13,7 +14,9 @@ use futures_util::future::join_all;
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::{Method, Request, Response};
+use pki::verify::{Allowed, ServerVerifier, Trust};
 use rustix::fs::{MemfdFlags, memfd_create};
+use rustls::sign::SingleCertAndKey;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -149,6 +152,24 @@ impl Dialer {
         probe(&Endpoint::parse(url), Some(&self.tls), Instant::now() + TIMEOUT).await.err()
     }
 
+    /// The number of certificates that a member presents, if it is reachable and trusted.
+    pub(crate) async fn chain_length(&self, url: &str) -> Option<usize> {
+        let trust = Trust::new(&pki::files::bundle(self.tls.ca.as_ref()?.to_str()?).ok()?);
+        let config = rustls::ClientConfig::builder_with_provider(pki::provider())
+            .with_safe_default_protocol_versions()
+            .ok()?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(ServerVerifier::new(trust, Allowed::default())))
+            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(self.tls.pair().ok()??)));
+        let name = pki::verify::server_name(&crate::check::hosts(url).pop()?.to_string()).ok()?;
+        let handshake = async {
+            let socket = tokio::net::TcpStream::connect(url.strip_prefix("https://")?).await.ok()?;
+            tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, socket).await.ok()
+        };
+        let stream = tokio::time::timeout(TIMEOUT, handshake).await.ok()??;
+        Some(stream.get_ref().1.peer_certificates()?.len())
+    }
+
     /// Why a member rejects a request to join. Upstream members have no opinion.
     pub(crate) async fn refusal(
         &self,
@@ -164,7 +185,10 @@ impl Dialer {
     pub(crate) async fn tolerance(&self, cluster: &Cluster) -> String {
         let urls = cluster.voters().filter_map(|voter| voter.peer_urls.first());
         let responses = join_all(urls.map(|url| self.cluster_at(url))).await;
-        tolerance(cluster.voters().count(), responses.iter().flatten().count())
+        format!(
+            "The cluster has {}.",
+            tolerance(cluster.voters().count(), responses.iter().flatten().count())
+        )
     }
 }
 
@@ -193,7 +217,7 @@ pub(crate) fn tolerance(voters: usize, responding: usize) -> String {
         Some(1) => "tolerates 1 failure".to_owned(),
         Some(spare) => format!("tolerates {spare} failures"),
     };
-    format!("The cluster has {size}{down} and {verdict}.")
+    format!("{size}{down} and {verdict}")
 }
 
 fn field(response: &Response<String>, name: &str) -> Option<String> {

@@ -42,9 +42,15 @@ errors! {
     NotSetUp { path: String } =>
         "{path} has no complete setup. Run etcdctl setup init or etcdctl setup join first, or name another \
          directory with --dir",
-    OtherSetup { existing: String } =>
-        "this host is already set up differently, as {existing}. Repeat the original command, or add \
-         --move-existing-data to move its data and certificates aside and start over",
+    OtherSetup { difference: String, settings: String } =>
+        "this host was already set up {difference}. To change a setting, edit {settings} and restart the \
+         member. Only to start over without its data, add --move-existing-data",
+    Rotating =>
+        "the CA is being rotated, and an invitation would keep the old one alive. First run etcdctl certs \
+         rotate-ca finish, with --force if a member is lost",
+    OtherRotation { name: String } =>
+        "member {name} is already in a rotation. First apply and finish that rotation on every host. If \
+         its file is lost, repeat etcdctl certs rotate-ca start on that member's host",
     ExistingData { path: String } =>
         "{path} already has a member's data; the package starts a member when it is installed. If nothing \
          uses that member, add --move-existing-data, which stops the service and moves the data aside",

@@ -38,8 +38,21 @@ pub(crate) fn absolute(path: &Path) -> Result<PathBuf> {
     let absolute = std::path::absolute(path).map_err(failed("find", path))?;
     match absolute.to_str() {
         Some(text) if !text.contains(char::is_control) => Ok(absolute.components().collect()),
-        _ => Err(Error::UnusablePath { path: absolute.display().to_string() }),
+        // Further lines may be a key that was given instead of its path.
+        _ => {
+            Err(Error::UnusablePath { path: path.to_string_lossy().split_inclusive('\n').take(1).collect() })
+        }
     }
+}
+
+/// Whether `path` is in `dir`, also through symbolic links. Neither needs to exist.
+pub(crate) fn is_within(path: &Path, dir: &Path) -> bool {
+    let resolve = |path: &Path| {
+        let real =
+            path.ancestors().find_map(|it| Some(it.canonicalize().ok()?.join(path.strip_prefix(it).ok()?)));
+        real.unwrap_or_else(|| path.to_owned())
+    };
+    resolve(path).starts_with(resolve(dir))
 }
 
 pub(crate) fn suffixed(path: &Path, suffix: &str) -> PathBuf {
@@ -130,7 +143,8 @@ pub(crate) fn write(path: &Path, text: &str, mode: u32, owner: Option<Owner>) ->
         file.sync_all()?;
         rename(&temporary, path)
     };
-    replace().map_err(failed("write", path))
+    // The first error is the one to report.
+    replace().inspect_err(|_| drop(fs::remove_file(&temporary))).map_err(failed("write", path))
 }
 
 /// The user who ran sudo, if `path` is in a directory of theirs. They need to read an output to copy it to another host.

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use pki::inspect::Details;
 use serde::{Deserialize, Serialize};
 
-use crate::authority::{Authority, MEMBER};
+use crate::authority::{Authority, MEMBER, is_generated};
 use crate::cluster::Cluster;
 use crate::files::{self, MARK, PUBLIC, SECRET, failed, malformed, shown};
 use crate::settings::{self, Settings};
@@ -66,7 +66,7 @@ impl Identity {
 
     pub(crate) fn has_data(&self) -> Result<bool> {
         Ok(!files::list(&self.data_dir.join("member/wal"))?.is_empty()
-            || files::exists(&self.data_dir.join("member/snap/db"))?)
+            || !files::list(&self.data_dir.join("member/snap"))?.is_empty())
     }
 }
 
@@ -169,7 +169,10 @@ impl Host {
             if metadata.uid() == 0 && user != 0 {
                 return Err(Error::Denied { action: "change", path: shown(&dir) });
             }
-            if metadata.uid() != user || metadata.mode() & forbidden != 0 {
+            // With a umask of 002, a user's own group can write to every directory.
+            let is_shared =
+                metadata.mode() & 0o020 != 0 && metadata.gid() != rustix::process::getegid().as_raw();
+            if metadata.uid() != user || is_shared || metadata.mode() & forbidden != 0 {
                 return Err(Error::UnsafeDirectory { path: shown(&dir) });
             }
         }
@@ -220,26 +223,33 @@ impl Host {
         Ok(Details::all(text.as_bytes()).unwrap_or_default())
     }
 
-    /// Whether `ca.crt` has this CA or its predecessor, or is lost.
-    pub(crate) fn accepts(&self, authority: &Authority) -> Result<bool> {
-        let trusted = self.certificates(TRUST)?;
-        Ok(trusted.is_empty()
-            || authority.roots().any(|root| trusted.iter().any(|it| it.name() == root.name())))
-    }
-
     pub(crate) fn read_authority(&self) -> Result<Authority> {
         let text = files::read_if_exists(&self.ca_key)?;
         Authority::parse(&text.ok_or_else(|| Error::NoCaKey { path: shown(&self.ca_key) })?, &self.ca_key)
     }
 
-    /// The CA of this host's cluster.
+    /// The CA of this host's cluster. `ca.crt` lists the newest CA first, so an outdated copy of the key is noticed.
     pub(crate) fn authority(&self) -> Result<Authority> {
-        let authority = self.read_authority()?;
-        if self.accepts(&authority)? {
-            Ok(authority)
-        } else {
-            Err(Error::UnrelatedCa { path: shown(&self.ca_key) })
+        let (mut authority, trusted) = (self.read_authority()?, self.certificates(TRUST)?);
+        if !trusted.is_empty() && !self.accepts(&authority)? {
+            return Err(Error::UnrelatedCa { path: shown(&self.ca_key) });
         }
+        // The rotation may have been finished without this file.
+        authority
+            .rotation
+            .take_if(|it| !trusted.is_empty() && trusted.iter().all(|ca| ca.name() != it.previous.name()));
+        Ok(authority)
+    }
+
+    /// Whether this is the newest CA in `ca.crt`, or a new successor of one that is trusted.
+    pub(crate) fn accepts(&self, authority: &Authority) -> Result<bool> {
+        let trusted = self.certificates(TRUST)?;
+        let rank =
+            |name| trusted.iter().filter(|it| is_generated(it.name())).position(|it| it.name() == name);
+        Ok(match rank(authority.name()) {
+            Some(rank) => rank == 0,
+            None => authority.rotation.as_ref().is_some_and(|it| rank(it.previous.name()).is_some()),
+        })
     }
 
     pub(crate) fn save_authority(&self, authority: &Authority) -> Result<()> {

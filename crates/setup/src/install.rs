@@ -118,10 +118,10 @@ impl<'a> Installer<'a> {
     async fn check_replaceable(&self, previous: &State, new: &State) -> Result<()> {
         let (old, has_data) = (&previous.identity, previous.identity.has_data()?);
         if !self.options.may_move_data && (has_data || previous.cluster.id != new.cluster.id) {
-            let command = if previous.token.is_some() { "init" } else { "join" };
-            let (name, url, id) = (&old.name, old.peer_url(), previous.cluster.id);
-            let existing = format!("member {name} at {url} of cluster {id:x} (by setup {command})");
-            return Err(Error::OtherSetup { existing });
+            return Err(Error::OtherSetup {
+                difference: difference(previous, new),
+                settings: shown(&self.host.path(MEMBER_ENV)),
+            });
         }
         if has_data
             && let Ok(cluster) = Dialer::of(self.host).cluster(previous).await
@@ -238,7 +238,7 @@ impl<'a> Installer<'a> {
                     state.cluster.member_at(&state.identity.peer_url()).is_none_or(|it| it.is_learner),
                 );
             let status = format!(
-                "Start the member with:\n  (set -a; . {}; exec etcd)\nOnce it has started and caught up: {}",
+                "Start the member with:\n  (set -a; . {}; exec etcd)\nOnce it has started and caught up, the cluster has {}.",
                 shown(&host.path(MEMBER_ENV)),
                 crate::cluster::tolerance(voters, voters),
             );
@@ -248,6 +248,33 @@ impl<'a> Installer<'a> {
         host.remember(&mut state, cluster)?;
         let status = format!("The member is running. {}", dialer.tolerance(&state.cluster).await);
         Ok(summary(host, &state, &status, state.cluster.voters().count()))
+    }
+}
+
+/// How an earlier setup differs from the requested one.
+fn difference(old: &State, new: &State) -> String {
+    let flags = |State { identity, listen, policy, .. }: &State| {
+        [
+            format!("--address {}", identity.address),
+            format!("--client-port {}", identity.client_port),
+            format!("--peer-port {}", identity.peer_port),
+            format!("--metrics-port {}", identity.metrics_port),
+            format!("--name {}", identity.name),
+            format!("--data-dir {}", shown(&identity.data_dir)),
+            format!("--listen-address {listen}"),
+            format!(
+                "--kubernetes={} (which omits ETCD_AUTO_COMPACTION_RETENTION if true)",
+                policy.is_for_kubernetes
+            ),
+        ]
+    };
+    let command = if old.token.is_some() { "init" } else { "join" };
+    match flags(old).into_iter().zip(flags(new)).find(|(old, new)| old != new) {
+        Some((flag, _)) => format!("by setup {command} with {flag}"),
+        None => format!(
+            "by setup {command} for cluster {:x}, and this command is for another cluster",
+            old.cluster.id
+        ),
     }
 }
 
@@ -344,7 +371,7 @@ fn check_dedicated(host: &Host, identity: &Identity) -> Result<()> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         ["member", "lost+found"].contains(&&*name) || name.contains(ASIDE) || name.ends_with(files::TEMPORARY)
     };
-    let has_keys = host.dir.starts_with(dir) || host.ca_key.starts_with(dir);
+    let has_keys = files::is_within(&host.dir, dir) || files::is_within(&host.ca_key, dir);
     if has_keys || !(identity.has_data()? || files::list(dir)?.iter().all(is_expected)) {
         return Err(files::malformed(
             dir,

@@ -1,14 +1,14 @@
 //! `certs issue`: certificates for applications, and for members whose hosts lack the CA key.
 
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use gotext::for_shell;
 use sha2::{Digest, Sha256};
 
 use crate::authority::{MEMBER, pem, validity};
-use crate::files::{self, MARK, PUBLIC, SECRET, shown};
+use crate::files::{self, MARK, Owner, PUBLIC, SECRET, shown};
 use crate::host::{ISSUED, MEMBER_PEM, ROOT_PEM, TRUST};
 use crate::{Address, Error, Host, Result, cluster, date, now, settings};
 
@@ -99,21 +99,19 @@ pub async fn issue(host: &Host, holder: &Holder, output: &Path, lifetime: Durati
         (TRUST, pem(authority.roots()), PUBLIC),
     ];
     outputs.extend(pair);
-    match files::read_if_exists(&output.join(CLIENT_ENV))? {
-        Some(text) if text.starts_with(&header) => {}
-        Some(_) => return Err(Error::OtherHolder { path: shown(&output) }),
-        None => outputs.iter().try_for_each(|(name, ..)| files::require_absent(&output.join(name)))?,
+    let record = record_path(host, holder, &output)?;
+    let is_recorded = member.is_some() && files::exists(&record)?;
+    if member.as_ref().is_some_and(|(_, state)| files::is_within(&output, &state.identity.data_dir)) {
+        return Err(files::malformed(
+            &output,
+            "it is in the member's data directory. Choose another --output",
+        ));
     }
-    files::create_dir(&output, 0o700, files::output_owner(&output))?;
-    for (name, text, mode) in &outputs {
-        let path = output.join(name);
-        // An application that was given the directory must still be able to read its renewed files.
-        let kept =
-            files::Owner::of(&path).ok().filter(|it| files::Owner::of(&output).is_ok_and(|dir| dir == *it));
-        files::write(&path, text, *mode, kept.or(files::output_owner(&path)))?;
-    }
+    let owner = owner(&output, is_recorded)?;
+    write_outputs(&output, &header, &outputs, owner)?;
     if member.is_some() {
-        record(host, holder, &output, &issued.chain)?;
+        files::create_dir(&host.path(ISSUED), 0o700, None)?;
+        files::write(&record, &format!("{holder} in {}\n{}", shown(&output), issued.chain), PUBLIC, None)?;
     }
     Ok(format!(
         "Issued a certificate for {holder} in {}: {}.\nIt expires {}. To renew it, repeat this command.\n\n{status}{}",
@@ -124,13 +122,43 @@ pub async fn issue(host: &Host, holder: &Holder, output: &Path, lifetime: Durati
     ))
 }
 
-/// Keeps the public part for `certs check`. Issuing to the same directory again replaces the record.
-fn record(host: &Host, holder: &Holder, output: &Path, chain: &str) -> Result<()> {
+/// Who gets the files. An application that was given the directory keeps it, but nobody can prepare one to receive a key.
+fn owner(output: &Path, is_recorded: bool) -> Result<Option<Owner>> {
+    match Owner::of(output) {
+        Err(_) => Ok(files::output_owner(output)),
+        Ok(owner) if owner.uid == rustix::process::geteuid().as_raw() => Ok(None),
+        Ok(owner) if is_recorded || files::output_owner(&output.join(CLIENT_ENV)).is_some() => {
+            Ok(Some(owner))
+        }
+        Ok(_) => Err(files::malformed(
+            output,
+            "it belongs to another user. Issue to a new directory, and then change its owner",
+        )),
+    }
+}
+
+/// Writes files, given by name, text and mode, unless that would replace those of somebody else.
+fn write_outputs(
+    dir: &Path,
+    header: &str,
+    outputs: &[(&str, String, u32)],
+    owner: Option<Owner>,
+) -> Result<()> {
+    match files::read_if_exists(&dir.join(CLIENT_ENV))? {
+        Some(text) if text.starts_with(header) => {}
+        Some(_) => return Err(Error::OtherHolder { path: shown(dir) }),
+        None => outputs.iter().try_for_each(|(name, ..)| files::require_absent(&dir.join(name)))?,
+    }
+    files::create_dir(dir, 0o700, owner)?;
+    outputs.iter().try_for_each(|(name, text, mode)| files::write(&dir.join(name), text, *mode, owner))
+}
+
+/// Where the public part is kept. Issuing to the same directory again replaces the record.
+fn record_path(host: &Host, holder: &Holder, output: &Path) -> Result<PathBuf> {
     let name =
         holder.common_name()?.unwrap_or("password-login").replace(|c: char| !c.is_ascii_alphanumeric(), "-");
     let id = hex::encode(&Sha256::digest(format!("{holder} {}", output.display()))[..4]);
-    files::create_dir(&host.path(ISSUED), 0o700, None)?;
-    files::write(&host.path(ISSUED).join(format!("{name}-{id}.crt")), chain, PUBLIC, None)
+    Ok(host.path(ISSUED).join(format!("{name}-{id}.crt")))
 }
 
 fn next_steps(holder: &Holder, output: &Path) -> String {

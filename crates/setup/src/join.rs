@@ -44,6 +44,9 @@ impl Contents for Invitation {
 pub async fn invite(host: &Host, destination: &Destination, invitee: &[Address]) -> Result<Sealed> {
     let (_lock, mut state) = host.open()?;
     let authority = host.authority()?;
+    if authority.rotation.is_some() {
+        return Err(Error::Rotating);
+    }
     let status = crate::cluster::refresh(host, &mut state).await?;
     let (secret, holds, hosts) = if invitee.is_empty() {
         (

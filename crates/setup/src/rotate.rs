@@ -11,7 +11,7 @@ use crate::authority::{Authority, is_generated, pem};
 use crate::cluster::{self, Dialer};
 use crate::envelope::{self, Contents};
 use crate::files::{self, PUBLIC, shown};
-use crate::host::{MEMBER_PEM, ROOT_PEM, TRUST};
+use crate::host::{ISSUED, MEMBER_PEM, ROOT_PEM, State, TRUST};
 use crate::renew::{Renewal, reconcile};
 use crate::{Destination, Error, Host, Key, Result, Sealed, now};
 
@@ -29,7 +29,12 @@ pub async fn start(host: &Host, destination: &Destination) -> Result<Sealed> {
     let (_lock, mut state) = host.open()?;
     let mut authority = host.authority()?;
     if authority.rotation.is_none() {
+        check_no_rotation(host, &state).await?;
         authority = authority.successor(now())?;
+    } else {
+        crate::progress(
+            "A rotation is in progress, so the file gets the same CA. For another one, finish it first.",
+        );
     }
     let key = destination.seal(&NewAuthority { authority: authority.to_pem() })?;
     host.save_authority(&authority)?;
@@ -44,19 +49,29 @@ pub async fn start(host: &Host, destination: &Destination) -> Result<Sealed> {
     Ok(Sealed { key, message })
 }
 
+/// Members of two different rotations could never finish. One that is rotating presents a cross-signed certificate.
+async fn check_no_rotation(host: &Host, state: &State) -> Result<()> {
+    let dialer = Dialer::of(host);
+    for member in dialer.cluster(state).await.unwrap_or_else(|_| state.cluster.clone()).members {
+        if let Some(url) = member.peer_urls.first()
+            && dialer.chain_length(url).await.is_some_and(|length| length > 1)
+        {
+            return Err(Error::OtherRotation { name: member.name });
+        }
+    }
+    Ok(())
+}
+
 /// Moves this host to the new CA. A host that did not have the old key does not store the new one.
 pub async fn apply(host: &Host, file: &Path, key: &Key) -> Result<String> {
     let mut authority = Authority::parse(&envelope::open::<NewAuthority>(file, key)?.authority, file)?;
     let (_lock, mut state) = host.open()?;
-    let trusted = host.certificates(TRUST)?;
-    let previous = authority.rotation.as_ref().map(|it| it.previous.name());
-    if !trusted.iter().any(|it| Some(it.name()) == previous) {
-        return match trusted.first() {
-            Some(current) if current.name() == authority.name() => {
-                Ok("This host has already finished this rotation. Nothing was changed.\n".into())
-            }
-            _ => Err(Error::UnrelatedCa { path: shown(file) }),
-        };
+    if !host.accepts(&authority)? {
+        return Err(Error::UnrelatedCa { path: shown(file) });
+    }
+    if !is_in_progress(host)? && host.certificates(TRUST)?.iter().any(|it| it.name() == authority.name()) {
+        let status = cluster::refresh(host, &mut state).await?;
+        return Ok(format!("This host has already finished this rotation. {status}\n"));
     }
     authority.extend(now())?;
     if files::exists(&host.ca_key)? {
@@ -109,25 +124,53 @@ pub fn is_in_progress(host: &Host) -> Result<bool> {
     Ok(host.certificates(TRUST)?.iter().filter(|it| is_generated(it.name())).count() > 1)
 }
 
+fn newest_ca(host: &Host) -> Result<String> {
+    Ok(host
+        .certificates(TRUST)?
+        .iter()
+        .map(|it| it.name().to_owned())
+        .find(|name| is_generated(name))
+        .unwrap_or_default())
+}
+
+/// Describes the unexpired certificates that this host has issued with an old CA, and has not reissued.
+pub fn outdated_clients(host: &Host) -> Result<Vec<String>> {
+    let (newest, mut outdated) = (newest_ca(host)?, Vec::new());
+    for path in files::list(&host.path(ISSUED))? {
+        let text = files::read(&path)?;
+        let chain = pki::inspect::Details::all(text.as_bytes()).unwrap_or_default();
+        if chain.first().is_some_and(|leaf| leaf.issuer() != newest && leaf.not_after() > now()) {
+            outdated.extend(text.lines().next().map(str::to_owned));
+        }
+    }
+    Ok(outdated)
+}
+
 /// Stops trusting the old CA. This needs no CA key. `ca.crt` changes last, so an interrupted run is still in progress.
 pub async fn finish(host: &Host) -> Result<String> {
     let (_lock, mut state) = host.open()?;
-    if !is_in_progress(host)? {
-        return Ok("This host trusts only one CA, so nothing was changed. If it has missed a rotation, run etcdctl certs \
-                   rotate-ca apply first.\n".into());
-    }
+    let mut key_note =
+        "Unless you have done so on another host, repeat this with --ca-key, which updates that file.\n";
     if host.has_external_key() || files::exists(&host.ca_key)? {
         let mut authority = host.authority()?;
-        if host.certificates(TRUST)?.first().is_some_and(|newest| newest.name() != authority.name()) {
-            return Err(Error::UnrelatedCa { path: shown(&host.ca_key) });
+        if host.certificates(TRUST)?.iter().all(|it| it.name() != authority.name()) {
+            return Err(files::malformed(
+                &host.path(TRUST),
+                "it lacks the new CA. Run etcdctl certs renew first",
+            ));
         }
         authority.rotation = None;
         host.save_authority(&authority)?;
         reconcile(host, &state, &authority, Renewal::WhenDue, now())?;
+        key_note = "";
     }
-    let mut trusted = host.certificates(TRUST)?;
-    // `reconcile` keeps the newest CA first.
-    let newest = trusted.first().map(|it| it.name().to_owned()).unwrap_or_default();
+    if !is_in_progress(host)? {
+        return Ok(format!(
+            "This host trusts only one CA. If it has missed a rotation, run etcdctl certs rotate-ca apply first.\n{}\n",
+            cluster::refresh(host, &mut state).await?
+        ));
+    }
+    let (mut trusted, newest) = (host.certificates(TRUST)?, newest_ca(host)?);
     for name in [MEMBER_PEM, ROOT_PEM] {
         let (path, (issuer, text)) = (host.path(name), without_old_ca(host, name)?);
         if issuer != newest {
@@ -141,7 +184,7 @@ pub async fn finish(host: &Host) -> Result<String> {
     trusted.retain(|it| it.name() == newest || !is_generated(it.name()));
     files::write(&host.path(TRUST), &pem(&trusted), PUBLIC, None)?;
     Ok(format!(
-        "This host now rejects the certificates and invitations of the old CA. Open connections are not affected.\n{}\n\
+        "This host now rejects the certificates and invitations of the old CA. Open connections are not affected.\n{key_note}{}\n\
          Next, finish on the remaining hosts, and restart the members one at a time to close those connections.\n\
          Then copy {} to the clients, so that they stop trusting the old CA too.\n",
         cluster::refresh(host, &mut state).await?,

@@ -12,6 +12,8 @@ const UNIT_DIR: &str = "/etc/systemd/system";
 const UNIT: &str = "etcd.service";
 const TIMER: &str = "etcd-certs.timer";
 const USER: &str = "etcd";
+/// root, and Debian's staff, which may own `/usr/local`.
+const ADMIN_GROUPS: [u32; 2] = [0, 50];
 const SERVICE: &str = include_str!("../../../deploy/package/etcd.service");
 const TEMPLATES: [(&str, &str); 3] = [
     ("etcd.service.d/50-setup.conf", include_str!("../units/50-setup.conf")),
@@ -113,10 +115,11 @@ fn check_plain(path: &Path) -> Result<()> {
 
 /// The timer runs `etcdctl` as root, so no other user may be able to replace it.
 fn check_binary(binary: &Path) -> Result<()> {
+    let foreign_write = |group| if ADMIN_GROUPS.contains(&group) { 0o002 } else { 0o022 };
     for path in binary.ancestors() {
         let reason = match path.metadata() {
             Err(_) => "it does not exist",
-            Ok(it) if it.uid() != 0 || it.mode() & 0o002 != 0 => {
+            Ok(it) if it.uid() != 0 || it.mode() & foreign_write(it.gid()) != 0 => {
                 "users other than root can write to its path"
             }
             Ok(it) if it.mode() & 0o001 == 0 => "the user etcd cannot execute it",

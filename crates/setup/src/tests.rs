@@ -192,9 +192,6 @@ fn addresses_are_canonical() {
 
 #[test]
 fn voters_that_are_down_reduce_the_tolerance() {
-    assert_eq!(
-        cluster::tolerance(5, 4),
-        "The cluster has 5 voters (1 not responding) and tolerates 1 failure."
-    );
-    assert!(cluster::tolerance(2, 1).ends_with("no quorum."));
+    assert_eq!(cluster::tolerance(5, 4), "5 voters (1 not responding) and tolerates 1 failure");
+    assert!(cluster::tolerance(2, 1).ends_with("no quorum"));
 }

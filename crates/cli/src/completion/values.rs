@@ -6,16 +6,17 @@
 use crate::{Command, Flag, Kind};
 
 /// Flags that accept a fixed set of words.
-const CHOICES: [(&str, &[&str]); 6] = [
+const CHOICES: [(&str, &[&str]); 7] = [
     ("consistency", &["l", "s"]),
     ("load", &["s", "m", "l", "xl"]),
     ("order", &["ASCEND", "DESCEND"]),
     ("sort-by", &["CREATE", "KEY", "MODIFY", "VALUE", "VERSION"]),
     ("target-version", &["3.5", "3.6", "3.7"]),
+    ("usage", &["client", "peer", "server"]),
     ("write-out", &["fields", "json", "protobuf", "simple", "table"]),
 ];
 /// The last word in the name of a flag that takes a file.
-const FILE_FLAGS: [&str; 5] = ["cacert", "cert", "file", "identity", "snapshot"];
+const FILE_FLAGS: [&str; 6] = ["cacert", "cert", "file", "identity", "output", "snapshot"];
 /// Words in a usage line that stand for a file, or for a directory.
 const FILE_ARGUMENTS: [&str; 5] = ["database", "file", "filename", "segment", "snapshot"];
 const DIRECTORY_ARGUMENTS: [&str; 4] = ["dir", "directory", "folder", "repository"];
@@ -37,7 +38,8 @@ impl Values {
         let last_word = flag.name.rsplit('-').next().unwrap_or(flag.name);
         // `--key` is a file where there is a `--cert`. Elsewhere it is a key in the store.
         let is_private_key = flag.name.strip_suffix("key").is_some_and(|prefix| {
-            siblings.iter().any(|sibling| sibling.name.strip_suffix("cert") == Some(prefix))
+            prefix == "ca-"
+                || siblings.iter().any(|sibling| sibling.name.strip_suffix("cert") == Some(prefix))
         });
         Some(match CHOICES.iter().find(|(name, _)| *name == flag.name) {
             _ if flag.kind == Kind::Bool => return None,

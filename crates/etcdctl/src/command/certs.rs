@@ -24,10 +24,10 @@ pub(super) static COMMAND: Command = Command {
 
 static CHECK: Command = Command {
     name: "check",
-    usage: "[path...]",
+    usage: "[file or directory...]",
     short: "Check certificate files, without changing them",
     long: "Checks expiry dates, addresses, key usages, keys and issuers, also of files made with openssl, cfssl or kubeadm.
-A path is a directory, a certificate, or an environment file, unit or pod manifest with etcd's settings. By default, it
+An argument is a directory, a certificate, or an environment file, unit or pod manifest with etcd's settings. By default, it
 checks this host's member.
 
 The exit code is 0 if there are no warnings or errors, 1 for warnings, and 2 for errors.",
@@ -202,6 +202,11 @@ fn finish(invocation: &Invocation) -> Outcome {
     if rotate::is_in_progress(&host).map_err(Exit::error)? {
         if !invocation.switch("force") {
             block_on(async { rotate::check_members(&host).await.map_err(Exit::error) })?;
+        }
+        for client in rotate::outdated_clients(&host).map_err(Exit::error)? {
+            cli::err(&format!(
+                "Warning: the certificate for {client} has not been reissued with the new CA.\n"
+            ));
         }
         let prompt = format!("After this step, {WARNING}.\nType yes to continue: ");
         if !(invocation.switch("yes") || std::io::stdin().is_terminal() && cli::confirm(&prompt)?) {

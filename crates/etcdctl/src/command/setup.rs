@@ -94,7 +94,7 @@ with one invitation. It holds the CA key, which is then on every host, and it is
 
 static JOIN: Command = Command {
     name: "join",
-    usage: "<invitation>",
+    usage: "<invitation file>",
     short: "Add this host to a cluster",
     long: "Checks the clock and the connections to and from every voter, writes this host's certificates and settings, and
 starts etcd.service. The member joins as a learner, and becomes a voter once it has caught up. At the address of a member

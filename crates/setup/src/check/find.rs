@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::{Role, Target, read};
-use crate::host::{ISSUED, MEMBER_ENV, ROOT_ENV, STATE, TRUST};
+use crate::host::{CA_KEY, ISSUED, MEMBER_ENV, ROOT_ENV, STATE, TRUST};
 use crate::{Address, DEFAULT_DIR, Error, Result, files, settings};
 
 /// The first of the usual places that has certificates.
@@ -18,6 +18,8 @@ pub fn default_path() -> &'static Path {
 pub fn find(path: &Path) -> Result<Vec<Target>> {
     let targets = if path.join(STATE).exists() {
         let mut targets = [of_settings(&path.join(MEMBER_ENV))?, of_settings(&path.join(ROOT_ENV))?].concat();
+        let key = Some(path.join(CA_KEY)).filter(|key| key.exists());
+        targets.insert(0, Target { cert: path.join(TRUST), key, role: Some(Role::Ca), ..Target::default() });
         let issued = Target { ca: Some(path.join(TRUST)), role: Some(Role::Issued), ..Target::default() };
         let copies = files::list(&path.join(ISSUED))?.into_iter().filter(|path| has_extension(path));
         targets.extend(copies.map(|cert| Target { cert, ..issued.clone() }));

@@ -5,13 +5,14 @@
 CGO_ENABLED=0 go build -C "$repository/tests/clients/go" -trimpath -buildvcs=false -o "$PWD/continuity" ./continuity
 on 1 'dpkg --no-triggers -i /run/dist/mainstay-etcd_*.deb; etcdctl put earlier data'
 for n in 2 3; do on $n 'dpkg -x /run/dist/mainstay-etcd_*.deb tree; install tree/usr/bin/* /usr/local/bin; rm -r tree'; done
-init='etcdctl setup init --address host1.test --extra-address 10.0.0.1 --lifetime 30s'
+init='etcdctl setup init --address 10.0.0.1 --lifetime 30s'
 fails move-existing-data on 1 "$init"
 on 1 "umask 077; $init --move-existing-data; $init --move-existing-data; test -s /var/lib/etcd/default.before-setup-*/member/snap/db"
 on 1 'etcdctl setup invite --output cluster.join' > output
 share cluster.join
 
-join() { on "$1" "umask 077; etcdctl setup join cluster.join --address 10.0.0.$1" < key; }
+addresses=([2]=10.0.0.2 [3]="host3.test --extra-address 10.0.0.3")
+join() { on "$1" "umask 077; etcdctl setup join cluster.join --address ${addresses[$1]}" < key; }
 on 2 'nft "add table inet test; add chain inet test in { type filter hook input priority 0; }; add rule inet test in tcp dport 2380 drop"'
 fails 'cannot connect to this host' join 2
 on 2 'test ! -e /etc/etcd; nft delete table inet test'

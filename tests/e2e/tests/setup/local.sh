@@ -16,6 +16,7 @@ fails 'cannot reach' join 2 all
 serve m1
 eventually with m1/root.env put key value
 init --address 127.0.0.1 --move-existing-data
+fails 'kubernetes=false' init --address 127.0.0.1 --kubernetes
 fails 'running member' init --address 127.0.0.9 --move-existing-data
 
 invite m1 third --member-address 127.0.0.3
@@ -40,13 +41,22 @@ fails 'permission denied' with old/client.env user add other --no-password
 fails 'authentication failed' with old/client.env --user root:guess get key
 fails curl get old 1:2380/members
 
+install -d -o nobody prepared
+fails 'another user' etcdctl certs issue --dir m1 --user root --output prepared
+ln -s m1/data link
+fails 'data directory' etcdctl certs issue --dir m1 --user root --output link/keys
+
 etcdctl certs rotate-ca start --dir m1 --output new.ca > new.key
 etcdctl certs issue --dir m1 --user app --output new
+cp m1/private/ca.key copy.key
 for client in old new; do for n in 1 2; do get $client $n:2379/version; done; done
+fails 'being rotated' invite m1 during
+fails 'already in a rotation' etcdctl certs rotate-ca start --dir m2 --output other.ca
 fails 'does not work with the new CA' etcdctl certs rotate-ca finish --dir m1 --yes
 fails 'does not belong' etcdctl certs rotate-ca apply new.ca --dir m2 < all.key
 for n in 2 3; do etcdctl certs rotate-ca apply new.ca --dir m$n < new.key; done
 fails 'from the old CA' etcdctl certs check --dir m2
+fails 'old has not been reissued' etcdctl certs rotate-ca finish --dir m2 < /dev/null
 fails 'add --yes' etcdctl certs rotate-ca finish --dir m1 < /dev/null
 for n in 1 2 3; do
   eventually etcdctl certs rotate-ca finish --dir m$n --yes
@@ -58,6 +68,8 @@ for n in 1 2 3; do
   get new $n:2379/version
 done
 fails 'has been rotated' join 4 all
+etcdctl certs issue --dir m3 --ca-key copy.key --user app --output latest
+check cmp latest/ca.crt m3/ca.crt
 check test ! -e m3/private/ca.key
 etcdctl certs check --dir m3
 

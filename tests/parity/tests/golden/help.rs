@@ -56,8 +56,10 @@ fn sections(recording: &str) -> Vec<(Vec<String>, String)> {
 }
 
 /// Commands of our own, which no help text of Go's lists.
-const OWN: [(&str, &[&str]); 2] =
-    [("etcdctl", &["backup", "console", "doctor", "top"]), ("etcdutl", &["check", "inspect", "repair"])];
+const OWN: [(&str, &[&str]); 2] = [
+    ("etcdctl", &["backup", "certs", "console", "doctor", "setup", "top"]),
+    ("etcdutl", &["check", "inspect", "repair"]),
+];
 
 /// What a program says, without its own commands.
 fn said(program: &std::path::Path, words: &[&str]) -> Vec<String> {
