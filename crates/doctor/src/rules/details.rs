@@ -8,8 +8,9 @@ use gotext::quantity;
 use usage::history::{Event, EventKind};
 use usage::report::{ClientId, Prefix};
 
+use super::reach::ROOT_SETTINGS;
 use crate::facts::{Cluster, Responder};
-use crate::finding::{Finding, Kind};
+use crate::finding::{Action, Finding, Kind};
 use crate::report::count;
 
 /// The most prefixes, clients of a prefix, and events that are named.
@@ -31,9 +32,19 @@ pub(super) fn of(cluster: &Cluster, finding: &Finding) -> Vec<String> {
         Kind::DatabaseCorrupt | Kind::Repaired => of_kinds(&[EventKind::Repair]),
         Kind::Corrupt => [contents(cluster), of_kinds(&[EventKind::Alarm, EventKind::Repair])].concat(),
         Kind::DataDiffers => contents(cluster),
+        Kind::Login | Kind::Unchecked if needs_root_certificate(cluster, finding) => {
+            vec![ROOT_SETTINGS.to_owned()]
+        }
         Kind::NotServing => super::links::details(cluster, &finding.member.label),
         _ => Vec::new(),
     }
+}
+
+/// Whether the remedy prompts for root's password, of which a cluster with client certificates may have none.
+fn needs_root_certificate(cluster: &Cluster, finding: &Finding) -> bool {
+    let as_root = Action::Run(cluster.command_line.as_user("root").doctor());
+    let mut steps = finding.remedies.iter().flat_map(|remedy| &remedy.steps);
+    cluster.responders().any(|one| one.seen.certificate.is_some()) && steps.any(|step| step.action == as_root)
 }
 
 /// Without the member list, it is not known whether a missing member has the same name as a survivor.

@@ -84,6 +84,14 @@ fn connection(cluster: &Cluster, member: &Member, failure: &Failure) -> Finding 
         Failure::ServerCertificateName(_) => tls(
             "Use a host name or address that the server certificate lists, or reissue it to include this one.",
         ),
+        Failure::ServerCertificateUntrusted(_)
+            if cluster.responders().any(|one| one.seen.certificate.is_some()) =>
+        {
+            tls(
+                "Other members' certificates are trusted. Check whether this host was set up again as a separate cluster, or has \
+             missed a CA rotation. If it has its own CA on purpose, add that to --cacert.",
+            )
+        }
         Failure::ServerCertificateUntrusted(_) => {
             tls("Pass the valid certificate of the CA that signed the server certificate with --cacert.")
         }
@@ -101,13 +109,15 @@ fn connection(cluster: &Cluster, member: &Member, failure: &Failure) -> Finding 
     }
 }
 
+pub(super) const ROOT_SETTINGS: &str = "On a host that etcdctl setup has configured, source /etc/etcd/root.env for the endpoints and root's certificate.";
+
 const IF_DATA_IS_LOST: &str =
     "If its data is lost, replace it. The other members have every acknowledged write:";
 
 fn down(cluster: &Cluster, member: &Member, what: String) -> Finding {
     let finding = error(Kind::Down, what);
     let finding = if member.id.is_none() {
-        finding.advice("Start the member, or correct the address in --endpoints.")
+        finding.advice(format!("Start the member, or correct the address in --endpoints. {ROOT_SETTINGS}"))
     } else {
         let mut text = format!("Start {}. If it exits again, check its log for the reason.", member.label());
         if cluster.responders().any(|one| one.seen.is_outvoted()) {

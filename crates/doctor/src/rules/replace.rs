@@ -73,11 +73,14 @@ pub(super) fn rejoin(
     let caution = if merges_members { ", and ignore the settings that the command prints" } else { "" };
     steps.push(Step::run(format!("Add {label} as a new member{caution} ({RETRY_HINT}):"), add));
     // A server that runs on a copy of this member's directory publishes its own name in place of this member's.
-    let hint = if member.has_shared_name {
+    let mut hint = if member.has_shared_name {
         format!(". If its --name is not {name}, use its own name in --initial-cluster")
     } else {
         String::new()
     };
+    if member.has_peer_tls() && member.observation().is_none() {
+        hint += ". For a reinstalled host of a cluster that etcdctl setup created, use setup invite and setup join instead";
+    }
     let text = format!("Start {label} with these settings, and wait until it is healthy{hint}:");
     steps.push(Step::start(member, text, join_flags(member, members)));
     steps
