@@ -8,18 +8,21 @@
 //! - The responses of a stream are sent in the order in which the hub made them.
 //! - A round begins only when the last one has been sent, so the hub knows which streams are full.
 //! - While both wait, live events and history get the same amount of work.
+//! - A response that lacks memory is taken back, and only its own stream waits.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use etcdserver::apply::reply::HeaderIds;
 use grpc::Replies;
 use grpc::limits::SHARE_MIN_BYTES;
-use mvcc::watch::{Hub, HubOutput, Pace};
+use mvcc::watch::{Hub, HubOutput, Kind, Pace};
 use mvcc::{EventBatch, View};
 
-use crate::memory::{Blocks, WatchMemory};
-use crate::response::{Encoder, Response};
+use crate::memory::{Overdraft, Permit, WatchMemory};
+use crate::response::{Content, NoMemory, Response, encode};
 
 /// The work in one slice, which takes about a millisecond. The unit is one byte written to a socket.
 const SLICE_WORK: usize = 2 << 20;
@@ -29,6 +32,8 @@ const EVENT_WORK: usize = 512;
 const WRITE_WORK: usize = 16 << 10;
 /// A round is longer than a slice, so that one write to a connection carries several revisions.
 const ROUND_WORK: usize = 4 * SLICE_WORK;
+/// It is at most this fraction of the budget, because every thread finishes its round even if the streams are full.
+const ROUND_SHARE: usize = 128;
 /// Events are merged, or popular keys are shed, once they have waited for this much work.
 const MERGE_AFTER_WORK: u64 = 16 * SLICE_WORK as u64;
 const SHED_AFTER_WORK: u64 = 512 * SLICE_WORK as u64;
@@ -36,10 +41,14 @@ const SHED_AFTER_WORK: u64 = 512 * SLICE_WORK as u64;
 const MERGED_BYTES_MAX: usize = 64 << 10;
 /// The most bytes of history in one round. With less, clients would get more and smaller responses than from upstream.
 const HISTORY_BYTES_MAX: usize = 256 << 10;
+/// The same as a fraction of the budget. With long values, a round has up to 32 times as many bytes.
+const HISTORY_SHARE: usize = 512;
 /// The memory of a batch besides its encoded events.
 const BATCH_OVERHEAD_BYTES: usize = 128;
-/// A stream is stalled if its client reads less than this between two calls of [`Delivery::stalled_streams`].
-const DRAIN_BYTES_MIN: usize = 1 << 20;
+/// Matching more events than this at once needs a permit, because every thread does it at the same moment.
+const UNPERMITTED_EVENTS_MAX: usize = 4_096;
+/// How long a large response waits for memory before its watchers are cancelled.
+const WAIT_MS_MAX: u64 = 30_000;
 
 /// What is left to do after a slice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,8 +59,17 @@ pub enum Outlook {
     Live,
     /// Only history is waiting.
     History,
-    /// History is waiting for memory.
+    /// Something is waiting for memory.
     Exhausted,
+}
+
+/// A stream whose next response lacks memory.
+#[derive(Default)]
+struct Wait {
+    bytes: usize,
+    since_ms: Option<u64>,
+    /// Whether its next attempt is the last one.
+    is_overdue: bool,
 }
 
 /// The events of one revision that the hub has not got yet.
@@ -67,7 +85,7 @@ pub struct Delivery {
     /// Before a stream gets any other message, [`Delivery::take_pending`] must have been sent.
     pub hub: Hub,
     memory: Arc<WatchMemory>,
-    encoder: Encoder,
+    fragment_bytes: usize,
     backlog: VecDeque<Queued>,
     backlog_bytes: usize,
     /// The last view before each compaction that has overtaken the backlog, and the newest one. Events need them for `prev_kv`.
@@ -83,8 +101,14 @@ pub struct Delivery {
     /// The work done in this slice, and since the start.
     slice_work: usize,
     clock: u64,
-    /// The queued bytes of each full stream at the last check for stalled ones.
-    samples: BTreeMap<u64, usize>,
+    /// Whether other threads had all permits when this slice wanted one.
+    lacks_permit: bool,
+    /// By stream.
+    overdrafts: BTreeMap<u64, Overdraft>,
+    waits: BTreeMap<u64, Wait>,
+    copying_streams: BTreeSet<u64>,
+    /// The streams that have lost a watcher for lack of memory. The caller takes them after each slice.
+    pub cancelled_streams: Vec<u64>,
     /// Kept for reuse.
     outputs: Vec<HubOutput>,
     run: Vec<Arc<EventBatch>>,
@@ -95,7 +119,7 @@ impl Delivery {
     pub fn new(view: &View, memory: Arc<WatchMemory>, fragment_bytes: usize) -> Delivery {
         Delivery {
             hub: Hub::new(view).with_prefetch(),
-            encoder: Encoder { blocks: Blocks::new(memory.clone()), fragment_bytes },
+            fragment_bytes,
             memory,
             backlog: VecDeque::new(),
             backlog_bytes: 0,
@@ -107,7 +131,11 @@ impl Delivery {
             history_debt: 0,
             slice_work: 0,
             clock: 0,
-            samples: BTreeMap::new(),
+            lacks_permit: false,
+            overdrafts: BTreeMap::new(),
+            waits: BTreeMap::new(),
+            copying_streams: BTreeSet::new(),
+            cancelled_streams: Vec::new(),
             outputs: Vec::new(),
             run: Vec::new(),
         }
@@ -116,6 +144,19 @@ impl Delivery {
     /// The budget that this thread shares with the others.
     pub fn memory(&self) -> &Arc<WatchMemory> {
         &self.memory
+    }
+
+    /// Notes that [`Replies::copies_messages`] is true of a stream.
+    pub fn mark_copying(&mut self, stream: u64) {
+        self.copying_streams.insert(stream);
+    }
+
+    /// Ends all watchers of a stream and forgets it.
+    pub fn drop_stream(&mut self, stream: u64) {
+        self.hub.drop_stream(stream);
+        self.overdrafts.remove(&stream);
+        self.waits.remove(&stream);
+        self.copying_streams.remove(&stream);
     }
 
     /// Takes new events, which the view must have. If the backlog is full, the oldest ones are deferred.
@@ -127,7 +168,7 @@ impl Delivery {
             self.backlog_bytes += bytes;
             self.backlog.push_back(Queued { batch: batch.clone(), bytes, since: self.clock });
         }
-        while self.backlog_bytes > self.memory.backlog_max() && self.backlog.len() > 1 {
+        while self.backlog_bytes > self.memory.common_allowance() / 2 && self.backlog.len() > 1 {
             self.publish(Pace::Deferred, ids)?;
         }
         Ok(())
@@ -139,9 +180,25 @@ impl Delivery {
         self.memory.count_streams(&mut self.counted_streams, self.hub.counts().streams);
     }
 
-    /// Allows one more round of history.
-    pub fn allow_history(&mut self) {
-        self.may_read_history = true;
+    /// Allows one more round of history, and resumes the streams for which there is memory now.
+    pub fn allow_history(&mut self, now_ms: u64) {
+        (self.may_read_history, self.lacks_permit) = (true, false);
+        let mut promised = 0;
+        self.waits.retain(|stream, wait| {
+            let waited_ms = now_ms - *wait.since_ms.get_or_insert(now_ms);
+            let is_over =
+                promised + wait.bytes <= self.memory.available_to(wait.bytes) || waited_ms >= 2 * WAIT_MS_MAX;
+            if is_over || (waited_ms >= WAIT_MS_MAX && !std::mem::replace(&mut wait.is_overdue, true)) {
+                promised += wait.bytes;
+                self.hub.stream_drained(*stream);
+            }
+            !is_over
+        });
+    }
+
+    /// One of the streams that wait for memory.
+    pub fn waiting_stream(&self) -> Option<u64> {
+        self.waits.keys().next().copied()
     }
 
     /// The next response for [`Delivery::send`], unless the slice is over. It fails if the database cannot be read.
@@ -153,16 +210,11 @@ impl Delivery {
             if !self.can_publish() {
                 self.history_debt = 0;
             }
-            self.is_history = self.may_read_history
-                && self.history_debt == 0
-                && self.hub.needs_history()
-                && !self.memory.is_exhausted();
+            self.is_history = self.may_read_history && self.history_debt == 0 && self.hub.needs_history();
             if self.is_history {
                 self.read_history(view, ids)?;
-            } else if !self.can_publish() {
+            } else if !self.can_publish() || !self.publish_round(view.compact_revision(), ids)? {
                 break;
-            } else {
-                self.publish_round(view.compact_revision(), ids)?;
             }
             // The streams of a connection have neighboring numbers.
             self.pending.make_contiguous().sort_by_key(|response| response.stream);
@@ -173,8 +225,17 @@ impl Delivery {
     /// Sends a response on its stream, which is `call` of these replies.
     pub fn send(&mut self, response: &Response, replies: &mut Replies, call: u32) {
         let unsendable = if response.send(replies, call) > 0 { replies.unsendable_bytes(call) } else { 0 };
-        if unsendable > self.memory.stream_allowance() {
-            self.hub.stream_full(response.stream);
+        if unsendable == 0 || unsendable <= self.memory.stream_allowance() {
+            self.overdrafts.remove(&response.stream);
+        } else {
+            let before = unsendable.saturating_sub(response.bytes());
+            let overdraft =
+                self.overdrafts.entry(response.stream).or_insert_with(|| Overdraft::above(before));
+            if !self.memory.is_plentiful()
+                || unsendable > overdraft.extend(response.revisions(), response.bytes())
+            {
+                self.hub.stream_full(response.stream);
+            }
         }
         self.charge(response.watchers() * MESSAGE_WORK + response.bytes());
     }
@@ -198,44 +259,35 @@ impl Delivery {
     /// See [`Hub::request_progress`].
     pub fn request_progress(&mut self, stream: u64, view: &View, ids: &HeaderIds) {
         self.hub.request_progress(stream, view, &mut self.outputs);
-        self.encode(ids);
+        self.encode(ids).expect("progress reads no records");
     }
 
     /// See [`Hub::progress_tick`].
     pub fn progress_tick(&mut self, stream: u64, ids: &HeaderIds) {
         self.hub.progress_tick(stream, &mut self.outputs);
-        self.encode(ids);
+        self.encode(ids).expect("progress reads no records");
     }
 
     /// What is left to do.
     pub fn outlook(&self) -> Outlook {
         let is_sending = !self.pending.is_empty();
-        if self.can_publish() || (is_sending && !self.is_history) {
-            Outlook::Live
-        } else if !is_sending && !self.hub.needs_history() {
-            Outlook::Idle
-        } else if !is_sending && self.memory.is_exhausted() {
+        if self.lacks_permit && !is_sending && self.slice_work < SLICE_WORK {
             Outlook::Exhausted
-        } else {
+        } else if self.can_publish() || (is_sending && !self.is_history) {
+            Outlook::Live
+        } else if is_sending || self.hub.needs_history() {
             Outlook::History
+        } else if self.waits.is_empty() {
+            Outlook::Idle
+        } else {
+            Outlook::Exhausted
         }
     }
 
-    /// While memory is exhausted, returns the streams that hold some and hardly drain, largest first. To be called about
-    /// once a second. `queued` returns the queued bytes of a stream.
-    pub fn stalled_streams(&mut self, mut queued: impl FnMut(u64) -> usize) -> Vec<u64> {
-        let before = std::mem::take(&mut self.samples);
-        if !self.memory.is_exhausted() {
-            return Vec::new();
-        }
-        self.samples = self.hub.full_streams().iter().map(|stream| (*stream, queued(*stream))).collect();
-        let is_stalled = |stream: &u64| {
-            let drained = before.get(stream).and_then(|before| before.checked_sub(self.samples[stream]));
-            self.samples[stream] >= SHARE_MIN_BYTES && drained.is_some_and(|bytes| bytes < DRAIN_BYTES_MIN)
-        };
-        let mut stalled: Vec<u64> = self.samples.keys().copied().filter(is_stalled).collect();
-        stalled.sort_by_key(|stream| std::cmp::Reverse(self.samples[stream]));
-        stalled
+    fn permit(&mut self) -> Option<Permit> {
+        let permit = self.memory.permit();
+        self.lacks_permit = permit.is_none();
+        permit
     }
 
     fn can_publish(&self) -> bool {
@@ -256,17 +308,23 @@ impl Delivery {
 
     fn read_history(&mut self, view: &View, ids: &HeaderIds) -> mvcc::Result<()> {
         self.may_read_history = false;
-        self.hub.catch_up(view, self.portion().min(HISTORY_BYTES_MAX), &mut self.outputs)?;
-        self.encode(ids);
+        let Some(_permit) = self.permit() else { return Ok(()) };
+        let most = (self.memory.budget.capacity() / HISTORY_SHARE).min(HISTORY_BYTES_MAX);
+        self.hub.catch_up(view, self.portion().min(most), &mut self.outputs)?;
+        self.encode(ids)?;
         self.charge(SLICE_WORK / 4);
         Ok(())
     }
 
-    fn publish_round(&mut self, compact_revision: i64, ids: &HeaderIds) -> mvcc::Result<()> {
+    /// Returns false if it has nothing to send and must wait for a permit.
+    fn publish_round(&mut self, compact_revision: i64, ids: &HeaderIds) -> mvcc::Result<bool> {
         let (rest_bytes, mut work) = (self.backlog_bytes.saturating_sub(self.portion()), 0);
-        while work < ROUND_WORK && self.slice_work < SLICE_WORK && self.backlog_bytes > rest_bytes {
+        let most = (self.memory.budget.capacity() / ROUND_SHARE).min(ROUND_WORK);
+        while work <= most && self.slice_work < SLICE_WORK && self.backlog_bytes > rest_bytes {
             let sent = self.pending.len();
-            self.publish(self.pace(compact_revision), ids)?;
+            if !self.publish(self.pace(compact_revision), ids)? {
+                return Ok(sent > 0);
+            }
             work +=
                 self.pending.range(sent..).map(|it| it.watchers() * MESSAGE_WORK + it.bytes()).sum::<usize>();
             if self.hub.events_await_disk() {
@@ -275,26 +333,25 @@ impl Delivery {
                 break;
             }
         }
-        Ok(())
+        Ok(true)
     }
 
     fn pace(&self, compact_revision: i64) -> Pace {
         let oldest = self.backlog.front().expect("the backlog has bytes");
         match self.clock - oldest.since {
-            _ if self.memory.is_exhausted() && oldest.bytes >= SHARE_MIN_BYTES => Pace::Deferred,
             SHED_AFTER_WORK.. if oldest.batch.revision > compact_revision => Pace::Shedding,
             MERGE_AFTER_WORK.. => Pace::Merged,
             _ => Pace::Live,
         }
     }
 
-    /// Gives the hub the oldest revision, or several.
-    fn publish(&mut self, pace: Pace, ids: &HeaderIds) -> mvcc::Result<()> {
+    /// Gives the hub the oldest revision, or several. Returns false if that must wait for a permit.
+    fn publish(&mut self, pace: Pace, ids: &HeaderIds) -> mvcc::Result<bool> {
         let first = self.backlog.front().expect("the backlog has bytes").batch.revision;
         while self.views.len() > 1 && self.views[0].revision() < first {
             self.views.pop_front();
         }
-        let view = self.views.front().expect("events come with a view");
+        let newest = self.views.front().expect("events come with a view").revision();
         let mut left = if matches!(pace, Pace::Merged | Pace::Shedding) {
             self.portion().min(MERGED_BYTES_MAX)
         } else {
@@ -303,11 +360,17 @@ impl Delivery {
         for Queued { batch, bytes, .. } in &self.backlog {
             self.run.push(batch.clone());
             left = left.saturating_sub(bytes - BATCH_OVERHEAD_BYTES);
-            if left == 0 || batch.revision >= view.revision() {
+            if left == 0 || batch.revision >= newest {
                 break;
             }
         }
-        let count = self.hub.publish(&self.run, pace, view, &mut self.outputs);
+        let is_large = self.run.iter().any(|batch| batch.events.len() > UNPERMITTED_EVENTS_MAX);
+        let permit = (is_large && pace != Pace::Deferred).then(|| self.permit());
+        if matches!(permit, Some(None)) {
+            self.run.clear();
+            return Ok(false);
+        }
+        let count = self.hub.publish(&self.run, pace, &self.views[0], &mut self.outputs);
         self.run.clear();
         for _ in 0..count? {
             let Queued { batch, bytes, .. } = self.backlog.pop_front().expect("the hub took it from there");
@@ -317,13 +380,72 @@ impl Delivery {
         if self.backlog.is_empty() {
             self.views.clear();
         }
-        self.encode(ids);
+        self.encode(ids)?;
+        Ok(true)
+    }
+
+    /// Turns the outputs of the hub into pending responses.
+    fn encode(&mut self, ids: &HeaderIds) -> mvcc::Result<()> {
+        let mut outputs = std::mem::take(&mut self.outputs);
+        // The outputs keep their events alive, so an address identifies a list.
+        let mut shared = BTreeMap::new();
+        // Nothing may overtake a response that was not sent.
+        let mut interrupted = BTreeSet::new();
+        for output @ HubOutput { stream, watch_ids, kind } in &outputs {
+            let is_copied = self.copying_streams.contains(stream);
+            let make = || {
+                encode(kind, ids, &self.memory, self.fragment_bytes, is_copied).map(|made| made.map(Rc::new))
+            };
+            let content = match kind {
+                Kind::Progress { .. } if interrupted.contains(stream) => continue,
+                Kind::Events { events, .. } if interrupted.contains(stream) => {
+                    watch_ids.iter().for_each(|id| self.hub.rewind(*stream, *id, events[0].revision));
+                    continue;
+                }
+                Kind::Events { events, fragment, .. } if Arc::strong_count(events) > 1 => {
+                    match shared.entry((events.as_ptr(), *fragment, is_copied)) {
+                        Entry::Vacant(entry) => entry.insert(make()?).clone(),
+                        Entry::Occupied(entry) => entry.get().clone(),
+                    }
+                }
+                _ => make()?,
+            };
+            let content = content.map(Some).unwrap_or_else(|lack| {
+                interrupted.insert(*stream);
+                self.take_back(output, lack, ids).map(Rc::new)
+            });
+            self.pending.extend(content.map(|content| Response {
+                stream: *stream,
+                watch_ids: watch_ids.clone(),
+                content,
+            }));
+        }
+        outputs.clear();
+        self.outputs = outputs;
         Ok(())
     }
 
-    fn encode(&mut self, ids: &HeaderIds) {
-        self.pending.extend(self.encoder.encode(&self.outputs, ids));
-        self.outputs.clear();
+    /// Makes the stream of an output wait for memory. If that is futile, returns the cancellation of its watchers instead.
+    fn take_back(
+        &mut self,
+        output: &HubOutput,
+        NoMemory(bytes): NoMemory,
+        ids: &HeaderIds,
+    ) -> Option<Content> {
+        let (stream, Kind::Events { events, .. }) = (output.stream, &output.kind) else {
+            unreachable!("only events need memory")
+        };
+        let wait = self.waits.entry(stream).or_default();
+        if self.memory.is_too_large(bytes) || (wait.is_overdue && self.memory.is_large(bytes)) {
+            self.waits.remove(&stream);
+            self.cancelled_streams.push(stream);
+            output.watch_ids.iter().for_each(|id| self.hub.abandon(stream, *id));
+            return Some(Content::too_large(ids, events[events.len() - 1].revision));
+        }
+        wait.bytes = bytes;
+        self.hub.stream_full(stream);
+        output.watch_ids.iter().for_each(|id| self.hub.rewind(stream, *id, events[0].revision));
+        None
     }
 }
 

@@ -1,148 +1,120 @@
-//! The memory that the watch streams of a process may hold.
+//! What watch streams may take of the memory budget.
 //!
-//! Each stream may queue a fraction of what is left of a common allowance, so a few slow streams get deep queues and
-//! thousands get short ones (Choudhury and Hahne, "Dynamic Queue Length Thresholds", 1998). Whatever the others hold, it may
-//! queue an equal part of half the allowance.
-//!
-//! A response cannot be split, so every stream may also hold one.
-//! Long responses therefore consist of blocks that equal responses share, and blocks have a
-//! hard limit.
+//! Events can be read again from the history, so queues stay far below the budget. Each stream may queue a fraction of what is
+//! left of a common allowance: a few slow streams get deep queues and thousands get short ones. A revision cannot be split,
+//! so a single response may take most of the budget.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
-use bytes::Bytes;
+use budget::{Budget, Use};
 
-/// The common allowance is this fraction of memory, up to a maximum. Blocks may take a larger one.
-const QUEUES_SHARE: usize = 16;
+/// The common allowance is this fraction of the budget, up to a maximum.
+const QUEUES_SHARE: usize = 8;
 const QUEUES_BYTES_MAX: usize = 64 << 20;
-const BLOCKS_SHARE: usize = 4;
 /// One stream may queue this fraction of what is left, up to a maximum.
 const STREAM_SHARE: usize = 8;
 const STREAM_BYTES_MAX: usize = 4 << 20;
 const _: () = assert!(2 * STREAM_BYTES_MAX <= grpc::limits::UNREAD_PAUSE_BYTES);
-/// Blocks are looked up by their length and this many leading bytes, which contain the first key and its revision.
-const FINGERPRINT_BYTES: usize = 1024;
-/// The table of blocks may grow to this size before those that have been freed are removed.
-const TABLE_LEN_MIN: usize = 64;
+/// Upstream queues 128 responses for a stream, whatever their size (`chanBufLen` in watchable_store.go). Four full spans and
+/// the current one cover as many revisions.
+const SPAN_REVISIONS: usize = 32;
+const SPANS: usize = 5;
+/// What a thread is assumed to need while it reads history or matches a large revision.
+const SCRATCH_BYTES: usize = 64 << 20;
 
-/// The budget that all network threads share.
+/// What the watchers of all network threads share.
 #[derive(Debug)]
 pub struct WatchMemory {
-    queued: AtomicUsize,
-    queued_max: usize,
+    pub(crate) budget: Arc<Budget>,
     streams: AtomicUsize,
-    blocks: AtomicUsize,
-    blocks_max: usize,
+    /// Has one more reference for each [`Permit`].
+    permits: Arc<()>,
 }
+
+/// Lets a thread build lists of events whose size is not known in advance.
+pub(crate) struct Permit(Arc<()>);
 
 impl WatchMemory {
-    /// The budget of a process that may use so many bytes.
-    pub fn within(memory: usize) -> Arc<WatchMemory> {
-        Arc::new(WatchMemory {
-            queued: AtomicUsize::new(0),
-            queued_max: (memory / QUEUES_SHARE).min(QUEUES_BYTES_MAX),
-            streams: AtomicUsize::new(0),
-            blocks: AtomicUsize::new(0),
-            blocks_max: memory / BLOCKS_SHARE,
-        })
+    /// One for each process.
+    pub fn new(budget: Arc<Budget>) -> Arc<WatchMemory> {
+        Arc::new(WatchMemory { budget, streams: AtomicUsize::new(0), permits: Arc::default() })
     }
 
-    /// Notes what the watch streams of a connection have queued. `counted` holds what was last noted for it.
-    pub fn count(&self, counted: &mut usize, queued: usize) {
-        update(&self.queued, counted, queued);
-    }
-
-    /// The same for the number of streams of a thread.
+    /// Notes the number of streams of a thread. `counted` holds what was last noted for it.
     pub(crate) fn count_streams(&self, counted: &mut usize, streams: usize) {
-        update(&self.streams, counted, streams);
+        if *counted != streams {
+            self.streams.fetch_add(streams.wrapping_sub(std::mem::replace(counted, streams)), Relaxed);
+        }
     }
 
-    /// Whether blocks have reached their limit.
-    pub fn is_exhausted(&self) -> bool {
-        self.block_bytes() > self.blocks_max
+    /// One permit is always available, and more if memory is free.
+    pub(crate) fn permit(&self) -> Option<Permit> {
+        let permit = Permit(self.permits.clone());
+        (Arc::strong_count(&permit.0) - 1 <= (self.budget.free() / SCRATCH_BYTES).max(1)).then_some(permit)
     }
 
-    /// Whether blocks take more than half of their limit. Evictions continue to that level, so that they are rare.
-    pub fn is_tight(&self) -> bool {
-        self.block_bytes() > self.blocks_max / 2
+    pub(crate) fn common_allowance(&self) -> usize {
+        (self.budget.capacity() / QUEUES_SHARE).min(QUEUES_BYTES_MAX)
     }
 
-    pub(crate) fn block_bytes(&self) -> usize {
-        self.blocks.load(Ordering::Relaxed)
+    fn allowance_left(&self) -> usize {
+        self.common_allowance().saturating_sub(self.budget.used_for(Use::Watches))
     }
 
-    /// The queued bytes beyond which a stream is full.
+    /// The queued bytes beyond which a stream is full. Whatever the others hold, that is an equal part of half the allowance.
     pub(crate) fn stream_allowance(&self) -> usize {
-        let left = self.queued_max.saturating_sub(self.queued.load(Ordering::Relaxed));
-        let guaranteed = self.queued_max / 2 / self.streams.load(Ordering::Relaxed).max(STREAM_SHARE);
-        (left / STREAM_SHARE).max(guaranteed).min(STREAM_BYTES_MAX)
+        let guaranteed = self.common_allowance() / 2 / self.streams.load(Relaxed).max(STREAM_SHARE);
+        (self.allowance_left() / STREAM_SHARE).max(guaranteed).min(STREAM_BYTES_MAX)
     }
 
-    /// The bytes of events that may wait for delivery. All threads share the same events.
-    pub(crate) fn backlog_max(&self) -> usize {
-        self.queued_max / 2
+    /// Whether streams may exceed their allowance by an [`Overdraft`].
+    pub(crate) fn is_plentiful(&self) -> bool {
+        self.budget.used() < self.budget.capacity() / 3
     }
-}
 
-/// Replaces one term of a sum that threads share.
-fn update(sum: &AtomicUsize, term: &mut usize, new: usize) {
-    if *term != new {
-        sum.fetch_add(new.wrapping_sub(std::mem::replace(term, new)), Ordering::Relaxed);
+    /// The bytes that are available to a response of this size. It must leave some for smaller ones, so the largest wait first.
+    /// Other kinds of traffic cannot take the common allowance.
+    pub(crate) fn available_to(&self, bytes: usize) -> usize {
+        self.budget.free().max(self.allowance_left()).saturating_sub(bytes.min(self.common_allowance()))
     }
-}
 
-/// Bytes that count against the budget until the last stream has sent them.
-struct Block {
-    bytes: Bytes,
-    memory: Arc<WatchMemory>,
-}
+    /// Whether a response may wait in vain, because it can lack memory while no stalled client is disconnected.
+    pub(crate) fn is_large(&self, bytes: usize) -> bool {
+        bytes > self.budget.capacity() / 4
+    }
 
-impl Drop for Block {
-    fn drop(&mut self) {
-        self.memory.blocks.fetch_sub(self.bytes.len(), Ordering::Relaxed);
+    /// Whether a response would not fit even if the member held nothing else.
+    pub(crate) fn is_too_large(&self, bytes: usize) -> bool {
+        bytes + self.common_allowance() > self.budget.limit() / 2
     }
 }
 
-struct BlockRef(Arc<Block>);
-
-impl AsRef<[u8]> for BlockRef {
-    fn as_ref(&self) -> &[u8] {
-        &self.0.bytes
-    }
+/// The size of the last revisions that a stream has queued beyond its allowance. A compaction cannot take them away.
+pub(crate) struct Overdraft {
+    /// What the stream had queued before.
+    base: usize,
+    /// Bytes, newest first.
+    spans: [usize; SPANS],
+    /// The revisions in the newest span.
+    revisions: usize,
 }
 
-/// The blocks that the streams of one thread hold.
-pub(crate) struct Blocks {
-    memory: Arc<WatchMemory>,
-    known: BTreeMap<(usize, u32), Weak<Block>>,
-    purge_at: usize,
-}
-
-impl Blocks {
-    pub(crate) fn new(memory: Arc<WatchMemory>) -> Blocks {
-        Blocks { memory, known: BTreeMap::new(), purge_at: TABLE_LEN_MIN }
+impl Overdraft {
+    pub(crate) fn above(base: usize) -> Overdraft {
+        Overdraft { base: base.min(STREAM_BYTES_MAX), spans: [0; SPANS], revisions: 0 }
     }
 
-    /// Returns the same bytes, in the memory of an equal block if a stream still holds one. Short ones are copied by the
-    /// stream in any case.
-    pub(crate) fn share(&mut self, bytes: Bytes) -> Bytes {
-        if bytes.len() < grpc::limits::SHARE_MIN_BYTES {
-            return bytes;
+    /// Notes a response, and returns the bytes that the stream may have queued.
+    pub(crate) fn extend(&mut self, revisions: usize, bytes: usize) -> usize {
+        self.spans[0] += bytes;
+        self.revisions += revisions;
+        for _ in 0..(self.revisions / SPAN_REVISIONS).min(SPANS) {
+            self.spans.rotate_right(1);
+            self.spans[0] = 0;
         }
-        if self.known.len() >= self.purge_at {
-            self.known.retain(|_, block| block.strong_count() > 0);
-            self.purge_at = TABLE_LEN_MIN + 2 * self.known.len();
-        }
-        let known = self.known.entry((bytes.len(), crc32c::crc32c(&bytes[..FINGERPRINT_BYTES]))).or_default();
-        let equal =
-            known.upgrade().filter(|block| block.bytes.as_ptr() == bytes.as_ptr() || block.bytes == bytes);
-        let block = equal.unwrap_or_else(|| {
-            self.memory.blocks.fetch_add(bytes.len(), Ordering::Relaxed);
-            Arc::new(Block { bytes, memory: self.memory.clone() })
-        });
-        *known = Arc::downgrade(&block);
-        Bytes::from_owner(BlockRef(block))
+        self.revisions %= SPAN_REVISIONS;
+        self.base + self.spans.iter().sum::<usize>()
     }
 }

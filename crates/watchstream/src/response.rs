@@ -1,29 +1,39 @@
 //! Encodes the output of a hub. Events are encoded once for all streams that get them.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use api::wire::{put_bool, put_int, put_length};
+use api::wire::{put_bool, put_bytes, put_int, put_length};
+use budget::{Charge, Use};
 use bytes::Bytes;
 use etcdserver::apply::reply::{HeaderIds, put_header};
 use grpc::Replies;
 use grpc::limits::SHARE_MIN_BYTES;
-use mvcc::watch::{HubOutput, Kind, fragments};
+use mvcc::watch::{Kind, WatchEvent, fragments};
 
-use crate::memory::Blocks;
+use crate::memory::WatchMemory;
 
 /// Events above this size are not copied. The store gives them memory of their own, while shorter ones would keep their
 /// neighbors alive.
 const UNCOPIED_EVENT_BYTES: usize = 16 << 10;
+/// Other bytes are shared in blocks of about this size, so threads that encode the same response never hold a copy each.
+const BLOCK_BYTES: usize = 256 << 10;
+/// Above this size, memory is reserved for so many copies of a response that will be compressed or converted to JSON.
+const UNRESERVED_BYTES_MAX: usize = 4 << 20;
+const COPIES: usize = 3;
 /// The longest tag and length of an event, and the longest watch ID and fragment flag of a response.
 const EVENT_PREFIX_BYTES: usize = 6;
 const ID_BYTES: usize = 12;
+/// What gRPC puts before a message.
+const MESSAGE_PREFIX_BYTES: usize = 5;
+
+const TOO_LARGE: &str = "etcdserver: the events of a revision do not fit into the memory of this member; read the keys again, or watch without prev_kv";
 
 /// Field numbers of `WatchResponse`.
 const WATCH_ID: u32 = 2;
 const CANCELED: u32 = 4;
 const COMPACT_REVISION: u32 = 5;
+const CANCEL_REASON: u32 = 6;
 const FRAGMENT: u32 = 7;
 const EVENTS: u32 = 11;
 
@@ -34,26 +44,6 @@ enum Body {
 }
 
 impl Body {
-    fn of(events: &[Bytes], blocks: &mut Blocks) -> Body {
-        let is_long = |event: &Bytes| event.len() > UNCOPIED_EVENT_BYTES;
-        let copied =
-            events.iter().map(|event| EVENT_PREFIX_BYTES + if is_long(event) { 0 } else { event.len() });
-        let (mut short, mut pieces) = (Vec::with_capacity(copied.sum()), Vec::new());
-        for event in events {
-            put_length(EVENTS, event.len(), &mut short);
-            if is_long(event) {
-                pieces.extend([std::mem::take(&mut short).into(), event.clone()]);
-            } else {
-                short.extend_from_slice(event);
-            }
-        }
-        if pieces.is_empty() && short.len() < SHARE_MIN_BYTES {
-            return Body::Short(short);
-        }
-        pieces.extend((!short.is_empty()).then(|| short.into()));
-        Body::Long(pieces.into_iter().map(|piece| blocks.share(piece)).collect())
-    }
-
     /// Sends a message with this body after what `begin` appends.
     fn send(&self, replies: &mut Replies, call: u32, begin: impl FnOnce(&mut Vec<u8>)) -> usize {
         match self {
@@ -71,11 +61,12 @@ impl Body {
 }
 
 /// A response without its watch ID.
-struct Content {
+pub(crate) struct Content {
     header: Vec<u8>,
     /// More than one if it is fragmented.
     bodies: Vec<Body>,
     events: usize,
+    revisions: usize,
     event_bytes: usize,
 }
 
@@ -83,8 +74,8 @@ struct Content {
 pub struct Response {
     /// The stream.
     pub stream: u64,
-    watch_ids: Arc<[i64]>,
-    content: Rc<Content>,
+    pub(crate) watch_ids: Arc<[i64]>,
+    pub(crate) content: Rc<Content>,
 }
 
 impl Response {
@@ -98,9 +89,16 @@ impl Response {
         self.content.events
     }
 
-    /// The bytes of events that all get together.
+    /// The number of revisions that all get together.
+    pub(crate) fn revisions(&self) -> usize {
+        self.watchers() * self.content.revisions
+    }
+
+    /// The bytes that all get together, rounded up.
     pub(crate) fn bytes(&self) -> usize {
-        self.watchers() * self.content.event_bytes
+        let Content { header, bodies, events, event_bytes, .. } = &*self.content;
+        let heads = bodies.len() * (MESSAGE_PREFIX_BYTES + header.len() + ID_BYTES);
+        self.watchers() * (heads + events * EVENT_PREFIX_BYTES + event_bytes)
     }
 
     /// Returns how much is queued for the stream afterwards.
@@ -120,58 +118,135 @@ impl Response {
     }
 }
 
-/// Turns outputs into responses.
-pub(crate) struct Encoder {
-    pub(crate) blocks: Blocks,
-    /// The size above which a response is fragmented, if its watcher allows that.
-    pub(crate) fragment_bytes: usize,
-}
-
-impl Encoder {
-    pub(crate) fn encode<'a>(
-        &'a mut self,
-        outputs: &'a [HubOutput],
-        ids: &'a HeaderIds,
-    ) -> impl Iterator<Item = Response> {
-        // The outputs keep their events alive, so an address identifies a list.
-        let mut shared: BTreeMap<(*const Bytes, bool), Rc<Content>> = BTreeMap::new();
-        outputs.iter().map(move |HubOutput { stream, watch_ids, kind }| {
-            let mut encode = || Rc::new(self.content(kind, ids));
-            let content = match kind {
-                Kind::Events { events, fragment, .. } if Arc::strong_count(events) > 1 => {
-                    shared.entry((events.as_ptr(), *fragment)).or_insert_with(encode).clone()
-                }
-                _ => encode(),
-            };
-            Response { stream: *stream, watch_ids: watch_ids.clone(), content }
-        })
+impl Content {
+    fn without_events(ids: &HeaderIds, revision: i64, body: Vec<u8>) -> Content {
+        let mut header = Vec::new();
+        put_header(&mut header, ids, revision);
+        Content { header, bodies: vec![Body::Short(body)], events: 0, revisions: 1, event_bytes: 0 }
     }
 
-    fn content(&mut self, kind: &Kind, ids: &HeaderIds) -> Content {
-        let (mut header, mut body) = (Vec::with_capacity(64), Vec::new());
-        match kind {
-            Kind::Events { revision, events, fragment } => {
-                put_header(&mut header, ids, *revision);
-                let bodies = if *fragment {
-                    let parts = fragments(events, header.len() + ID_BYTES, self.fragment_bytes);
-                    parts.into_iter().map(|part| Body::of(&events[part], &mut self.blocks)).collect()
-                } else {
-                    vec![Body::of(events, &mut self.blocks)]
-                };
-                return Content {
-                    header,
-                    bodies,
-                    events: events.len(),
-                    event_bytes: events.iter().map(Bytes::len).sum(),
-                };
-            }
-            Kind::Compacted { compact_revision } => {
-                put_header(&mut header, ids, 0);
-                put_bool(CANCELED, true, &mut body);
-                put_int(COMPACT_REVISION, *compact_revision, &mut body);
-            }
-            Kind::Progress { revision } => put_header(&mut header, ids, *revision),
+    fn compacted(ids: &HeaderIds, compact_revision: i64, reason: &str) -> Content {
+        let mut body = Vec::new();
+        put_bool(CANCELED, true, &mut body);
+        put_int(COMPACT_REVISION, compact_revision, &mut body);
+        put_bytes(CANCEL_REASON, reason.as_bytes(), &mut body);
+        Content::without_events(ids, 0, body)
+    }
+
+    /// Cancels a watcher that cannot be sent this revision. Clients recover from a compaction by reading the keys again, while
+    /// after any other error they would request the same revision forever.
+    pub(crate) fn too_large(ids: &HeaderIds, revision: i64) -> Content {
+        Content::compacted(ids, revision + 1, TOO_LARGE)
+    }
+}
+
+/// A response needs this many bytes, which are not available.
+#[derive(Clone, Copy)]
+pub(crate) struct NoMemory(pub(crate) usize);
+
+/// Encodes an output. It is fragmented above `fragment_bytes` if its watcher allows that. See [`Replies::copies_messages`] for
+/// `is_copied`.
+pub(crate) fn encode(
+    kind: &Kind,
+    ids: &HeaderIds,
+    memory: &WatchMemory,
+    fragment_bytes: usize,
+    is_copied: bool,
+) -> mvcc::Result<Result<Content, NoMemory>> {
+    let (revision, events, fragment) = match kind {
+        Kind::Events { revision, events, fragment } => (*revision, events, *fragment),
+        Kind::Compacted { compact_revision } => {
+            return Ok(Ok(Content::compacted(ids, *compact_revision, "")));
         }
-        Content { header, bodies: vec![Body::Short(body)], events: 0, event_bytes: 0 }
+        Kind::Progress { revision } => return Ok(Ok(Content::without_events(ids, *revision, Vec::new()))),
+    };
+    let mut header = Vec::with_capacity(64);
+    put_header(&mut header, ids, revision);
+    let lengths = || events.iter().map(WatchEvent::encoded_len);
+    let event_bytes: usize = lengths().sum();
+    let copies =
+        if is_copied && !fragment && event_bytes > UNRESERVED_BYTES_MAX { COPIES * event_bytes } else { 0 };
+    let mut writer = BlockWriter { memory, total: event_bytes + copies, left: event_bytes, copies: None };
+    if copies > 0 && writer.total <= memory.available_to(writer.total) {
+        writer.copies = memory.budget.try_charge(Use::Watches, copies);
+    }
+    let bodies = if copies > 0 && writer.copies.is_none() {
+        None
+    } else if fragment {
+        let parts = fragments(&Vec::from_iter(lengths()), header.len() + ID_BYTES, fragment_bytes);
+        parts.into_iter().map(|part| writer.body(&events[part])).collect::<mvcc::Result<_>>()?
+    } else {
+        writer.body(events)?.map(|body| vec![body])
+    };
+    let revisions = events.chunk_by(|a, b| a.revision == b.revision).count();
+    let content = |bodies| Content { header, bodies, events: events.len(), revisions, event_bytes };
+    Ok(bodies.map(content).ok_or(NoMemory(writer.total)))
+}
+
+/// Writes the events of one response into shared blocks.
+struct BlockWriter<'a> {
+    memory: &'a WatchMemory,
+    /// The memory that the response needs, and the bytes that are not in blocks yet.
+    total: usize,
+    left: usize,
+    copies: Option<Charge>,
+}
+
+/// A block that keeps the reservation for the copies of its message.
+struct Reserved {
+    block: Bytes,
+    _copies: Charge,
+}
+
+impl AsRef<[u8]> for Reserved {
+    fn as_ref(&self) -> &[u8] {
+        &self.block
+    }
+}
+
+impl BlockWriter<'_> {
+    /// Returns `None` for lack of memory.
+    fn body(&mut self, events: &[WatchEvent]) -> mvcc::Result<Option<Body>> {
+        let bytes: usize = events.iter().map(|event| EVENT_PREFIX_BYTES + event.encoded_len()).sum();
+        let (mut buffer, mut pieces) = (Vec::with_capacity(bytes.min(BLOCK_BYTES)), Vec::new());
+        for event in events {
+            put_length(EVENTS, event.encoded_len(), &mut buffer);
+            if event.current.len() <= UNCOPIED_EVENT_BYTES {
+                buffer.extend_from_slice(&event.current);
+            } else if !(self.flush(&mut buffer, &mut pieces) && self.push(event.current.clone(), &mut pieces))
+            {
+                return Ok(None);
+            }
+            event.put_previous(&mut buffer)?;
+            if buffer.len() >= BLOCK_BYTES - UNCOPIED_EVENT_BYTES && !self.flush(&mut buffer, &mut pieces) {
+                return Ok(None);
+            }
+        }
+        if pieces.is_empty() && buffer.len() < SHARE_MIN_BYTES {
+            return Ok(Some(Body::Short(buffer)));
+        }
+        if !buffer.is_empty() && !self.flush(&mut buffer, &mut pieces) {
+            return Ok(None);
+        }
+        // Only the last block outlives the copying.
+        if let Some(_copies) = self.copies.take()
+            && let Some(last) = pieces.iter_mut().rfind(|piece| piece.len() >= SHARE_MIN_BYTES)
+        {
+            *last = Bytes::from_owner(Reserved { block: last.clone(), _copies });
+        }
+        Ok(Some(Body::Long(pieces)))
+    }
+
+    fn flush(&mut self, buffer: &mut Vec<u8>, pieces: &mut Vec<Bytes>) -> bool {
+        self.push(Bytes::copy_from_slice(buffer.drain(..).as_slice()), pieces)
+    }
+
+    /// A new block is added only while all the rest fits, so of two responses that compete for memory, one gives up early.
+    fn push(&mut self, bytes: Bytes, pieces: &mut Vec<Bytes>) -> bool {
+        let may_grow = self.left.max(1) <= self.memory.available_to(self.total);
+        let Some(block) = self.memory.budget.share_if(bytes, may_grow) else { return false };
+        self.left = self.left.saturating_sub(block.len());
+        pieces.push(block);
+        true
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use api::etcdserverpb::WatchResponse;
+use budget::{Budget, Use};
 use etcdserver::apply::reply::HeaderIds;
 use grpc::{Connection, Metadata, Replies, Taken};
 use mvcc::watch::WatchSpec;
@@ -30,50 +31,63 @@ impl grpc::Sink for Paced {
     fn on_plain(&mut self, _: &mut Replies, _: u32, _: &grpc::PlainRequest<'_>) {}
 }
 
+fn end_of(prefix: &str) -> RangeEnd {
+    RangeEnd::Before(format!("{prefix}~").into())
+}
+
 struct Server {
     db: bolt::Db,
     store: Store,
     delivery: Delivery,
     connection: Connection,
-    counted: usize,
+    budget: Arc<Budget>,
+    now_ms: u64,
 }
 
 impl Server {
-    fn with_memory(memory: usize) -> Server {
+    fn with_memory(memory: u64) -> Server {
         let disk = disk::mem::MemDisk::new();
         disk.disable_page_cache();
         let disk: Arc<dyn disk::Disk> = Arc::new(disk);
         let options = bolt::Options { directory_bucket: Some(b"key"), ..bolt::Options::default() };
         let db = bolt::Db::open(&disk, "/db".as_ref(), options).unwrap();
         let (store, _) = Store::restore(db.reader().view()).unwrap();
-        let delivery = Delivery::new(&store.view(), WatchMemory::within(memory), usize::MAX);
+        let budget = Budget::new(memory);
+        let delivery = Delivery::new(&store.view(), WatchMemory::new(budget.clone()), usize::MAX);
         Server {
             db,
             store,
             delivery,
             connection: Connection::inside(grpc::Settings::default(), 0),
-            counted: 0,
+            budget,
+            now_ms: 0,
         }
     }
 
-    /// Opens a stream with one watcher. That of the key `prev` wants previous values.
+    /// Opens a stream with one watcher.
     fn watch(&mut self, key: &str, start_revision: i64) -> u32 {
         let method = grpc::Method { id: 0, kind: grpc::Kind::BidiStream };
         let call = self.connection.open(0, method, Metadata::default(), b"", &mut Paced).unwrap();
+        self.add_watcher(call, key, start_revision);
+        call
+    }
+
+    /// A key that begins with `prev` is a prefix, and is watched with previous values.
+    fn add_watcher(&mut self, call: u32, key: &str, start_revision: i64) {
+        let prev_kv = key.starts_with("prev");
         let spec = WatchSpec {
             stream: call.into(),
             id: 0,
             key: key.to_owned().into(),
-            end: RangeEnd::Single,
+            end: if prev_kv { end_of(key) } else { RangeEnd::Single },
             start_revision,
             no_put: false,
             no_delete: false,
-            prev_kv: key == "prev",
+            prev_kv,
             progress_notify: false,
             fragment: false,
         };
         self.delivery.hub.create(spec, &self.store.view()).unwrap();
-        call
     }
 
     fn put(&mut self, key: &str, bytes: usize) {
@@ -93,15 +107,15 @@ impl Server {
     /// Runs slices until nothing can be done. Returns the number of responses in each.
     fn run(&mut self) -> Vec<usize> {
         let (view, mut slices) = (self.store.view(), Vec::new());
+        self.delivery.allow_history(self.now_ms);
         while matches!(self.delivery.outlook(), Outlook::Live | Outlook::History) {
             self.delivery.begin_slice();
-            self.delivery.allow_history();
+            self.delivery.allow_history(self.now_ms);
             slices.push(0);
             while let Some(response) = self.delivery.next(&view, &HeaderIds::default()).unwrap() {
                 self.delivery.send(&response, self.connection.replies(), response.stream as u32);
                 *slices.last_mut().unwrap() += 1;
             }
-            self.delivery.memory().count(&mut self.counted, self.connection.replies().paced_bytes());
         }
         slices
     }
@@ -121,8 +135,23 @@ impl Server {
         responses
     }
 
-    fn stalled_streams(&mut self) -> Vec<u64> {
-        self.delivery.stalled_streams(|stream| self.connection.replies().buffered(stream as u32))
+    /// Writes so many megabytes under a prefix, opens a stream that watches it, and deletes them in one revision.
+    fn watch_deletion(&mut self, prefix: &str, megabytes: usize) -> u32 {
+        (0..100 * megabytes).for_each(|key| self.put(&format!("{prefix}{key}"), 10_000));
+        self.run();
+        let call = self.watch(prefix, 0);
+        let mut txn = self.store.write();
+        txn.delete_range(prefix.as_bytes(), &end_of(prefix), false).unwrap();
+        let batches = Vec::from_iter(txn.end());
+        self.delivery.push(&batches, &self.store.view(), &HeaderIds::default()).unwrap();
+        self.run();
+        call
+    }
+
+    fn take(&mut self, call: u32) -> WatchResponse {
+        self.run();
+        let Taken::Message(message) = self.connection.take(call) else { panic!("no response") };
+        WatchResponse::decode(message).unwrap()
     }
 }
 
@@ -152,12 +181,17 @@ fn stalled_streams_hold_little_and_miss_nothing() {
         let mut server = Server::with_memory(256 << 20);
         let calls = Vec::from_iter((0..2_000).map(|_| server.watch("a", 0)));
         let other = server.watch("b", 0);
+        // The server counts what connections copy.
+        let mut copied = server.budget.charge(Use::Watches, 0);
         for _ in 0..puts {
             server.put("a", value);
             server.run();
+            if value < budget::SHARED_BYTES_MIN {
+                copied.set(server.connection.replies().paced_bytes());
+            }
         }
-        assert!(server.counted <= (20 << 20) + calls.len() * (value + 100), "{value}: {}", server.counted);
-        assert!(server.delivery.memory().block_bytes() < 1 << 20);
+        assert!(server.budget.used() < 44 << 20, "{value}: {}", server.budget.used());
+        assert!(server.connection.replies().buffered(calls[0]) < (2 << 20) + 161 * value);
         server.put("b", value);
         assert_eq!(server.read(other), [[puts + 2]]);
         assert_eq!(server.read(calls[7]).concat(), Vec::from_iter(2..puts + 2));
@@ -170,9 +204,9 @@ fn streams_that_read_the_same_history_at_different_times_share_it() {
     server.put("a", 100_000);
     server.run();
     let calls = [(); 20].map(|()| (server.watch("a", 2), server.run()).0);
-    assert!((100_000..101_000).contains(&server.delivery.memory().block_bytes()));
+    assert!((100_000..101_000).contains(&server.budget.used()));
     assert!(calls.iter().all(|call| server.read(*call) == [[2]]));
-    assert_eq!(server.delivery.memory().block_bytes(), 0);
+    assert_eq!(server.budget.used(), 0);
 }
 
 #[test]
@@ -184,21 +218,127 @@ fn a_full_backlog_defers_only_the_watchers_of_its_events() {
     assert_eq!(server.read(busy).concat(), Vec::from_iter(2..102));
 }
 
+/// All events above 4 KiB waited while other streams held large responses.
 #[test]
-fn streams_that_exhaust_the_memory_are_evicted_and_the_others_continue() {
+fn only_the_stream_whose_response_lacks_memory_waits() {
     let mut server = Server::with_memory(16 << 20);
-    let calls = ["a", "b", "c", "d", "e", "f", "g"].map(|key| {
-        let call = server.watch(key, 0);
-        server.put(key, 1_000_000);
+    let [first, second] = ["prev-a", "prev-b"].map(|prefix| server.watch_deletion(prefix, 4));
+    assert_eq!(
+        (server.delivery.outlook(), server.delivery.waiting_stream()),
+        (Outlook::Exhausted, Some(second.into()))
+    );
+    let other = server.watch("other", 0);
+    server.put("other", 100_000);
+    server.put("prev-b", 1);
+    assert_eq!((server.read(other), server.read(second)), (vec![vec![804]], vec![]));
+    assert_eq!(server.read(first), [[402; 400]]);
+    assert_eq!(server.read(second).concat(), [&[803; 400][..], &[805]].concat());
+    assert_eq!((server.delivery.outlook(), server.budget.used()), (Outlook::Idle, 0));
+}
+
+/// The previous values of one deletion got the member killed, and again whenever the client resumed.
+#[test]
+fn a_revision_that_can_never_fit_cancels_only_its_watchers() {
+    let mut server = Server::with_memory(8 << 20);
+    let call = server.watch_deletion("prev", 5);
+    server.add_watcher(call, "prev", 502);
+    for id in 0..2 {
+        let response = server.take(call);
+        assert_eq!((response.watch_id, response.canceled, response.compact_revision), (id, true, 503));
+    }
+    server.add_watcher(call, "prev", 503);
+    server.put("prev", 1);
+    assert_eq!((server.read(call), server.budget.used()), (vec![vec![503]], 0));
+}
+
+#[test]
+fn a_large_response_does_not_wait_forever() {
+    let mut server = Server::with_memory(16 << 20);
+    let _others = server.budget.charge(Use::Responses, 4 << 20);
+    let call = server.watch_deletion("prev", 4);
+    assert!(server.read(call).is_empty());
+    server.now_ms = 30_000;
+    assert!(server.take(call).canceled);
+    assert_eq!(server.delivery.cancelled_streams, [u64::from(call)]);
+}
+
+#[test]
+fn threads_share_a_response_that_fits_only_once_and_take_turns_to_read_it() {
+    let mut server = Server::with_memory(16 << 20);
+    let first = server.watch_deletion("prev", 5);
+    let (used, memory) = (server.budget.used(), server.delivery.memory().clone());
+    server.delivery = Delivery::new(&server.store.view(), memory.clone(), usize::MAX);
+    let (permit, second) = (memory.permit(), server.watch("prev", 502));
+    assert!(server.read(second).is_empty());
+    drop(permit);
+    server.run();
+    assert_eq!(server.budget.used(), used);
+    assert!(server.take(second) == server.take(first));
+}
+
+#[test]
+fn the_copies_of_a_large_response_are_reserved_until_it_is_taken() {
+    let mut server = Server::with_memory(64 << 20);
+    server.delivery.mark_copying(1);
+    let call = server.watch_deletion("prev", 5);
+    assert_eq!(server.budget.used() / 1_000_000, 20);
+    assert_eq!((server.take(call).events.len(), server.budget.used()), (500, 0));
+}
+
+#[test]
+fn watchers_get_every_event_once_and_in_order_while_memory_comes_and_goes() {
+    let mut server = Server::with_memory(64 << 20);
+    let mut others = server.budget.charge(Use::Watches, 0);
+    let (calls, mut seen) = ([(); 3].map(|()| server.watch("prev", 0)), [const { Vec::new() }; 3]);
+    // Periods without a common factor give every combination.
+    for step in 0..1_155 {
+        others.set(if step % 11 < 5 { 32 << 20 } else { 0 });
+        server.put("prev", [1, 1, 1, 5_000, 1, 20_000, 1][step % 7]);
+        if step % 5 == 0 {
+            seen[step % 3].extend(server.read(calls[step % 3]).concat());
+        }
+    }
+    for (call, seen) in calls.into_iter().zip(seen) {
+        assert_eq!([seen, server.read(call).concat()].concat(), Vec::from_iter(2..1_157));
+    }
+    assert_eq!(server.budget.used(), 0);
+}
+
+/// A compaction cancelled a watcher that was 4 MiB behind, whose responses upstream would have queued.
+#[test]
+fn a_stream_queues_as_many_revisions_as_upstream_while_memory_is_plentiful() {
+    for (memory, is_complete) in [(1 << 30, true), (32 << 20, false)] {
+        let mut server = Server::with_memory(memory);
+        let call = server.watch("a", 0);
+        for size in [200_000, 10].repeat(64) {
+            server.put("a", size);
+            server.run();
+        }
+        server.store.schedule_compaction(129).unwrap();
+        assert_eq!(server.read(call).concat() == Vec::from_iter(2..130), is_complete);
+    }
+}
+
+/// The quiet watcher got nothing until the busy one had caught up.
+#[test]
+fn a_quiet_watcher_overtakes_a_busy_one_on_its_stream() {
+    for (busy_start, quiet_start, delay) in [(3, 2, true), (2, 2, false), (2, 5_000, true), (2_000, 2, false)]
+    {
+        let mut server = Server::with_memory(64 << 20);
+        (0..12_000).for_each(|_| server.put("busy", 1_000));
+        server.put("quiet", 1);
         server.run();
-        call
-    });
-    assert_eq!(server.delivery.outlook(), Outlook::Exhausted);
-    assert!(server.delivery.memory().block_bytes() < 5 << 20 && server.stalled_streams().is_empty());
-    let stalled = server.stalled_streams();
-    assert_eq!(stalled, Vec::from_iter(calls[..5].iter().map(|call| u64::from(*call))));
-    stalled.into_iter().for_each(|stream| server.connection.replies().evict(stream as u32, ""));
-    assert_eq!(server.read(calls[6]), [[8]]);
+        let call = server.watch("busy", busy_start);
+        if delay {
+            server.run();
+        }
+        server.add_watcher(call, "quiet", quiet_start);
+        let mut revisions = server.read(call).concat();
+        let position = revisions.iter().position(|revision| *revision == 12_002).unwrap();
+        assert!(position < 3_000, "{busy_start} {quiet_start}: {position}");
+        revisions.remove(position);
+        assert_eq!(revisions, Vec::from_iter(busy_start..12_002));
+    }
 }
 
 #[test]
@@ -235,9 +375,7 @@ fn a_compaction_that_overtakes_the_backlog_takes_nothing_from_it() {
     server.put("other", 1);
     server.store.schedule_compaction(4).unwrap();
     server.put("other", 1);
-    server.run();
-    let Taken::Message(message) = server.connection.take(call) else { panic!("no response") };
-    assert_eq!(WatchResponse::decode(message).unwrap().events[0].prev_kv.as_ref().unwrap().value, "v");
+    assert_eq!(server.take(call).events[0].prev_kv.as_ref().unwrap().value, "v");
 }
 
 #[test]

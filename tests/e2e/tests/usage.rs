@@ -140,8 +140,8 @@ fn the_report_names_writers_lagging_watchers_and_slow_requests() {
         let reader = Link::new(&member.client_url()).as_user("reader", "pw").await;
         let (_requests, mut unread) = reader.watch_all(0).await.unwrap();
         assert!(unread.message().await.unwrap().unwrap().created);
-        for number in 0..100 {
-            writer.call(put(&format!("/reports/daily/{number}"), 300_000)).await.unwrap();
+        for number in 0..400 {
+            writer.call(put(&format!("/reports/daily/{number}"), 75_000)).await.unwrap();
         }
         writer.call(pb::LeaseGrantRequest { ttl: 60, id: 0 }).await.unwrap();
         let sorted = pb::RangeRequest {
@@ -163,22 +163,22 @@ fn the_report_names_writers_lagging_watchers_and_slow_requests() {
 
         let client = |user: &str| report.clients.iter().find(|client| client.id.user == user).unwrap();
         let (writer, reader) = (client("writer"), client("reader"));
-        assert_eq!((writer.requests, writer.writes, writer.lease_grants), (101 + reads, 100, 1));
+        assert_eq!((writer.requests, writer.writes, writer.lease_grants), (401 + reads, 400, 1));
         assert_eq!(
             (writer.written[0].prefix.to_string().as_str(), writer.written[0].writes),
-            ("/reports/daily/", 100)
+            ("/reports/daily/", 400)
         );
         assert!(
             writer.received_bytes > 30_000_000 && writer.sent_bytes > 30_000_000 && writer.work >= 100,
             "{writer:?}"
         );
         assert_eq!((reader.connections, reader.watchers), (1, 1));
-        assert!((30..100).contains(&reader.watcher_lag), "{reader:?}");
+        assert!((30..400).contains(&reader.watcher_lag), "{reader:?}");
         assert_eq!((&report.watchers[0].client, report.watchers[0].lag), (&reader.id, reader.watcher_lag));
         assert_eq!((client("root").id.address.as_str(), client("root").writes), ("127.0.0.9", 1));
 
         let prefix = report.prefixes.iter().find(|row| row.prefix == writer.written[0].prefix).unwrap();
-        assert_eq!((prefix.keys, prefix.writes, prefix.reads), (100, 100, reads));
+        assert_eq!((prefix.keys, prefix.writes, prefix.reads), (400, 400, reads));
         let slow = report.slow_requests.iter().find(|slow| slow.method.ends_with("/Range")).unwrap();
         assert_eq!((&slow.client, &slow.key), (&writer.id, &prefix.prefix));
         assert!(
@@ -187,7 +187,7 @@ fn the_report_names_writers_lagging_watchers_and_slow_requests() {
         );
     });
     let metrics = curl(&member, "/metrics", &[]).1;
-    assert!(metrics.contains("mainstay_prefix_keys{prefix=\"/reports/daily/\"} 100\n"), "{metrics}");
+    assert!(metrics.contains("mainstay_prefix_keys{prefix=\"/reports/daily/\"} 400\n"), "{metrics}");
     assert!(metrics.contains(
         r#"mainstay_client_lease_grants_total{address="127.0.0.1",certificate="",user="writer"} 1"#
     ));

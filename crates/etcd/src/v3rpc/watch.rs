@@ -24,7 +24,6 @@ use prost::Message;
 use watchstream::pacing::WatchLoad;
 use watchstream::{Delivery, WatchMemory};
 
-pub(super) use self::events::EVICTED;
 use super::{Clients, Handler, Services, Waiting};
 use crate::member::handle::{Shared, State};
 
@@ -33,8 +32,8 @@ pub(crate) struct WatchService {
     pub(super) delivery: Delivery,
     /// `None` without `--watch-recheck-permissions`.
     owners: Option<permissions::Owners>,
-    /// When stalled streams were last looked for.
-    checked_ms: u64,
+    /// When a wait for memory was last reported.
+    reported_ms: u64,
     /// When each stream gets its next progress notification.
     ticks: BTreeSet<(u64, u64)>,
     /// The entry of each stream in `ticks`.
@@ -67,7 +66,7 @@ impl WatchService {
                 shared.grpc.max_message_bytes,
             ),
             owners: shared.config.raw.is_on("watch-recheck-permissions").then(permissions::Owners::default),
-            checked_ms: 0,
+            reported_ms: 0,
             ticks: BTreeSet::new(),
             due: BTreeMap::new(),
             progress_interval_ms: interval,
@@ -110,7 +109,7 @@ impl WatchService {
     pub(super) fn drop_call(&mut self, connection: u32, call: u32) {
         let stream = stream_of(connection, call);
         let before = self.delivery.hub.counts().watchers;
-        self.delivery.hub.drop_stream(stream);
+        self.delivery.drop_stream(stream);
         self.load.dropped += before - self.delivery.hub.counts().watchers;
         if let Some(owners) = &mut self.owners {
             owners.remove(stream);
@@ -196,6 +195,9 @@ impl Handler<'_> {
         let allowed = self.check_watch(call, &state, &create);
         let record = self.watcher_record(&create);
         let traced = self.services.traces.is_some().then(|| create.clone());
+        if replies.copies_messages(call) {
+            self.services.watch.delivery.mark_copying(stream_of(self.connection, call));
+        }
         let filters = create.filters;
         let has = |filter: FilterType| filters.contains(&(filter as i32));
         let spec = WatchSpec {

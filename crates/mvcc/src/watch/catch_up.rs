@@ -6,6 +6,9 @@
 //! and for a sweep that goes through all positions in ascending order and starts over. So a watcher that
 //! misses a lot delays nobody, and is not delayed by a steady flow of others that miss little.
 //!
+//! A watcher that has been sent [`QUANTUM_BYTES`] rests until the others have had theirs. Otherwise a watcher of quiet keys
+//! would advance only as fast as its client reads the events of a busy one.
+//!
 //! A piece costs time for every watcher in it. So when very many are behind, as after an outage, those of single keys are
 //! first served one by one from the key index.
 //!
@@ -20,7 +23,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::events::EventList;
+use super::events::{EventList, WatchEvent};
 use super::group::Matcher;
 use super::hub::{Hub, Watcher};
 use super::prefetch::{Gate, PARALLEL_READS};
@@ -42,6 +45,13 @@ const STREAM_BYTES: usize = 2 << 20;
 /// The same for all streams that share a piece.
 const FAN_OUT_BYTES: usize = 16 << 20;
 
+/// The bytes of history that a watcher is sent in one cycle, apart from one piece.
+pub(super) const QUANTUM_BYTES: usize = 512 << 10;
+/// A cycle ends after this many calls even if some watchers are not resting. A call that sends little counts as several, so
+/// that a long search for rare events leaves no stream idle.
+const CYCLE_CALLS: usize = 512;
+const SEARCH_CALLS: usize = 32;
+
 /// From this many watchers on, a piece would take too long.
 pub(super) const FLOOD_WATCHERS: usize = 1_024;
 /// What a watcher that is served from the key index counts as besides its events, and what each event does.
@@ -58,6 +68,10 @@ pub(super) struct Behind {
     singles: BTreeSet<u32>,
     /// Calls during floods so far.
     flood_steps: u32,
+    /// Watchers that wait only for the next cycle.
+    pub(super) resting: BTreeSet<u32>,
+    /// The calls for which they have waited.
+    cycle_calls: usize,
     /// Where the sweep continues.
     sweep: i64,
     /// Whether the next piece is for the watcher that misses least, and not for the sweep.
@@ -77,6 +91,8 @@ impl Behind {
             positions: BTreeSet::new(),
             singles: BTreeSet::new(),
             flood_steps: 0,
+            resting: BTreeSet::new(),
+            cycle_calls: 0,
             sweep: 0,
             nearest_next: true,
             history: Gate::default(),
@@ -88,6 +104,10 @@ impl Behind {
 
     pub(super) fn len(&self) -> usize {
         self.positions.len()
+    }
+
+    pub(super) fn has_work(&self) -> bool {
+        self.len() > 0 || !self.resting.is_empty()
     }
 
     pub(super) fn awaits_disk(&self) -> bool {
@@ -168,6 +188,11 @@ impl Hub {
     ///
     /// It fails when the file cannot be read. What is in `out` by then counts as sent, the rest does not.
     pub fn catch_up(&mut self, view: &View, budget: usize, out: &mut Vec<HubOutput>) -> Result<bool> {
+        if self.behind.len() == 0 || self.behind.resting.is_empty() || self.behind.cycle_calls >= CYCLE_CALLS
+        {
+            self.behind.cycle_calls = 0;
+            self.resume_resting();
+        }
         self.cancel_compacted(view, out);
         let mut credits = Credits::default();
         let mut left = budget.max(1);
@@ -182,7 +207,7 @@ impl Hub {
             left = 0;
         }
         while left > 0 && !self.behind.awaits_disk() {
-            let Some(from) = self.behind.pick() else { return Ok(false) };
+            let Some(from) = self.behind.pick() else { break };
             let (moved, bytes) = self.read_piece(view, from, left.min(PIECE_BYTES), &mut credits, out)?;
             if !moved {
                 self.behind.interrupted = self.behind.awaits_disk().then_some(from);
@@ -190,7 +215,9 @@ impl Hub {
             }
             left = left.saturating_sub(bytes.max(STEP_BYTES));
         }
-        Ok(self.behind.len() > 0)
+        let sent: usize = credits.0.values().map(|credit| STREAM_BYTES - credit).sum();
+        self.behind.cycle_calls += if sent < budget / 4 { SEARCH_CALLS } else { 1 };
+        Ok(self.behind.has_work())
     }
 
     /// Ends the watchers that need what compaction has removed.
@@ -242,8 +269,8 @@ impl Hub {
             events.look_up(*index, view)?;
         }
         let mut sending = Sending { events: &events, revision, lists: BTreeMap::new(), bytes: 0 };
-        if sending.send(watcher, position, &hits, &mut 0, out) {
-            self.mark_active(number);
+        if let sent @ 1.. = sending.send(watcher, position, &hits, out) {
+            self.mark_active(number, sent);
         }
         self.advance(number, position, revision + 1);
         Ok(WATCHER_BYTES + hits.len() * EVENT_BYTES + sending.bytes)
@@ -288,14 +315,15 @@ impl Hub {
                 let credit = credits.of(watcher.stream);
                 if *credit == 0 || sending.bytes >= FAN_OUT_BYTES {
                     waiting.insert(*number);
-                } else if sending.send(watcher, position, hits, credit, out) {
-                    active.push(*number);
+                } else if let sent @ 1.. = sending.send(watcher, position, hits, out) {
+                    *credit = credit.saturating_sub(sent);
+                    active.push((*number, sent));
                 }
             }
         }
         let bytes = sending.bytes.max(piece.batches.iter().map(crate::EventBatch::encoded_len).sum());
-        for number in active {
-            self.mark_active(number);
+        for (number, sent) in active {
+            self.mark_active(number, sent);
         }
         let mut moved = false;
         for (position, number) in self.behind.within(from..piece.next) {
@@ -321,20 +349,19 @@ struct Sending<'a, 'b> {
 struct Response {
     /// For the header. Clients resume after it.
     revision: i64,
-    events: Arc<[Bytes]>,
+    events: Arc<[WatchEvent]>,
 }
 
 impl Sending<'_, '_> {
-    /// Sends a watcher those of the group's events that it wants; returns whether there were any.
+    /// Sends a watcher those of the group's events that it wants; returns their bytes.
     fn send(
         &mut self,
         watcher: &Watcher,
         position: i64,
         hits: &[(u32, u32)],
-        credit: &mut usize,
         out: &mut Vec<HubOutput>,
-    ) -> bool {
-        let options = watcher.options;
+    ) -> usize {
+        let (options, before) = (watcher.options, self.bytes);
         let first = hits.partition_point(|(_, index)| self.events.revision(*index) < position);
         let key = (first, options.variant());
         let lists = self
@@ -342,9 +369,7 @@ impl Sending<'_, '_> {
             .entry(key)
             .or_insert_with(|| responses(self.events, &hits[first..], options, self.revision));
         for Response { revision, events } in lists.iter() {
-            let bytes: usize = events.iter().map(Bytes::len).sum();
-            *credit = credit.saturating_sub(bytes);
-            self.bytes += bytes;
+            self.bytes += events.iter().map(WatchEvent::encoded_len).sum::<usize>();
             out.push(HubOutput {
                 stream: watcher.stream,
                 watch_ids: Arc::new([watcher.id]),
@@ -355,7 +380,7 @@ impl Sending<'_, '_> {
                 },
             });
         }
-        !lists.is_empty()
+        self.bytes - before
     }
 }
 

@@ -2,22 +2,65 @@
 
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use api::wire::{message_len, put_length};
+use bytes::Bytes;
 
 use super::Options;
 use super::prefetch::{Gate, Previous};
 use crate::event::{Event, EventBatch, EventKind};
-use crate::kv::{put_varint, varint_len};
-use crate::{Result, View};
+use crate::{Result, Revision, View};
 
 /// Revisions share a response until their previous records have this many bytes. A short event can have a long one.
 const PREVIOUS_BYTES_MAX: usize = 1 << 20;
+/// The last field of `mvccpb.Event`.
+const PREV_KV: u32 = 3;
+
+/// An event for a watcher. Its previous record stays in the store until the response is encoded, because those of one
+/// deletion can exceed all memory.
+#[derive(Clone, Debug)]
+pub struct WatchEvent {
+    /// Its main revision.
+    pub revision: i64,
+    /// The encoded `mvccpb.Event` without the previous record.
+    pub current: Bytes,
+    previous: Option<Arc<PreviousRecord>>,
+}
+
+#[derive(Debug)]
+struct PreviousRecord {
+    view: View,
+    revision: Revision,
+    len: usize,
+}
+
+impl WatchEvent {
+    /// The length of the whole `mvccpb.Event`.
+    pub fn encoded_len(&self) -> usize {
+        self.current.len() + self.previous.as_ref().map_or(0, |previous| message_len(PREV_KV, previous.len))
+    }
+
+    /// Appends what follows [`WatchEvent::current`]. It fails if the file cannot be read.
+    pub fn put_previous(&self, out: &mut Vec<u8>) -> Result<()> {
+        if let Some(previous) = &self.previous {
+            put_length(PREV_KV, previous.len, out);
+            out.extend_from_slice(previous.view.records().must_get(previous.revision)?);
+        }
+        Ok(())
+    }
+
+    /// A copy of the whole `mvccpb.Event`.
+    pub fn encode(&self) -> Result<Bytes> {
+        let mut out = self.current.to_vec();
+        self.put_previous(&mut out)?;
+        Ok(out.into())
+    }
+}
 
 /// The events of some revisions in order, and the previous records looked up so far. What is looked up or put
 /// together here is shared by all watchers that want the same.
 pub(super) struct EventList<'a> {
     events: Vec<(i64, &'a Event)>,
-    with_previous: Vec<Option<Bytes>>,
+    previous_records: Vec<Option<Arc<PreviousRecord>>>,
 }
 
 impl<'a> EventList<'a> {
@@ -26,7 +69,7 @@ impl<'a> EventList<'a> {
             let revision = batch.revision;
             batch.events.iter().map(move |event| (revision, event))
         });
-        EventList { events: events.collect(), with_previous: Vec::new() }
+        EventList { events: events.collect(), previous_records: Vec::new() }
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &'a Event)> {
@@ -38,21 +81,16 @@ impl<'a> EventList<'a> {
     }
 
     /// Looks up the previous record of an event's key. This must be done before the event is sent to watchers
-    /// that want that record.
+    /// that want that record. Returns its length.
     ///
     /// There is none for the put that created the key, nor if compaction has removed it.
-    pub(super) fn look_up(&mut self, index: u32, view: &View) -> Result<()> {
-        self.with_previous.resize(self.events.len(), None);
-        if self.with_previous[index as usize].is_some() {
-            return Ok(());
-        }
-        let event = self.events[index as usize].1;
-        let previous = self.previous(index, view).map(|it| view.records().must_get(it.record)).transpose()?;
-        self.with_previous[index as usize] = Some(match previous {
-            Some(record) => with_previous(&event.encoded, record),
-            None => event.encoded.clone(),
-        });
-        Ok(())
+    pub(super) fn look_up(&mut self, index: u32, view: &View) -> Result<usize> {
+        self.previous_records.resize(self.events.len(), None);
+        let Some(Previous { record: revision, .. }) = self.previous(index, view) else { return Ok(0) };
+        let len = view.records().must_get(revision)?.len();
+        self.previous_records[index as usize] =
+            Some(Arc::new(PreviousRecord { view: view.clone(), revision, len }));
+        Ok(len)
     }
 
     fn previous(&self, index: u32, view: &View) -> Option<Previous> {
@@ -93,17 +131,14 @@ impl<'a> EventList<'a> {
         wanted.dedup();
         let (mut bytes, mut last) = (0, 0);
         for (at, index) in wanted.iter().copied().enumerate() {
-            let (revision, event) = self.events[index as usize];
+            let revision = self.revision(index);
             if (bytes > PREVIOUS_BYTES_MAX && revision > last)
                 || self.must_prefetch(&wanted[at..], view, gate)
             {
                 hits.retain(|(_, index)| self.revision(*index) < revision);
                 return Ok(Some(revision));
             }
-            self.look_up(index, view)?;
-            bytes += self.with_previous[index as usize]
-                .as_ref()
-                .map_or(0, |both| both.len() - event.encoded.len());
+            bytes += self.look_up(index, view)?;
             last = revision;
         }
         Ok(None)
@@ -118,25 +153,12 @@ impl<'a> EventList<'a> {
     }
 
     /// The events among `indexes` that these options let through. Previous records must have been looked up.
-    pub(super) fn select(&self, indexes: impl Iterator<Item = u32>, options: Options) -> Arc<[Bytes]> {
-        let bytes = |index: u32| {
-            if options.prev_kv {
-                self.with_previous[index as usize].clone().expect("looked up before")
-            } else {
-                self.events[index as usize].1.encoded.clone()
-            }
+    pub(super) fn select(&self, indexes: impl Iterator<Item = u32>, options: Options) -> Arc<[WatchEvent]> {
+        let event = |index: u32| {
+            let (revision, event) = self.events[index as usize];
+            let previous = if options.prev_kv { self.previous_records[index as usize].clone() } else { None };
+            WatchEvent { revision, current: event.encoded.clone(), previous }
         };
-        indexes.filter(|index| self.passes(*index, options)).map(bytes).collect()
+        indexes.filter(|index| self.passes(*index, options)).map(event).collect()
     }
-}
-
-/// Appends the key's previous record to an encoded event: `prev_kv` is the last field, number 3.
-fn with_previous(event: &Bytes, record: &[u8]) -> Bytes {
-    let len = event.len() + 1 + varint_len(record.len() as u64) + record.len();
-    let mut out = BytesMut::with_capacity(len);
-    out.put_slice(event);
-    out.put_u8(0x1a);
-    put_varint(&mut out, record.len() as u64);
-    out.put_slice(record);
-    out.freeze()
 }

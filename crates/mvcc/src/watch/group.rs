@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::events::EventList;
+use super::events::{EventList, WatchEvent};
 use super::interval::IntervalTree;
 use super::prefetch::Gate;
 use super::slots::Slots;
@@ -263,7 +263,7 @@ impl Synced {
         let rest = events.look_up_for(&mut hits, wants_previous, view, &mut self.previous)?;
         let revision = rest.map_or(last, |next| next - 1);
         for hits in hits.chunk_by(|a, b| a.0 == b.0) {
-            let mut lists: [Option<Arc<[Bytes]>>; VARIANTS] = Default::default();
+            let mut lists: [Option<Arc<[WatchEvent]>>; VARIANTS] = Default::default();
             let members = &self.groups.get(hits[0].0).members;
             let watchers = || members.iter().map(|number| self.members.get(*number).ids.len()).sum::<usize>();
             let is_deferred =
@@ -292,7 +292,7 @@ impl Synced {
 }
 
 impl Member {
-    fn output(&mut self, revision: i64, events: Arc<[Bytes]>) -> HubOutput {
+    fn output(&mut self, revision: i64, events: Arc<[WatchEvent]>) -> HubOutput {
         let ids = self.shared_ids.get_or_insert_with(|| Arc::from(&self.ids[..]));
         let kind = Kind::Events { revision, events, fragment: self.options.fragment };
         HubOutput { stream: self.stream, watch_ids: Arc::clone(ids), kind }

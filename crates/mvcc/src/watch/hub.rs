@@ -4,7 +4,7 @@
 //! - the hub's revision is that of the last batch it was given, or, after a gap, of the state it jumped to;
 //! - a watcher is in exactly one state. *Synced*: sent everything up to the hub's revision. *Future*: waits
 //!   for a revision after the next one, or for the next one if that is the start revision it asked for.
-//!   *Behind*: reads history from its position on. *Stalled*: it has missed an event because its stream is full.
+//!   *Behind*: reads history from its position on. *Stalled*: it needs history, but its stream is full or it rests.
 //!   *Dead*: compaction has removed what it needs;
 //! - so a watcher is sent each event once, in order: live ones only when synced, history only below the hub's
 //!   revision, and it changes between the two at a known position;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::catch_up::{Behind, REVISIONS_PER_RESPONSE};
+use super::catch_up::{Behind, QUANTUM_BYTES, REVISIONS_PER_RESPONSE};
 use super::group::{Place, Synced};
 use super::prefetch::{Gate, Prefetch};
 use super::slots::Slots;
@@ -76,6 +76,8 @@ pub(super) struct Watcher {
     active: u64,
     /// The value of `Hub::now` when it became synced.
     joined: u64,
+    /// The bytes of history that it has been sent in this cycle.
+    replayed: usize,
 }
 
 #[derive(Clone, Copy)]
@@ -195,8 +197,18 @@ impl Hub {
         let on = self.streams.entry(stream).or_default();
         let id = if id == 0 { on.give_id() } else { id };
         let start = start_revision;
-        let watcher =
-            Watcher { stream, id, key, end, options, start, state: State::Dead, active: 0, joined: 0 };
+        let watcher = Watcher {
+            stream,
+            id,
+            key,
+            end,
+            options,
+            start,
+            state: State::Dead,
+            active: 0,
+            joined: 0,
+            replayed: 0,
+        };
         let number = self.watchers.insert(watcher);
         on.ids.insert(id, number);
         let now = self.revision.max(view.revision()) + 1;
@@ -333,6 +345,37 @@ impl Hub {
         }
     }
 
+    /// Takes back the outputs for a watcher from the one that begins at `revision`. The caller must discard them, and the
+    /// progress notifications that follow on the stream.
+    pub fn rewind(&mut self, stream: u64, id: i64, revision: i64) {
+        let number = self.streams[&stream].ids[&id];
+        let position = match self.watchers.get(number).state {
+            State::Synced(_) => revision,
+            State::Behind { position, .. } | State::Stalled { position } => position.min(revision),
+            State::Future { .. } | State::Dead => return,
+        };
+        self.detach(number);
+        self.settle(number, position);
+    }
+
+    /// Ends a watcher as a compaction does, but without an output.
+    pub fn abandon(&mut self, stream: u64, id: i64) {
+        self.kill(self.streams[&stream].ids[&id]);
+    }
+
+    /// Begins the next cycle of reading history.
+    pub(super) fn resume_resting(&mut self) {
+        for number in std::mem::take(&mut self.behind.resting) {
+            let watcher = self.watchers.get_mut(number);
+            let State::Stalled { position } = watcher.state else {
+                unreachable!("a resting watcher is stalled")
+            };
+            watcher.replayed = 0;
+            self.detach(number);
+            self.settle(number, position);
+        }
+    }
+
     /// The streams that are full.
     pub fn full_streams(&self) -> &BTreeSet<u64> {
         &self.full
@@ -340,7 +383,7 @@ impl Hub {
 
     /// Whether any watcher needs history and can take it, unless that waits for a prefetch.
     pub fn needs_history(&self) -> bool {
-        self.behind.len() > 0 && !self.behind.awaits_disk()
+        self.behind.has_work() && !self.behind.awaits_disk()
     }
 
     fn settle_lagging(&mut self, stream: u64) {
@@ -423,14 +466,16 @@ impl Hub {
     }
 
     /// Notes that a watcher which is behind has been sent history.
-    pub(super) fn mark_active(&mut self, number: u32) {
-        self.watchers.get_mut(number).active = self.now;
+    pub(super) fn mark_active(&mut self, number: u32, bytes: usize) {
+        let watcher = self.watchers.get_mut(number);
+        watcher.active = self.now;
+        watcher.replayed += bytes;
     }
 
     /// Notes that a watcher which is behind has been sent everything before `to`.
     pub(super) fn advance(&mut self, number: u32, from: i64, to: i64) {
         let to = if Fault::EventsTwice.is_on() && to > from + 1 { to - 1 } else { to };
-        if to > self.revision {
+        if to > self.revision || self.watchers.get(number).replayed >= QUANTUM_BYTES {
             self.detach(number);
             self.settle(number, to);
         } else if let State::Behind { position, .. } = &mut self.watchers.get_mut(number).state {
@@ -471,10 +516,14 @@ impl Hub {
         watcher.state = if position > self.revision {
             on.synced += 1;
             self.now += 1;
-            watcher.joined = self.now;
+            (watcher.joined, watcher.replayed) = (self.now, 0);
             State::Synced(self.synced.join(number, (watcher.stream, watcher.id), watched, watcher.options))
         } else if self.full.contains(&watcher.stream) {
             self.stalled += 1;
+            State::Stalled { position }
+        } else if watcher.replayed >= QUANTUM_BYTES {
+            self.stalled += 1;
+            self.behind.resting.insert(number);
             State::Stalled { position }
         } else {
             State::Behind { position, number: self.behind.join(number, watched, position) }
@@ -498,7 +547,10 @@ impl Hub {
                 self.future.remove(&(position, number));
             }
             State::Behind { position, number: known_as } => self.behind.leave(number, known_as, position),
-            State::Stalled { .. } => self.stalled -= 1,
+            State::Stalled { .. } => {
+                self.stalled -= 1;
+                self.behind.resting.remove(&number);
+            }
             State::Dead => {}
         }
     }

@@ -4,7 +4,7 @@
 //! A [`Hub`] belongs to one thread and serves the watch streams of that thread. It is given every revision's
 //! [`EventBatch`](crate::EventBatch), shared with all other hubs, and reads history from a
 //! [`View`](crate::View) for watchers that are behind; it takes no lock. It puts out [`HubOutput`]s, which
-//! must be sent in the same order. They share the encoded events, so holding them back is cheap.
+//! must be sent in the same order. They share the encoded events, but can keep a view alive.
 //!
 //! Reading order: this file, `hub.rs` (the state of each watcher), `group.rs` (live events), `catch_up.rs`
 //! (history), `events.rs` (the bytes), `prefetch.rs`, `interval.rs`, `fragment.rs`.
@@ -25,6 +25,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+pub use events::WatchEvent;
 pub use fragment::fragments;
 pub use hub::Hub;
 pub use prefetch::Prefetch;
@@ -136,8 +137,8 @@ pub enum Kind {
     Events {
         /// For the header: with this response, the watcher has all its events up to this revision.
         revision: i64,
-        /// Encoded `mvccpb.Event`s, previous values included where asked for.
-        events: Arc<[Bytes]>,
+        /// With previous values where the watcher wants them.
+        events: Arc<[WatchEvent]>,
         /// The watcher can take the response in parts; see [`fragments`].
         fragment: bool,
     },

@@ -169,8 +169,8 @@ fn before(end: &str) -> RangeEnd {
 }
 
 /// An event as text: `put a=1 @3` or `del a @6`, and ` was 0` with a previous value.
-fn shown(event: &Bytes) -> String {
-    let event = api::mvccpb::Event::decode(event.clone()).unwrap();
+fn shown(event: &WatchEvent) -> String {
+    let event = api::mvccpb::Event::decode(event.encode().unwrap()).unwrap();
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     let kv = event.kv.unwrap();
     let mut shown = if event.r#type == api::mvccpb::event::EventType::Put as i32 {

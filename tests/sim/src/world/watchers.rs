@@ -11,7 +11,7 @@ use std::sync::Arc;
 use api::mvccpb;
 use api::mvccpb::event::EventType;
 use bytes::Bytes;
-use mvcc::watch::{Hub, HubOutput, Kind, Pace, WHOLE_STREAM, WatchSpec};
+use mvcc::watch::{Hub, HubOutput, Kind, Pace, WHOLE_STREAM, WatchEvent, WatchSpec};
 use mvcc::{EventBatch, RangeEnd};
 use prost::Message;
 
@@ -344,12 +344,13 @@ impl World {
         revision <= self.model.compact && !std::ptr::eq(last, change) && !is_deletion_before_put
     }
 
-    fn check_events(&mut self, number: usize, header: i64, events: &[Bytes]) {
+    fn check_events(&mut self, number: usize, header: i64, events: &[WatchEvent]) {
         self.counts.events += events.len() as u64;
         let prev_kv = self.watchers.all[number].prev_kv;
         let events: Vec<mvccpb::Event> = events
             .iter()
-            .map(|bytes| mvccpb::Event::decode(bytes.clone()).expect("events can be read"))
+            .map(|event| event.encode().expect("the hub has read its previous record"))
+            .map(|bytes| mvccpb::Event::decode(bytes).expect("events can be read"))
             .collect();
         let of = |event: &mvccpb::Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
         let last = events.last().map_or(0, of);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use budget::{Action, Use};
 use grpc::Replies;
 use telemetry::metrics;
 use watchstream::{Outlook, Response};
@@ -14,12 +15,9 @@ use crate::v3rpc::{Clients, Services, Waiting};
 
 /// The longest sleep of the watch task, which is woken when there is something to send.
 const IDLE_SLEEP_MS: u64 = 60_000;
-/// Nothing wakes it for a stalled stream, for a change of permissions, or for memory that other threads free.
+/// Nothing wakes it for a change of permissions, or for memory that other threads free.
 const CHECK_INTERVAL_MS: u64 = 1_000;
 const EXHAUSTED_SLEEP_MS: u64 = 10;
-
-pub(in crate::v3rpc) const EVICTED: &str =
-    "closing a watch stream whose client is not reading, because watch responses have exhausted their memory";
 
 impl Services {
     /// Takes changes of keys, and sends as many as the current slice allows.
@@ -32,16 +30,11 @@ impl Services {
             return self.shared.set_watching(self.thread, false);
         }
         let state = self.shared.published.load_full();
-        let delivery = &mut self.watch.delivery;
-        let had_full_streams = !delivery.hub.full_streams().is_empty();
-        if let Err(error) = delivery.push(batches, &state.store.view, &state.store.ids) {
+        if let Err(error) = self.watch.delivery.push(batches, &state.store.view, &state.store.ids) {
             return self.unreadable(&error, clients);
         }
         self.send_slice(&state, clients);
-        let delivery = &self.watch.delivery;
-        if delivery.outlook() != Outlook::Idle
-            || !(had_full_streams || delivery.hub.full_streams().is_empty())
-        {
+        if self.watch.delivery.outlook() != Outlook::Idle {
             self.watch_wake.notify_one();
         }
     }
@@ -52,16 +45,19 @@ impl Services {
         if self.watch.tick(now, &state.store.ids) {
             self.metrics().send_progress.observe(began.elapsed());
         }
-        if now >= self.watch.checked_ms + CHECK_INTERVAL_MS {
-            self.watch.checked_ms = now;
-            self.evict_stalled(clients);
+        self.watch.delivery.allow_history(now);
+        // Stalled clients are disconnected only while somebody keeps reporting a delay.
+        if now >= self.watch.reported_ms + CHECK_INTERVAL_MS
+            && let Some(stream) = self.watch.delivery.waiting_stream()
+        {
+            self.watch.reported_ms = now;
+            self.report_watch_shortage(Action::Delayed, stream, clients);
         }
-        self.watch.delivery.allow_history();
         self.send_slice(&state, clients);
         let WatchService { delivery, owners, ticks, .. } = &self.watch;
         let longest = match delivery.outlook() {
             Outlook::Exhausted => EXHAUSTED_SLEEP_MS,
-            _ if owners.is_some() || !delivery.hub.full_streams().is_empty() => CHECK_INTERVAL_MS,
+            _ if owners.is_some() => CHECK_INTERVAL_MS,
             _ => IDLE_SLEEP_MS,
         };
         let next = ticks.first().map_or(u64::MAX, |(at, _)| *at);
@@ -94,6 +90,9 @@ impl Services {
         }
         sent.measure(self.metrics(), began.elapsed());
         self.measure_watchers();
+        while let Some(stream) = self.watch.delivery.cancelled_streams.pop() {
+            self.report_watch_shortage(Action::Rejected, stream, clients);
+        }
         while let Some(prefetch) = self.watch.delivery.hub.take_prefetch() {
             let (done, wake) = (prefetchers().spawn_blocking(|| prefetch.run()), self.watch_wake.clone());
             tokio::task::spawn_local(async move {
@@ -119,22 +118,9 @@ impl Services {
         sent.measure(self.metrics(), began.elapsed());
     }
 
-    /// Closes stalled streams until there is memory for the others. Their clients can resume them.
-    fn evict_stalled(&mut self, clients: &mut Clients) {
-        let stalled = self.watch.delivery.stalled_streams(|stream| {
-            let (connection, call) = place_of(stream);
-            clients.get_mut(&connection).map_or(0, |client| client.connection.replies().buffered(call))
-        });
-        for (connection, call) in stalled.into_iter().map(place_of) {
-            if !self.watch.delivery.memory().is_tight() {
-                return;
-            }
-            let Some(client) = clients.get_mut(&connection) else { continue };
-            self.shared.logger.warn(EVICTED, &[("remote-addr", client.remote().into())]);
-            client.connection.replies().evict(call, EVICTED);
-            client.calls.remove(&call);
-            self.watch.drop_call(connection, call);
-            self.touch(connection, client);
+    fn report_watch_shortage(&self, action: Action, stream: u64, clients: &Clients) {
+        if let Some(client) = clients.get(&place_of(stream).0) {
+            self.report_shortage(action, Use::Watches, &client.remote());
         }
     }
 

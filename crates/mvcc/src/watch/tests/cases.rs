@@ -578,7 +578,7 @@ fn one_call_sends_a_stream_a_bounded_amount() {
         let mut sent = 0;
         for output in bench.out.drain(..) {
             if let Kind::Events { events, .. } = &output.kind {
-                sent += events.iter().map(Bytes::len).sum::<usize>();
+                sent += events.iter().map(WatchEvent::encoded_len).sum::<usize>();
                 total += events.len();
             }
         }

@@ -46,7 +46,9 @@ fn caught_up(watchers: i64) -> (BTreeMap<i64, Vec<Bytes>>, usize) {
         most = most.max(bench.out.len());
         for output in bench.out.drain(..) {
             let Kind::Events { events, .. } = output.kind else { panic!("{output:?}") };
-            seen.entry(output.watch_ids[0]).or_default().extend(events.iter().cloned());
+            seen.entry(output.watch_ids[0])
+                .or_default()
+                .extend(events.iter().map(|event| event.encode().unwrap()));
         }
     }
     assert_eq!(bench.hub.counts().slow, 0);

@@ -215,7 +215,7 @@ impl Run {
         *last = revision;
     }
 
-    fn check_events(&mut self, name: (u64, i64), header: i64, events: &[Bytes]) {
+    fn check_events(&mut self, name: (u64, i64), header: i64, events: &[WatchEvent]) {
         let compact = self.bench.store.compact_revision();
         let watcher = self.watchers.get_mut(&name).expect("a known watcher");
         assert!(!watcher.dead && !events.is_empty());
@@ -229,9 +229,9 @@ impl Run {
                 Some(record) if shows_previous => {
                     let mut decoded = api::mvccpb::Event::decode(known.plain.clone()).unwrap();
                     decoded.prev_kv = Some(api::mvccpb::KeyValue::decode(record.clone()).unwrap());
-                    assert_eq!(*event, decoded.encode_to_vec());
+                    assert_eq!(event.encode().unwrap(), decoded.encode_to_vec());
                 }
-                _ => assert_eq!(*event, known.plain),
+                _ => assert_eq!(event.encode().unwrap(), known.plain),
             }
             last = known.revision;
         }
