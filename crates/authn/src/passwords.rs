@@ -1,7 +1,7 @@
-//! Hashing of passwords, which is expensive by design: one thread of low priority does it, one
-//! password after the other.
+//! Hashing of passwords, which is expensive by design: one thread does it, one password after the other.
 //!
-//! - That thread does nothing else, and yields most of the CPU time to the others when they need it.
+//! - That thread does nothing else, so a flood of logins takes at most one core. It has the normal priority, because a
+//!   lower one would also yield to every other program on the host.
 //! - The queue is bounded. Jobs whose caller has gone are skipped.
 //! - That thread holds the lock only to take over what has arrived. On a busy machine it can be interrupted at any
 //!   point, and gets no processor time for long. A network thread that wants the lock would wait for that, with all its
@@ -98,7 +98,6 @@ impl Passwords {
 }
 
 fn run(queue: &Queue) {
-    telemetry::system::lower_thread_priority();
     let mut jobs = VecDeque::new();
     loop {
         queue.receive(&mut jobs);
@@ -188,25 +187,16 @@ mod tests {
         });
     }
 
+    /// With a lower priority, logins took twice as long as upstream's on a busy host.
     #[test]
-    fn a_login_completes_on_a_busy_machine_before_clients_give_up() {
-        let (passwords, is_done) = (Passwords::default(), std::sync::atomic::AtomicBool::new(false));
-        let hash: Bytes = hash("secret", 10).unwrap().into();
-        let took = std::thread::scope(|scope| {
-            for _ in 0..2 * std::thread::available_parallelism().unwrap().get() {
-                scope.spawn(|| {
-                    while !is_done.load(Ordering::Relaxed) {
-                        std::hint::spin_loop();
-                    }
-                });
-            }
-            let began = std::time::Instant::now();
-            let result = block_on(passwords.is_right("secret".into(), hash));
-            is_done.store(true, Ordering::Relaxed);
-            assert_eq!(result, Ok(true));
-            began.elapsed()
-        });
-        assert!(took < Duration::from_secs(5), "{took:?}");
+    fn passwords_are_hashed_at_the_priority_of_the_process() {
+        block_on(Passwords::default().hash("secret".into(), 4)).unwrap();
+        let nice = |stat: &str| stat.rsplit(") ").next().unwrap().split(' ').nth(16).unwrap().to_owned();
+        let threads = std::fs::read_dir("/proc/self/task").unwrap();
+        let mut stats =
+            threads.filter_map(|task| std::fs::read_to_string(task.ok()?.path().join("stat")).ok());
+        let worker = stats.find(|stat| stat.contains("(passwords)")).unwrap();
+        assert_eq!(nice(&worker), nice(&std::fs::read_to_string("/proc/self/stat").unwrap()));
     }
 
     /// All that waited was looked through with the lock held, by a thread that gets next to no time on a busy machine.
