@@ -67,6 +67,8 @@ pub(super) struct Cache {
     of_ranges: BTreeMap<Bytes, Keys>,
     bytes: usize,
     clock: u64,
+    /// The time of the last [`Cache::clear`].
+    cleared: u64,
     compacted: Option<i64>,
     /// When a revalidation last became overdue, unless the cluster has responded to one since.
     pub(super) overdue_at: Option<Instant>,
@@ -152,7 +154,7 @@ impl Cache {
                 .writes
                 .iter()
                 .any(|write| is_outdated(write.at, write.revision) && overlap(&write.keys, &keys));
-        if size(&name, &answer) > BYTES_MAX / 8 || !is_fixed && was_written {
+        if size(&name, &answer) > BYTES_MAX / 8 || asked < self.cleared || !is_fixed && was_written {
             return;
         }
         self.clock += 1;
@@ -201,13 +203,13 @@ impl Cache {
         self.compacted = self.compacted.max(Some(revision));
     }
 
-    /// Drops all answers, and those for the latest revision that are on their way.
+    /// Drops all answers, including those that are on their way.
     pub(super) fn clear(&mut self) {
         while let Some(name) = self.entries.keys().next().cloned() {
             self.remove(&name);
         }
         self.clock += 1;
-        self.forgotten.0 = self.clock;
+        self.cleared = self.clock;
     }
 
     pub(super) fn remove(&mut self, name: &Bytes) {
@@ -292,6 +294,19 @@ mod tests {
             let asked = cache.time();
             cache.add(name.into(), keys(read, ""), 0, asked, Bytes::new(), revision);
             assert_eq!(has(&mut cache, name), is_kept, "{name} of revision {revision}");
+        }
+    }
+
+    /// A response for a fixed revision was cached after its user had lost the permission.
+    #[test]
+    fn clearing_drops_responses_in_flight() {
+        for requested in [0, 5] {
+            let mut cache = Cache::default();
+            let asked = cache.time();
+            cache.clear();
+            cache.add("before".into(), keys("a", ""), requested, asked, Bytes::new(), 5);
+            add(&mut cache, "after", keys("a", ""), requested);
+            assert_eq!(["before", "after"].map(|name| has(&mut cache, name)), [false, true]);
         }
     }
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use api::ErrorCode;
 use api::Status;
-use api::error::Code;
 use api::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
     RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse, request_op,
@@ -61,14 +60,13 @@ pub(super) async fn range(caller: &Caller, request: RangeRequest) -> Result<Byte
     Ok(encoded)
 }
 
-/// Drops an expired answer if the store has changed or the caller may no longer read it. While the cluster does not
-/// respond, the answer stays, so that the cache bridges an outage as upstream's does.
+/// Replaces an expired answer if the store has changed, and drops it if the caller may no longer read it. While the cluster
+/// does not respond, the answer stays, so that the cache bridges an outage as upstream's does.
 async fn revalidate(caller: &Caller, name: &Bytes, request: &RangeRequest) {
     let proxy = caller.proxy();
     let Some(cached) = proxy.cache.borrow().expired(name) else { return };
     let (proxy, client, name) = (proxy.clone(), caller.client.clone(), name.clone());
-    let probe = RangeRequest { count_only: true, ..request.clone() };
-    let is_fixed = request.revision > 0;
+    let (request, asked) = (request.clone(), proxy.cache.borrow().time());
     let is_in_outage = proxy.cache.borrow().is_in_outage();
     if is_in_outage {
         // Otherwise every read would start a probe.
@@ -76,7 +74,7 @@ async fn revalidate(caller: &Caller, name: &Bytes, request: &RangeRequest) {
     }
     // The task outlives the caller's wait, so that a slow response still corrects the cache.
     let task = tokio::task::spawn_local(async move {
-        let mut probe = pin!(read(&proxy, &client, probe, Context::timeout(REVALIDATION_TIMEOUT)));
+        let mut probe = pin!(read_if_changed(&proxy, &client, &request, cached));
         let result = if let Ok(result) = timeout(REVALIDATION_WAIT, &mut probe).await {
             result
         } else {
@@ -85,17 +83,23 @@ async fn revalidate(caller: &Caller, name: &Bytes, request: &RangeRequest) {
             probe.await
         };
         let mut cache = proxy.cache.borrow_mut();
-        let stays = match result {
-            Ok(answer) => {
-                cache.overdue_at = None;
-                is_fixed || answer.revision() == cached
+        if result.is_ok() {
+            cache.overdue_at = None;
+        }
+        match result {
+            Ok(Some(answer)) => {
+                let keys = (request.key.clone(), request.range_end.clone());
+                cache.add(
+                    name,
+                    keys,
+                    request.revision,
+                    asked,
+                    answer.encode_to_vec().into(),
+                    answer.revision(),
+                );
             }
-            Err(error) => matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded),
-        };
-        if stays {
-            cache.renew(&name);
-        } else {
-            cache.remove(&name);
+            Err(error) if !error.is_unreachable() => cache.remove(&name),
+            _ => cache.renew(&name),
         }
     });
     if !is_in_outage
@@ -103,6 +107,21 @@ async fn revalidate(caller: &Caller, name: &Bytes, request: &RangeRequest) {
     {
         joined.expect("nothing aborts the task");
     }
+}
+
+/// Returns `None` if the response of the revision `cached` is still valid.
+async fn read_if_changed(
+    proxy: &Proxy,
+    client: &Client,
+    request: &RangeRequest,
+    cached: i64,
+) -> Result<Option<RangeResponse>, Error> {
+    let send = |request| read(proxy, client, request, Context::timeout(REVALIDATION_TIMEOUT));
+    let probed = send(RangeRequest { count_only: true, ..request.clone() }).await?;
+    if request.revision > 0 || probed.revision() == cached {
+        return Ok(None);
+    }
+    send(request.clone()).await.map(Some)
 }
 
 /// Leaves the caller at least half of its time for the response.

@@ -86,6 +86,23 @@ async fn the_cache_notices_writes_and_deleted_users() {
     site.read(&alice).await.expect_err("a change through the proxy takes effect at once");
 }
 
+/// An outdated response was dropped. If the cluster was slower than the deadline of the clients, no read replaced it.
+#[tokio::test]
+async fn an_outdated_response_is_replaced_without_a_cache_miss() {
+    let site = Site::with_users().await;
+    let alice = site.log_in("alice").await;
+    site.read(&alice).await.unwrap();
+    site.directly("put k new");
+    let began = Instant::now();
+    while site.read(&alice).await.unwrap() != "new" {
+        assert!(began.elapsed() < LIMIT, "the cache stays stale");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    let metrics =
+        request(port_of(&format!("http://{}", site.proxy.address)), "GET", "/proxy/metrics", &[], &[]);
+    assert!(metrics.body.contains("etcd_grpc_proxy_cache_misses_total 1\n"));
+}
+
 #[tokio::test]
 async fn the_cache_bridges_an_outage() {
     const BEYOND_EXPIRY: Duration = Duration::from_millis(5_100);
