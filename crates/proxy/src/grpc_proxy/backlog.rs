@@ -1,159 +1,122 @@
 //! Limits the memory of the watch responses that clients have not read.
 //!
-//! At the limit, the proxy stops reading the watches whose clients are behind. It then closes streams that are hardly read,
-//! and their clients resume them from the last revision that they have received.
+//! At the limit, the proxy stops reading the watches whose clients are behind (`broadcast.rs`). It then closes streams that are
+//! hardly read, and their clients resume them from the last revision that they have received.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use budget::{Action, Budget, Charge, Holder, Pressure, SHARED_BYTES_MIN, StallDetector, Use};
 use bytes::Bytes;
-use grpc::limits::SHARE_MIN_BYTES;
-use telemetry::logging::Logger;
-use tokio::sync::Mutex;
+use telemetry::system::memory;
 use tokio::time::{Instant, sleep};
 
 use super::link::{Caller, QueueId, SendQueue};
 
-/// The limit is this fraction of memory, up to a maximum.
-const MEMORY_SHARE: u64 = 4;
-const BYTES_MAX: u64 = 96 << 20;
+/// The rest of the memory is for the cache and for responses from the cluster.
+const MEMORY_SHARE: u64 = 2;
 /// What a queued response costs besides its bytes.
-const RESPONSE_BYTES: usize = 128;
+const RESPONSE_BYTES: usize = 256;
 /// What the entry of a stream costs, if its connection is closed before the next recount.
 const STREAM_BYTES: usize = 2 << 10;
-/// A stream is stalled if its client reads less than this within [`PATIENCE`].
-const PROGRESS_BYTES_MIN: usize = 256 << 10;
-const PATIENCE: Duration = Duration::from_millis(500);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// A stream may exceed one of these, but not both. Upstream queues 1,024 responses.
+const QUEUED_BYTES_MAX: usize = 64 << 20;
+const QUEUED_RESPONSES_MAX: usize = 2_048;
+const RECOUNT_INTERVAL: Duration = Duration::from_millis(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) const NOT_READING: &str = "the client is not reading its watch responses";
 
 pub(super) struct Backlog {
-    limit: usize,
-    /// The bytes of long events, which streams share.
-    shared: Arc<AtomicUsize>,
-    /// The sum of [`Lag::private`].
-    private: Cell<usize>,
+    pub(super) budget: Arc<Budget>,
     streams: RefCell<BTreeMap<QueueId, Lag>>,
-    relieving: Mutex<()>,
+    recounted: Cell<Instant>,
 }
 
 /// What a stream has queued, including what its client has read since the last recount.
 struct Lag {
     queue: SendQueue,
     queued: usize,
+    responses: usize,
     /// The memory that only this stream uses for it.
-    private: usize,
-    /// What its client still has to read in this round in order not to count as stalled.
-    owed: usize,
-}
-
-/// Events that count until the last stream has sent them.
-struct Block(Vec<u8>, Arc<AtomicUsize>);
-
-impl AsRef<[u8]> for Block {
-    fn as_ref(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl Drop for Block {
-    fn drop(&mut self) {
-        self.1.fetch_sub(self.0.len(), Relaxed);
-    }
+    private: Charge,
+    transferred: u64,
 }
 
 impl Backlog {
-    /// The backlog of a process that may use so many bytes.
-    pub(super) fn within(memory: u64) -> Backlog {
+    pub(super) fn new() -> Backlog {
         Backlog {
-            limit: (memory / MEMORY_SHARE).min(BYTES_MAX) as usize,
-            shared: Arc::default(),
-            private: Cell::new(0),
+            budget: Budget::new(memory::limit() / MEMORY_SHARE),
             streams: RefCell::default(),
-            relieving: Mutex::new(()),
+            recounted: Cell::new(Instant::now()),
         }
     }
 
-    pub(super) fn share(&self, events: Vec<u8>) -> Bytes {
-        self.shared.fetch_add(events.len(), Relaxed);
-        Bytes::from_owner(Block(events, self.shared.clone()))
-    }
-
-    /// Sends a response, and returns the bytes that are then queued on its stream.
-    pub(super) fn send(&self, caller: &Caller, pieces: [Bytes; 2]) -> usize {
+    /// Sends a response. Returns false if its stream is then too far behind.
+    pub(super) fn send(&self, caller: &Caller, pieces: [Bytes; 2]) -> bool {
         let lengths = pieces.each_ref().map(Bytes::len);
-        let queued = caller.send(pieces);
-        if queued > 0 {
-            let cost =
-                RESPONSE_BYTES + lengths.iter().filter(|length| **length < SHARE_MIN_BYTES).sum::<usize>();
-            let (queue, mut streams) = (caller.queue(), self.streams.borrow_mut());
-            let lag = streams.entry(queue.id()).or_insert(Lag { queue, queued: 0, private: 0, owed: 0 });
-            let cost = cost + if lag.queued == 0 { STREAM_BYTES } else { 0 };
-            lag.queued = queued.max(lag.queued + lengths.iter().sum::<usize>());
-            lag.private += cost;
-            self.private.update(|private| private + cost);
-        }
-        queued
-    }
-
-    fn bytes(&self) -> usize {
-        self.shared.load(Relaxed) + self.private.get()
-    }
-
-    /// Relief goes on below the limit, so that it is rare.
-    fn is_relieved(&self) -> bool {
-        self.bytes() <= self.limit / 4 * 3
+        let queued @ 1.. = caller.send(pieces) else { return true };
+        let (queue, mut streams) = (caller.queue(), self.streams.borrow_mut());
+        let lag = streams.entry(queue.id()).or_insert_with(|| {
+            let private = self.budget.charge(Use::Watches, STREAM_BYTES);
+            Lag { queue, queued: 0, responses: 0, private, transferred: 0 }
+        });
+        let copied: usize = lengths.iter().filter(|length| **length < SHARED_BYTES_MIN).sum();
+        lag.private.set(lag.private.bytes() + RESPONSE_BYTES + copied);
+        lag.queued = queued.max(lag.queued + lengths.iter().sum::<usize>());
+        lag.responses += 1;
+        queued <= QUEUED_BYTES_MAX || lag.responses <= QUEUED_RESPONSES_MAX
     }
 
     /// Subtracts what clients have read.
     fn recount(&self) {
-        let mut streams = self.streams.borrow_mut();
-        streams.retain(|_, lag| {
+        self.recounted.set(Instant::now());
+        self.streams.borrow_mut().retain(|_, lag| {
             let queued = lag.queue.bytes().min(lag.queued);
-            lag.owed = lag.owed.saturating_sub(lag.queued - queued);
-            (lag.private, lag.queued) = (lag.private * queued / lag.queued, queued);
+            lag.transferred += (lag.queued - queued) as u64;
+            lag.private.set(lag.private.bytes() * queued / lag.queued);
+            (lag.responses, lag.queued) = (lag.responses * queued / lag.queued, queued);
             queued > 0
         });
-        self.private.set(streams.values().map(|lag| lag.private).sum());
     }
 
-    pub(super) fn is_full(&self) -> bool {
-        self.bytes() > self.limit
-    }
-
-    /// Waits for up to [`PATIENCE`] until clients have read enough, and closes stalled streams if they have not.
-    pub(super) async fn relieve(&self, logger: &Logger) {
-        let Ok(_relieving) = self.relieving.try_lock() else { return sleep(POLL_INTERVAL).await };
-        let deadline = Instant::now() + PATIENCE;
-        self.recount();
-        self.streams.borrow_mut().values_mut().for_each(|lag| lag.owed = lag.queued.min(PROGRESS_BYTES_MIN));
-        while !self.is_relieved() && Instant::now() < deadline {
-            sleep(POLL_INTERVAL).await;
+    /// Whether watches must wait for their clients. If so, stalled streams will be closed.
+    pub(super) fn delays_watches(&self) -> bool {
+        let is_full = || self.budget.pressure() == Pressure::Exhausted;
+        if is_full() && self.recounted.get().elapsed() >= RECOUNT_INTERVAL {
+            self.budget.record(Action::Delayed);
             self.recount();
         }
-        if let evicted @ 1.. = self.evict() {
-            let text = "closed watch streams whose clients are not reading, because their responses exhausted the memory";
-            logger.warn(text, &[("streams", evicted.into())]);
+        is_full()
+    }
+
+    /// Follows the memory limit, and closes stalled streams while watches wait.
+    pub(super) async fn supervise(&self) {
+        let (began, mut detector) = (Instant::now(), StallDetector::default());
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            self.budget.resize(memory::limit() / MEMORY_SHARE, 0);
+            self.recount();
+            let holder = |(id, lag): (&QueueId, &Lag)| Holder {
+                id: *id,
+                purpose: Use::Watches,
+                held: lag.queued,
+                transferred: lag.transferred,
+            };
+            let holders = || self.streams.borrow().iter().map(holder).collect();
+            let stalled = detector.check(&self.budget, began.elapsed().as_millis() as u64, holders);
+            for holder in stalled.iter().take_while(|_| self.budget.is_worth_reclaiming(Use::Watches)) {
+                self.evict(holder.id);
+            }
         }
     }
 
-    /// Returns the number of streams that it has closed.
-    fn evict(&self) -> u64 {
-        let streams = self.streams.borrow();
-        let mut behind: Vec<&Lag> = streams.values().filter(|lag| lag.owed > 0).collect();
-        behind.sort_by_key(|lag| lag.queued);
-        let mut evicted = 0;
-        while !self.is_relieved()
-            && let Some(lag) = behind.pop()
-        {
+    pub(super) fn evict(&self, id: QueueId) {
+        let lag = self.streams.borrow_mut().remove(&id);
+        if let Some(lag) = lag {
             lag.queue.evict(NOT_READING);
-            self.private.update(|private| private - lag.private);
-            evicted += 1;
         }
-        evicted
     }
 }

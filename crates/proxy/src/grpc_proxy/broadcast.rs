@@ -20,6 +20,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 
 use super::Proxy;
+use super::backlog::Backlog;
 use super::cache::Keys;
 use super::logins::Principal;
 use super::watch::{Encoded, Watcher, revision_of};
@@ -31,6 +32,8 @@ const LEADER_LOST: Duration = Duration::from_secs(3);
 
 /// A watch that may have reached the present is asked for its progress when it has been silent for so long.
 const SILENCE: Duration = Duration::from_secs(1);
+/// How long a client may be delayed by others that share its watch.
+const PATIENCE: Duration = Duration::from_millis(500);
 /// Other requests are served after this many responses.
 const SLICE_RESPONSES: usize = 512;
 /// An upstream member cuts history after 1,000 revisions, of which [`Watch::with_idle_progress`] may drop one.
@@ -61,6 +64,8 @@ struct Broadcast {
     /// The store's revision when the watch began. The headers of past events do not tell it.
     began_at: i64,
     watchers: RefCell<BTreeMap<u64, Rc<Watcher>>>,
+    /// How long clients have waited for slower ones, over about the last 16 waits.
+    delay: Cell<Duration>,
     task: RefCell<Option<AbortHandle>>,
     /// Asks the cluster for the progress of this watch.
     progress: RefCell<Option<mpsc::Sender<()>>>,
@@ -83,6 +88,7 @@ impl Watches {
             is_current: Cell::new(watcher.is_current()),
             began_at: watcher.header().revision,
             watchers: RefCell::new(BTreeMap::from([(number, watcher)])),
+            delay: Cell::default(),
             task: RefCell::default(),
             progress: RefCell::default(),
         });
@@ -208,10 +214,30 @@ impl Broadcast {
             }
         }
         drop(encoded);
-        while proxy.backlog.is_full()
-            && self.watchers.borrow().values().any(|watcher| watcher.outlet.is_behind())
-        {
-            proxy.backlog.relieve(&proxy.logger).await;
+        self.wait_for_clients(&proxy.backlog).await;
+    }
+
+    /// While memory is exhausted, waits until the clients have read their responses. Those that keep another one waiting lose
+    /// their streams, and resume on a watch of their own.
+    async fn wait_for_clients(&self, backlog: &Backlog) {
+        let mut pause = Duration::from_millis(1);
+        while backlog.delays_watches() {
+            let (behind, ready): (Vec<_>, Vec<_>) = self
+                .watchers
+                .borrow()
+                .values()
+                .map(|watcher| watcher.outlet.queue())
+                .partition(|queue| queue.bytes() > 0);
+            if behind.is_empty() || self.delay.get() >= PATIENCE {
+                self.delay
+                    .update(|delay| if behind.is_empty() { delay - delay / 16 } else { Duration::ZERO });
+                return behind.iter().for_each(|queue| backlog.evict(queue.id()));
+            }
+            tokio::time::sleep(pause).await;
+            if !ready.is_empty() {
+                self.delay.update(|delay| delay + pause);
+            }
+            pause = (2 * pause).min(PATIENCE / 8);
         }
     }
 }

@@ -277,7 +277,7 @@ pub(super) struct SendQueue {
 }
 
 /// Unique while the [`SendQueue`] exists.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct QueueId(usize, u32);
 
 impl SendQueue {
@@ -292,6 +292,8 @@ impl SendQueue {
     /// Drops the responses, and fails the call with `Unavailable`.
     pub(super) fn evict(&self, reason: &str) {
         let Some(link) = self.link.upgrade() else { return };
+        let text = "closing a slow watch stream, because watch responses have exhausted their memory";
+        link.proxy.logger.warn(text, &[("remote-addr", (&*link.remote).into())]);
         link.connection.borrow_mut().replies().evict(self.call, reason);
         if let Some(call) = link.forget(self.call) {
             call.task.abort();

@@ -253,6 +253,8 @@ async fn run(
     if proxy.is_ordered {
         recover_order(&proxy).await;
     }
+    let supervised = proxy.clone();
+    spawn_local(async move { supervised.backlog.supervise().await });
     spawn_local(leasing::keep(proxy.clone()));
     if proxy.members.registers() {
         spawn_local(members::register(proxy.clone()));
@@ -310,7 +312,7 @@ async fn connect(
         cache: RefCell::default(),
         logins: RefCell::default(),
         leasing: Leasing::new(given.text("experimental-leasing-prefix")),
-        backlog: super::backlog::Backlog::within(telemetry::system::memory::limit()),
+        backlog: super::backlog::Backlog::new(),
         watches: Default::default(),
         members: members::Members::new(
             advertised,

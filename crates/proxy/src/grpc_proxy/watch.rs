@@ -26,16 +26,14 @@ use tokio::time::{Instant, sleep_until};
 use super::backlog::{Backlog, NOT_READING};
 use super::broadcast::Topic;
 use super::kv;
-use super::link::{Caller, Inbox};
+use super::link::{Caller, Inbox, SendQueue};
 use super::progress::{Progress, WHOLE_STREAM};
 use super::service::{read, without_code};
 
 /// Id in answers about watchers that were not created.
 const NO_WATCHER: i64 = -1;
-/// Most bytes that may wait for a client to read them.
-const BEHIND_MAX_BYTES: usize = 64 << 20;
 /// Most bytes of events that may be held back for a progress response.
-const HELD_MAX_BYTES: usize = BEHIND_MAX_BYTES / 8;
+const HELD_MAX_BYTES: usize = 8 << 20;
 
 /// The stream to a client, which its watchers send to.
 pub(super) struct Outlet {
@@ -260,8 +258,8 @@ impl Drop for Stream {
 }
 
 impl Outlet {
-    pub(super) fn is_behind(&self) -> bool {
-        self.caller.queue().bytes() > 0
+    pub(super) fn queue(&self) -> SendQueue {
+        self.caller.queue()
     }
 
     fn send(&self, answer: &WatchResponse) {
@@ -269,9 +267,7 @@ impl Outlet {
     }
 
     fn send_pieces(&self, pieces: [Bytes; 2]) {
-        if self.over.borrow().is_none()
-            && self.caller.proxy().backlog.send(&self.caller, pieces) > BEHIND_MAX_BYTES
-        {
+        if self.over.borrow().is_none() && !self.caller.proxy().backlog.send(&self.caller, pieces) {
             let text = "failed to put a watch response on the watcher's proxy stream channel,err is timeout";
             self.caller.proxy().logger.error(text, &[]);
             self.end(Status::new(Code::Unavailable, NOT_READING));
@@ -464,7 +460,7 @@ impl Encoded {
         if !wants.previous {
             part.events.iter_mut().for_each(|event| event.prev_kv = None);
         }
-        let events = (!part.events.is_empty()).then(|| backlog.share(part.encode_to_vec()));
+        let events = (!part.events.is_empty()).then(|| backlog.budget.share(part.encode_to_vec().into()));
         self.0.push((name, events.clone()));
         events
     }
@@ -486,8 +482,7 @@ mod tests {
         let answer = WatchResponse { events, ..Default::default() };
         let mut encoded = Encoded::default();
         let mut get = |puts, deletes, previous, from| {
-            let events =
-                encoded.events(&answer, Wants { puts, deletes, previous }, from, &Backlog::within(0))?;
+            let events = encoded.events(&answer, Wants { puts, deletes, previous }, from, &Backlog::new())?;
             let part = WatchResponse::decode(events).unwrap().events;
             Some((part.len(), part[0].prev_kv.is_some()))
         };
