@@ -6,11 +6,13 @@
 global: {}
 
 image:
-  # Prepended to a repository that names no registry. global.imageRegistry takes precedence.
+  # Prepended to a repository that names no registry, and replaces that of the default repository.
+  # global.imageRegistry takes precedence.
   registry: ""
-  # Required: the repository to which you pushed Mainstay's image.
+  # A published chart uses the image of its release. Otherwise, name the repository to which you pushed the image.
   repository: ""
-  # The default is "v" and the chart's appVersion. A digest (sha256:...) takes precedence.
+  # Set this if you set the repository. Its default is then "v" and the chart's appVersion, which does not change with
+  # each release. A digest (sha256:...) takes precedence.
   tag: ""
   digest: ""
   pullPolicy: IfNotPresent
@@ -37,6 +39,8 @@ auth:
   # A Secret with the password of the user root. A new cluster then requires authentication from its first request.
   existingSecret: ""
   existingSecretPasswordKey: etcd-root-password
+  # A Secret with an RSA private key in jwt-token.pem. Tokens are then signed, and stay valid when members restart.
+  jwtSecret: ""
 
 # More flags for etcd, such as --quota-backend-bytes=8589934592 or --auto-compaction-retention=1h.
 extraArgs: []
@@ -125,7 +129,7 @@ monitoring:
 # Runs `etcdctl backup` continuously.
 backup:
   enabled: false
-  # Required: the retention, such as 7d or forever.
+  # Required: the retention, such as 7d or forever. While it is set, the claim stays in the output of `helm template`.
   keep: ""
   # s3://BUCKET/PREFIX, or an existing PersistentVolumeClaim. With neither, the chart creates a claim.
   s3: ""
@@ -147,6 +151,7 @@ backup:
       memory: 128Mi
 
 # Fills the volumes of a new release from a backup, instead of starting the members. See "Restore" in docs/helm.md.
+# Afterwards, change only `enabled`: the other values keep the restored claims in the output of `helm template`.
 restore:
   enabled: false
   # Required for a backup, so that all members restore the same state. `etcdctl backup status` shows the newest one.

@@ -29,6 +29,53 @@ labels:
   helm.sh/chart: {{ print $.Chart.Name "-" $.Chart.Version | replace "+" "_" | quote }}
 {{- end }}
 
+{{/* Takes (list $ NAME POD). The pod of a Job cannot be changed, so another pod needs another name. */}}
+{{- define "mainstay.jobMetadata" -}}
+{{- $name := printf "%.45s-%s-%.8s" (include "mainstay.name" (first .)) (index . 1) (sha256sum (last .)) -}}
+{{ set (include "mainstay.metadata" (list (first .) "" "hook") | fromYaml) "name" $name | toYaml }}
+{{- end }}
+
+{{/* The annotations with which Helm, Argo CD and Flux never delete an object. */}}
+{{- define "mainstay.keep" -}}
+helm.sh/resource-policy: keep
+argocd.argoproj.io/sync-options: Prune=false,Delete=false
+kustomize.toolkit.fluxcd.io/prune: disabled
+{{- end }}
+
+{{/* `cargo xtask release` adds the annotations to the chart that it publishes. */}}
+{{- define "mainstay.publishedRepository" -}}
+{{ index .Chart.Annotations "mainstay/image-repository" }}
+{{- end }}
+
+{{/* Another repository than the published one may have only the tag that all releases share. */}}
+{{- define "mainstay.hasSharedTag" -}}
+{{- $image := .Values.image -}}
+{{- if and $image.repository (ne $image.repository (include "mainstay.publishedRepository" .)) (not $image.tag) (not $image.digest) -}}
+true
+{{- end -}}
+{{- end }}
+
+{{- define "mainstay.sharedTagWarning" -}}
+WARNING: Mainstay's releases share the image tag v{{ .Chart.AppVersion }}, so an upgrade keeps the old binary. Set image.tag to the release's own tag, such as v{{ .Chart.AppVersion }}-mainstay.{{ splitList "+" .Chart.Version | first }}.
+{{- end }}
+
+{{- define "mainstay.image" -}}
+{{- $image := .Values.image -}}
+{{- $repository := $image.repository | default (include "mainstay.publishedRepository" .) -}}
+{{- $registry := (.Values.global).imageRegistry | default $image.registry -}}
+{{- $host := regexFind "^(localhost|[^/]*[.:][^/]*)/" $repository -}}
+{{- if and $registry (not (and $host $image.repository)) -}}
+{{- $repository = print (trimSuffix "/" $registry) "/" (trimPrefix $host $repository) -}}
+{{- end -}}
+{{- if $image.digest -}}
+{{ $repository }}@{{ $image.digest }}
+{{- else if include "mainstay.hasSharedTag" . -}}
+{{ $repository }}:v{{ .Chart.AppVersion }}
+{{- else -}}
+{{ $repository }}:{{ $image.tag | default (index .Chart.Annotations "mainstay/image-tag") }}
+{{- end -}}
+{{- end }}
+
 {{- define "mainstay.scheme" -}}
 {{ eq .Values.tls.source "none" | ternary "http" "https" }}
 {{- end }}

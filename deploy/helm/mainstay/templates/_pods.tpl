@@ -46,18 +46,8 @@ affinity:
 {{- end }}
 
 {{- define "mainstay.container" -}}
-{{- $image := .Values.image -}}
-{{- $repository := $image.repository -}}
-{{- $registry := (.Values.global).imageRegistry | default $image.registry -}}
-{{- if and $registry (not (regexMatch "^(localhost|[^/]*[.:][^/]*)/" $repository)) -}}
-{{- $repository = print (trimSuffix "/" $registry) "/" $repository -}}
-{{- end -}}
-{{- if $image.digest -}}
-image: {{ print $repository "@" $image.digest | quote }}
-{{- else -}}
-image: {{ print $repository ":" ($image.tag | default (print "v" .Chart.AppVersion)) | quote }}
-{{- end }}
-imagePullPolicy: {{ $image.pullPolicy }}
+image: {{ include "mainstay.image" . | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
   allowPrivilegeEscalation: false

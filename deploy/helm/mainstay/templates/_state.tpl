@@ -54,6 +54,7 @@ metadata:
   annotations:
     helm.sh/hook: {{ index . 1 }}
     helm.sh/hook-weight: "1"
+    kustomize.toolkit.fluxcd.io/prune: disabled
 data:
   ETCD_INITIAL_CLUSTER_STATE: {{ last . }}
 {{- end }}
@@ -64,7 +65,12 @@ data:
 apiVersion: batch/v1
 kind: Job
 metadata:
+  {{- /* Helm deletes the previous Job first. `kubectl apply` would try to change it. */}}
+  {{- if include "mainstay.isConnected" $ }}
   {{- include "mainstay.metadata" (list $ (print "-" .name) "hook") | nindent 2 }}
+  {{- else }}
+  {{- include "mainstay.jobMetadata" (list $ .name (include "mainstay.etcdctlPod" .)) | nindent 2 }}
+  {{- end }}
   annotations:
     helm.sh/hook: post-install,post-upgrade
     helm.sh/hook-weight: {{ quote .weight }}

@@ -64,16 +64,4 @@ spec:
             claimName: {{ $backup.existingClaim | default (print (include "mainstay.name" .) "-backup") | quote }}
         {{- end }}
         {{- include "mainstay.secretVolumes" $secrets | trim | nindent 8 }}
-{{- if not (or $backup.s3 $backup.existingClaim) }}
----
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata:
-  {{- include "mainstay.metadata" (list . "-backup" "backup") | nindent 2 }}
-  annotations:
-    helm.sh/resource-policy: keep
-spec:
-  {{- $claim := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (print (include "mainstay.name" .) "-backup") }}
-  {{- include "mainstay.claimSpec" (list . $backup.persistence $claim) | nindent 2 }}
-{{- end }}
 {{- end }}

@@ -3,10 +3,10 @@
 {{- $backup := .Values.backup }}
 {{- $restore := .Values.restore }}
 
-{{- if not .Values.image.repository }}
+{{- if not (or .Values.image.repository (include "mainstay.publishedRepository" .)) }}
 {{- fail "image.repository is required: push Mainstay's image to your registry, and set this value to its repository" }}
 {{- end }}
-{{- if regexMatch "[:@][^/]*$" .Values.image.repository }}
+{{- if regexMatch "[:@][^/]*$" (.Values.image.repository | default "") }}
 {{- fail "image.repository must not contain a tag or digest: use image.tag or image.digest" }}
 {{- end }}
 
@@ -60,6 +60,9 @@
 {{- if regexMatch (printf "^--(%s)(=|$)" $own) . }}
 {{- fail (printf "remove %q from extraArgs: the chart manages the members' names, URLs and directories" .) }}
 {{- end }}
+{{- if and ($.Values.auth).jwtSecret (hasPrefix "--auth-token=" .) }}
+{{- fail "set only one of auth.jwtSecret and --auth-token in extraArgs" }}
+{{- end }}
 {{- if hasPrefix "--force-new-cluster" . }}
 {{- fail "remove --force-new-cluster from extraArgs: every member would form a cluster of its own" }}
 {{- end }}
@@ -68,6 +71,9 @@
 {{- $flag := trimPrefix "ETCD_" .name | lower | replace "_" "-" }}
 {{- if or (eq .name "POD_NAME") (and (hasPrefix "ETCD_" .name) (regexMatch (printf "^(%s|force-new-cluster)$" $own) $flag)) }}
 {{- fail (printf "remove %s from extraEnvVars: the chart manages the members' names, URLs and directories" .name) }}
+{{- end }}
+{{- if and ($.Values.auth).jwtSecret (eq .name "ETCD_AUTH_TOKEN") }}
+{{- fail "set only one of auth.jwtSecret and ETCD_AUTH_TOKEN in extraEnvVars" }}
 {{- end }}
 {{- if hasSuffix "_ROOT_PASSWORD" .name }}
 {{- fail (printf "remove %s from extraEnvVars: to enable authentication, set auth.existingSecret" .name) }}

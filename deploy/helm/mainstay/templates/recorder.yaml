@@ -42,8 +42,7 @@ data:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  {{- /* The pod of a Job cannot be changed, so another pod needs another name. */}}
-  {{- set (fromYaml $metadata) "name" (printf "%.45s-recorder-%.8s" $name (sha256sum $pod)) | toYaml | nindent 2 }}
+  {{- include "mainstay.jobMetadata" (list . "recorder" $pod) | nindent 2 }}
 spec:
   # The cluster may start at any later time.
   backoffLimit: 1000000

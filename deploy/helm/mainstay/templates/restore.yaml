@@ -4,19 +4,6 @@
 {{- $secrets := dict "files" $restore.filesSecret }}
 {{- range $ordinal, $pod := include "mainstay.initialMembers" . | splitList " " }}
 ---
-# The StatefulSet uses this claim later, because it has the name that it would choose itself.
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata:
-  name: data-{{ $pod }}
-  namespace: {{ $.Release.Namespace | quote }}
-  labels:
-    {{- include "mainstay.selector" (list $ "member") | nindent 4 }}
-  annotations:
-    helm.sh/resource-policy: keep
-spec:
-  {{- include "mainstay.claimSpec" (list $ $.Values.persistence dict) | nindent 2 }}
----
 apiVersion: batch/v1
 kind: Job
 metadata:

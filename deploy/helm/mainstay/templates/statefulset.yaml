@@ -3,10 +3,13 @@
 {{- $scheme := include "mainstay.scheme" . }}
 {{- $domain := include "mainstay.domain" . }}
 {{- $hasTls := ne .Values.tls.source "none" }}
-{{- $secrets := dict "tls" (ternary (include "mainstay.memberSecret" .) "" $hasTls) "files" .Values.filesSecret }}
+{{- $secrets := dict "tls" (ternary (include "mainstay.memberSecret" .) "" $hasTls) "files" .Values.filesSecret "jwt" (.Values.auth).jwtSecret }}
 {{- $isExisting := include "mainstay.isDeclaredExisting" . }}
 {{- $isConnected := include "mainstay.isConnected" . }}
 {{- $current := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- if include "mainstay.hasSharedTag" . }}
+# {{ include "mainstay.sharedTagWarning" . }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -71,6 +74,9 @@ spec:
             {{- else }}
             - --autopilot-allow-insecure
             {{- end }}
+            {{- if (.Values.auth).jwtSecret }}
+            - --auth-token=jwt,priv-key=/etc/etcd/jwt/jwt-token.pem,sign-method=RS256,ttl=10m
+            {{- end }}
             {{- include "mainstay.literalArgs" .Values.extraArgs | trim | nindent 12 }}
           env:
             - name: POD_NAME
@@ -80,7 +86,9 @@ spec:
             {{- include "mainstay.etcdctlTls" . | nindent 12 }}
             {{- end }}
             {{- if (.Values.auth).existingSecret }}
-            - {name: MAINSTAY_INITIAL_ROOT_PASSWORD, valueFrom: {{ include "mainstay.rootPassword" . }}}
+            {{- /* auth.yaml explains why this can be optional. */}}
+            {{- $password := include "mainstay.rootPassword" . | fromJson | merge (dict "secretKeyRef" (dict "optional" true)) }}
+            - {name: MAINSTAY_INITIAL_ROOT_PASSWORD, valueFrom: {{ toJson $password }}}
             {{- end }}
             {{- range .Values.extraEnvVars }}
             - {{ toJson . }}
@@ -92,6 +100,9 @@ spec:
             - configMapRef: {name: {{ $name }}-peers}
             {{- end }}
             - configMapRef: {name: {{ $name }}-state, optional: true}
+            {{- if (.Values.auth).existingSecret }}
+            - configMapRef: {name: {{ $name }}-auth-guard}
+            {{- end }}
           {{- end }}
           ports:
             - {name: client, containerPort: 2379}

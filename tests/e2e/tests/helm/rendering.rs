@@ -56,6 +56,7 @@ fn mistakes_are_rejected_with_the_name_of_the_value() {
         (json!({"extraEnvVars": [{"name": "ETCD_FORCE_NEW_CLUSTER", "value": "1"}]}), "the chart manages"),
         (json!({"extraEnvVars": [{"name": "ETCD_ROOT_PASSWORD", "value": "a"}]}), "auth.existingSecret"),
         (json!({"extraEnvVars": [{"name": "ETCD_METRICS"}], "extraArgs": ["--metrics=basic"]}), "only one"),
+        (json!({"auth": {"jwtSecret": "key"}, "extraArgs": ["--auth-token=simple"]}), "only one"),
         (json!({"service": {"nodePort": 30000}}), "requires service.type"),
         (json!({"restore": {"enabled": true, "s3": "s3://b/p", "snapshot": "a"}}), "remove restore.s3"),
         (json!({"extraArgs": ["--force-new-cluster"]}), "a cluster of its own"),
@@ -208,11 +209,62 @@ fn the_network_policy_admits_the_release_and_keeps_the_peer_port_for_members() {
 }
 
 #[test]
-fn the_default_image_is_the_tracked_release() {
+fn a_custom_repository_defaults_to_the_tracked_release_with_a_warning() {
     let Some(helm) = Helm::find() else { return };
     let objects = helm.render("etcd", &json!({}));
     let image = text(&member_template(&objects)["spec"]["containers"][0]["image"]);
     assert_eq!(image, format!("mainstay/etcd:v{}", api::version::TRACKED));
+    let own_tag = format!("v{}-mainstay.{}", api::version::TRACKED, env!("CARGO_PKG_VERSION"));
+    for (tag, warns) in [("", true), ("1", false)] {
+        let values = json!({"image": {"repository": "mainstay/etcd", "tag": tag}});
+        assert_eq!(helm.run(&["template", "etcd"], &values).ok().contains(&own_tag), warns);
+    }
+}
+
+/// `kubectl apply --prune` deleted the claims that had left the manifest.
+#[test]
+fn claims_stay_in_the_manifest_after_a_restore_and_without_the_backup() {
+    let Some(helm) = Helm::find() else { return };
+    let claims = |values: &Value| -> Vec<Value> {
+        of_kind(&helm.render("etcd", values), "PersistentVolumeClaim").into_iter().cloned().collect()
+    };
+    let snapshot = json!({"restore": {"enabled": true, "existingClaim": "old", "snapshot": "a.db"}});
+    for (mut values, feature) in
+        [(restoring(), "restore"), (snapshot, "restore"), (with_all_features(), "backup")]
+    {
+        let before = claims(&values);
+        assert!(before[0]["metadata"]["annotations"].to_string().contains("Prune=false"));
+        values[feature]["enabled"] = json!(false);
+        values["auth"] = json!({"existingSecret": "root"});
+        values["replicas"] = json!(5);
+        assert_eq!(claims(&values), before);
+    }
+    assert!(claims(&json!({})).is_empty(), "`kubectl delete -f` would delete them");
+}
+
+#[test]
+fn only_a_new_cluster_needs_the_root_secret() {
+    let Some(helm) = Helm::find() else { return };
+    let objects = helm.render("etcd", &json!({"auth": {"existingSecret": "root"}}));
+    let container = &member_template(&objects)["spec"]["containers"][0];
+    let password = items(&container["env"]).last().expect("there are variables");
+    assert_eq!(password["valueFrom"]["secretKeyRef"]["optional"], true);
+    let guard = of_kind(&objects, "ConfigMap")[0];
+    assert_eq!(guard["data"][text(&password["name"])], "", "etcd creates no cluster with an empty password");
+    assert!(
+        items(&container["envFrom"]).contains(&json!({"configMapRef": {"name": guard["metadata"]["name"]}}))
+    );
+}
+
+/// `kubectl apply` failed, because the pod of a Job cannot be changed.
+#[test]
+fn the_auth_job_is_renamed_when_it_changes() {
+    let Some(helm) = Helm::find() else { return };
+    let [first, second] = ["1", "2"].map(|tag| {
+        let values = json!({"auth": {"existingSecret": "root"}, "image": {"repository": "etcd", "tag": tag}});
+        of_kind(&helm.render("etcd", &values), "Job")[0]["metadata"]["name"].clone()
+    });
+    assert_ne!(first, second);
 }
 
 #[test]

@@ -1,5 +1,5 @@
 #!/bin/bash
-# chart.sh SCENARIO BINARIES: follows docs/helm.md, mistakes included. mod.rs describes the environment variables.
+# chart.sh SCENARIO BINARIES [UPSTREAM]: follows docs/helm.md, mistakes included. mod.rs describes the environment variables.
 # shellcheck source-path=SCRIPTDIR
 source "$(dirname "$0")/lib.sh"
 
@@ -13,7 +13,20 @@ documented() {
 }
 
 upgrade() {
-    helm upgrade mainstay $CHART --reuse-values "$@"
+    helm upgrade mainstay $CHART --values my-values.yaml "$@"
+}
+
+# set_value KEY VALUE: adds or replaces a top-level key of the values file.
+set_value() {
+    sed -i "/^$1:/d" my-values.yaml
+    echo "$1: $2" >>my-values.yaml
+}
+
+# Unpacks the chart of the previous release into previous/$CHART.
+unpack_previous_chart() {
+    local previous
+    previous=$(sed -n 's/.*const PREVIOUS: &str = "\(.*\)";/\1/p' "$PROJECT/xtask/src/drill.rs")
+    git -C "$PROJECT" archive --prefix=previous/ "$previous" deploy | tar -x
 }
 
 # ctl POD ARGUMENT...
@@ -116,18 +129,19 @@ scenario_five_members() {
     rejects 'leaves out mainstay-3' helm install mainstay $CHART --values my-values.yaml
     helm install mainstay $CHART --values my-values.yaml --set replicas=5 --no-hooks
     await_refusal mainstay-0 quorum
+    documented 'Keep the values in a file' 1
     recover_from 4 3
     await_data mainstay-{0,1,2,3,4}
 }
 
 scenario_scaling() {
-    local previous pods id
-    previous=$(sed -n 's/.*const PREVIOUS: &str = "\(.*\)";/\1/p' "$PROJECT/xtask/src/drill.rs")
-    git -C "$PROJECT" archive --prefix=previous/ "$previous" deploy | tar -x
+    local pods id
+    unpack_previous_chart
     helm install mainstay previous/$CHART --values my-values.yaml
     kubectl rollout status statefulset/mainstay
     ctl mainstay-0 put key precious
-    upgrade --set global.storageClass=only-for-new-releases
+    # This flag hides the defaults of values that the previous chart lacks.
+    upgrade --reuse-values --set global.storageClass=only-for-new-releases
     kubectl rollout status statefulset/mainstay
     prints existing kubectl get configmap mainstay-state -o yaml
 
@@ -164,6 +178,8 @@ read_over_json() {
 # After a failed restore, the release started as an empty cluster without authentication.
 scenario_restore() {
     use_tls
+    set_value auth '{existingSecret: etcd-root}'
+    sed -i 's/^tls: {/&clientCertAuth: false, /' my-values.yaml
     documented Authentication 1 PASSWORD=secret
     rejects 'user name is empty' ctl mainstay-2 get key
     login=(--user root:secret)
@@ -172,6 +188,9 @@ scenario_restore() {
     upgrade --set backup.enabled=true,backup.keep=7d
     eventually prints 'revision 2' documented 'Back up' 1
 
+    # The restored data must bring its own authentication.
+    set_value auth '{}'
+    sed -i 's/clientCertAuth: false, //' my-values.yaml
     helm install mainstay2 $CHART --values my-values.yaml \
         --set restore.enabled=true,restore.revision=99,restore.existingClaim=mainstay-backup
     kubectl wait --for=condition=failed --timeout=5m job/mainstay2-restore-0
@@ -223,6 +242,7 @@ END
     kubectl delete pvc data-mainstay-0
     documented Install 1
     ctl mainstay-0 put key precious
+    set_value auth '{existingSecret: etcd-root}'
     documented Authentication 2 PASSWORD=secret
     eventually rejects 'user name is empty' ctl mainstay-0 get key
     login=(--user root:secret)
@@ -266,6 +286,105 @@ scenario_without_hooks() {
     ctl mainstay2-0 put key new
 }
 
+# sync_release RELEASE CHART [HELM_ARGUMENT]...: applies a release, and prunes every kind that kubectl prunes by default.
+sync_release() {
+    helm template "$@" --namespace "$NAMESPACE" --values my-values.yaml >manifest.yaml
+    kubectl apply -f manifest.yaml --prune -l "app.kubernetes.io/instance=$1"
+}
+
+# A claim that is in use outlives its deletion, so the time of that is part of the output.
+claims() {
+    kubectl get pvc "$@" -o 'jsonpath={range .items[*]}[{.metadata.uid}{.metadata.deletionTimestamp}]{end}'
+}
+
+# The claims of a restore and of a disabled backup left the manifest, and were pruned.
+scenario_pruning() {
+    local names=(data-mainstay-{0,1,2} old-mainstay-backup) before
+    unpack_previous_chart
+    sync_release old previous/$CHART --set replicas=1,backup.enabled=true,backup.keep=7d
+    eventually ctl old-mainstay-0 put key precious
+    eventually prints 'revision 2' kubectl exec deployment/old-mainstay-backup -- etcdctl backup status /backup
+    sync_release old $CHART --set replicas=1,backup.enabled=false,backup.keep=7d
+
+    set_value restore '{existingClaim: old-mainstay-backup, revision: 2}'
+    sync_release mainstay previous/$CHART --set restore.enabled=true
+    before=$(claims "${names[@]}")
+    # The Jobs of the previous chart cannot be changed.
+    helm template mainstay $CHART --values my-values.yaml --set restore.enabled=true | kubectl apply --dry-run=server -f -
+    kubectl wait --for=condition=complete --timeout=5m job/mainstay-restore-{0,1,2}
+    sync_release mainstay $CHART
+    await_data mainstay-{0,1,2}
+
+    ctl mainstay-0 user add root:secret
+    kubectl create secret generic etcd-root --from-literal=etcd-root-password=secret
+    set_value auth '{existingSecret: etcd-root}'
+    sync_release mainstay $CHART
+    sync_release mainstay $CHART --set podLabels.changes=the-job
+    eventually rejects 'user name is empty' ctl mainstay-0 get key
+    login=(--user root:secret)
+    sync_release mainstay $CHART --set maintenance=true
+    kubectl wait --for=delete --timeout=5m pod/mainstay-{0,1,2}
+
+    # The manual's command does not depend on these values.
+    set_value restore '{}'
+    documented 'GitOps and pruning' 1 "NAMESPACE=$NAMESPACE"
+    await_data mainstay-{0,1,2}
+    prints "$before" claims "${names[@]}"
+    prints existing kubectl get configmap mainstay-state -o yaml
+    eventually rejects NotFound kubectl get pod mainstay-maintenance-0
+}
+
+# A restart invalidated all tokens, and failed without the Secret of the root password.
+scenario_secrets() {
+    local token
+    set_value replicas 1
+    set_value auth '{existingSecret: etcd-root}'
+    helm install mainstay $CHART --values my-values.yaml --no-hooks
+    eventually prints 'the password must be non-empty' kubectl logs mainstay-0
+    kubectl create secret generic etcd-root --from-literal=etcd-root-password=secret
+    eventually ctl mainstay-0 --user root:secret put key precious
+    rejects 'user name is empty' ctl mainstay-0 get key
+
+    documented 'Keep the values in a file' 1
+    sed -i 's/^auth:/&\n  jwtSecret: etcd-jwt/' my-values.yaml
+    documented 'Keep tokens valid through restarts' 1
+    kubectl rollout status statefulset/mainstay
+    token=$(kubectl create --raw "/api/v1/namespaces/$NAMESPACE/pods/mainstay-0:2379/proxy/v3/auth/authenticate" -f - \
+        <<<'{"name": "root", "password": "secret"}' | sed 's/.*"token": *"\([^"]*\)".*/\1/')
+    login=(--auth-jwt-token "$token")
+    upgrade --set podLabels.restart=now
+    kubectl delete secret etcd-root
+    kubectl delete pod mainstay-0
+    await_data mainstay-0
+}
+
+# Moves to this chart on the volumes of bitnami.yaml, and back.
+scenario_takeover() {
+    kubectl apply -f "$SCRIPTS/bitnami.yaml"
+    eventually ctl old-0 put key precious
+    ctl old-0 user add root:secret
+    ctl old-0 auth enable
+    login=(--user root:secret)
+    ctl old-0 snapshot save /bitnami/etcd/snapshot.db
+    kubectl exec old-0 -- cat /bitnami/etcd/snapshot.db >snapshot.db
+    documented 'Alternative: keep the volumes' 1 OLD=old
+    kubectl delete -f "$SCRIPTS/bitnami.yaml" --cascade=foreground
+
+    # Even without existingCluster, the chart forbids a new cluster before the members start.
+    prints 'hook: pre-install,pre-upgrade' helm install mainstay $CHART --values my-values.yaml --set fullnameOverride=old --dry-run=server
+    sed -i '/^tls:/d; /^extraArgs:/d' my-values.yaml
+    sed -n '/^fullnameOverride: OLD/,/^auth:/{s/OLD/old/;p}' "$PROJECT/docs/helm.md" >>my-values.yaml
+    documented 'Alternative: keep the volumes' 2 OLD=old
+    await_data old-{0,1,2}
+    prints Mainstay kubectl exec old-0 -- etcd --version
+    eventually ctl old-0 put later kept
+
+    helm uninstall mainstay --wait --cascade foreground
+    kubectl apply -f "$SCRIPTS/bitnami.yaml"
+    await_data old-{0,1,2}
+    eventually prints kept ctl old-2 get later
+}
+
 leave_namespace() {
     local status=$? pod
     set +e
@@ -278,10 +397,14 @@ leave_namespace() {
     clean_up
 }
 
-if [[ ! ${MAINSTAY_KUBECONFIG:-} ]]; then
+if [[ ! ${MAINSTAY_KUBECONFIG:-} || ${3:-} ]]; then
     node setup
     node up "$2"
     node image localhost/mainstay:test "$2"/etcd{,ctl,utl} "$(node exec which kubectl)"
+    if [[ ${3:-} ]]; then
+        node image localhost/upstream:test "$3"/etcd{,ctl} /bin/cat
+        node exec install "$2/etcdutl" /usr/local/bin
+    fi
     node exec env MAINSTAY_KUBECONFIG=/etc/kubernetes/admin.conf MAINSTAY_IMAGE=localhost/mainstay:test "$SCRIPTS/chart.sh" "$1"
     exit
 fi

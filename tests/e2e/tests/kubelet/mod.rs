@@ -93,6 +93,25 @@ fn chart_never_starts_empty_after_helm_template_or_a_timeout() {
 }
 
 #[test]
+fn chart_keeps_its_claims_under_pruning_when_upgraded_during_a_restore() {
+    chart("pruning");
+}
+
+#[test]
+fn chart_keeps_tokens_through_a_restart_without_the_root_secret() {
+    chart("secrets");
+}
+
+/// This needs a second image, so it runs only on a node of its own.
+#[test]
+fn bitnami_volumes_are_taken_over_and_handed_back() {
+    let Some(upstream) = go_release("3.6") else { return };
+    if can_start_node() {
+        run("chart.sh", "takeover", &[ours(), upstream]);
+    }
+}
+
+#[test]
 fn kubeadm_switches_a_node_restores_it_and_switches_back() {
     kubeadm("existing_node");
 }
