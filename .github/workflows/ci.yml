@@ -4,6 +4,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
 
 permissions:
   contents: read
@@ -55,6 +56,10 @@ jobs:
           rustup component add clippy rustfmt
           git config --global --add safe.directory "$PWD"
       - run: bash .ci/run --without-kubernetes
+      - uses: actions/upload-artifact@v4
+        with:
+          name: manual
+          path: target/site/book
 
   # The project's own node needs cgroup v1, which these runners lack.
   kubernetes:

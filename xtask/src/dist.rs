@@ -17,14 +17,18 @@ mod image;
 mod manual;
 mod packages;
 pub(crate) mod profile;
+pub(crate) mod publish;
+mod registry;
 mod release;
 mod rpm;
 mod sbom;
+pub(crate) mod site;
 mod target;
 
 use std::path::{Path, PathBuf};
 
-use self::release::Release;
+use self::image::Archive;
+use self::release::{MAINSTAY, Release};
 pub(crate) use self::target::Target;
 use crate::shell::{Cmd, Doing, Result, root, target_dir};
 
@@ -90,18 +94,32 @@ fn pack_all(builds: &[(Target, PathBuf)]) -> Result<()> {
     for release in &releases {
         let (folder, dependencies) = (built.join(release.name()), dependencies::list(release.target)?);
         std::fs::rename(staged(release.target), &folder).doing(folder.display())?;
-        made.extend([
-            tarball(&built, &folder, release)?,
-            image::make(&built, &release.name(), std::slice::from_ref(release))?,
-            sbom::write(&built, release, &dependencies)?,
-        ]);
+        made.extend([tarball(&built, &folder, release)?, sbom::write(&built, release, &dependencies)?]);
         made.extend(packages::make(&built, &native, release, &dependencies)?);
     }
-    if releases.len() > 1 {
-        made.push(image::make(&built, &format!("etcd-v{}-linux", releases[0].tracked), &releases)?);
+    made.extend(images(&built, &releases)?);
+    write_checksums(&built, &made)
+}
+
+/// Makes an image for each architecture, and one for all of them, which also gets the release's own tag.
+fn images(built: &Path, releases: &[Release]) -> Result<Vec<PathBuf>> {
+    let first = &releases[0];
+    let shared = |name| Archive { name, tag: first.shared_tag() };
+    let own = Archive { name: format!("mainstay-v{MAINSTAY}"), tag: first.own_tag(MAINSTAY) };
+    if releases.len() == 1 {
+        return image::make(built, &[shared(first.name()), own], releases);
     }
+    let mut made = image::make(built, &[shared(format!("etcd-v{}-linux", first.tracked)), own], releases)?;
+    for release in releases {
+        made.extend(image::make(built, &[shared(release.name())], std::slice::from_ref(release))?);
+    }
+    Ok(made)
+}
+
+/// Lists the files in `SHA256SUMS`, and prints their paths.
+fn write_checksums(built: &Path, files: &[PathBuf]) -> Result<()> {
     let mut sums = String::new();
-    for path in &made {
+    for path in files {
         let file = path.file_name().unwrap_or_default().to_string_lossy();
         sums += &format!("{}  {file}\n", image::sum(path)?);
         println!("{}", path.display());

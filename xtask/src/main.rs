@@ -50,6 +50,9 @@ usage: cargo xtask VERB
                    also cross-compile for aarch64-unknown-linux-gnu or x86_64-unknown-linux-gnu
   dist --binaries DIR
                    build the same artifacts from etcd, etcdctl and etcdutl in DIR, without compiling them
+  release STEP TAG REGISTRY
+                   run a step of publishing a release: build, pack, test, push or upload (see docs/releasing.md)
+  site             build the manual as a site in target/site/book, and check its links; needs mdbook and lychee
 ";
 
 fn main() -> ExitCode {
@@ -73,6 +76,8 @@ fn main() -> ExitCode {
         ("dist", [flag, triple]) if flag == "--target" => dist::Target::parse(triple).and_then(dist::run),
         ("dist", [flag, programs]) if flag == "--binaries" => dist::pack(Path::new(programs)),
         ("dist", [programs]) if !programs.starts_with('-') => dist::pack(Path::new(programs)),
+        ("release", [step, tag, registry]) => dist::publish::run(step, tag, registry),
+        ("site", []) => dist::site::run(),
         ("help" | "--help" | "-h", _) => {
             print!("{USAGE}");
             return ExitCode::SUCCESS;

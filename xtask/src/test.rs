@@ -22,6 +22,9 @@ use self::select::Selection;
 use crate::peers;
 use crate::shell::{Failure, Result};
 
+/// Names a directory with the files of a release, which are then tested instead of being built.
+pub(crate) const DIST_DIR: &str = "MAINSTAY_DIST_DIR";
+
 pub(crate) fn run(arguments: &[String]) -> Result<()> {
     let started = Instant::now();
     let catalog = Catalog::load()?;

@@ -9,6 +9,8 @@ use super::release::Release;
 use super::{PROGRAMS, copy, empty_directory, read, write};
 use crate::shell::{Cmd, Doing, Failure, Result};
 
+const BLOBS: &str = "blobs/sha256";
+
 /// Files that the programs look for.
 const FILES: [(&str, &str); 3] = [
     ("etc/passwd", "root:x:0:0:root:/:/sbin/nologin\nnonroot:x:65532:65532:nonroot:/:/sbin/nologin\n"),
@@ -45,21 +47,41 @@ struct Image {
     layer: Blob,
 }
 
-/// Makes `NAME.image.tar` from the directories of these releases in `built`. Versions of Docker that do not read OCI
-/// layouts load only the first.
-pub(super) fn make(built: &Path, name: &str, releases: &[Release]) -> Result<PathBuf> {
-    let (work, tag) = (built.join("image"), format!("v{}", releases[0].tracked));
+/// The file `NAME.image.tar`. It has a single tag, because skopeo rejects an archive with several unless one is named.
+pub(super) struct Archive {
+    pub(super) name: String,
+    pub(super) tag: String,
+}
+
+/// Makes archives of one image from the directories of these releases in `built`. Versions of Docker that do not read OCI
+/// layouts load only the first release.
+pub(super) fn make(built: &Path, archives: &[Archive], releases: &[Release]) -> Result<Vec<PathBuf>> {
+    let work = built.join("image");
     empty_directory(&work)?;
     let layout = work.join("layout");
-    let blobs = layout.join("blobs/sha256");
+    let blobs = layout.join(BLOBS);
     std::fs::create_dir_all(&blobs).doing(blobs.display())?;
     let images =
         releases.iter().map(|release| add_image(&work, &blobs, &built.join(release.name()), release));
     let images = images.collect::<Result<Vec<Image>>>()?;
+    let mut made = Vec::new();
+    for Archive { name, tag } in archives {
+        write_lists(&layout, tag, &images, releases)?;
+        let file = built.join(format!("{name}.image.tar"));
+        tar(&layout, &file, &releases[0].seconds, &["blobs", "index.json", "manifest.json", "oci-layout"])?;
+        made.push(file);
+    }
+    std::fs::remove_dir_all(&work).doing(work.display())?;
+    Ok(made)
+}
+
+/// Writes the files that give the image its name.
+fn write_lists(layout: &Path, tag: &str, images: &[Image], releases: &[Release]) -> Result<()> {
+    let blobs = layout.join(BLOBS);
     let names = format!(
         r#","annotations":{{"io.containerd.image.name":"docker.io/mainstay/etcd:{tag}","org.opencontainers.image.ref.name":"{tag}"}}"#
     );
-    let top = if let [image] = &images[..] {
+    let top = if let [image] = images {
         image.manifest.descriptor("manifest.v1+json", &names)
     } else {
         let entries = images.iter().zip(releases).map(|(image, release)| {
@@ -75,11 +97,7 @@ pub(super) fn make(built: &Path, name: &str, releases: &[Release]) -> Result<Pat
         r#"[{{"Config":"blobs/sha256/{}","RepoTags":["mainstay/etcd:{tag}"],"Layers":["blobs/sha256/{}"]}}]"#,
         images[0].config.digest, images[0].layer.digest
     );
-    write(&layout.join("manifest.json"), &list)?;
-    let image = built.join(format!("{name}.image.tar"));
-    tar(&layout, &image, &releases[0].seconds, &["blobs", "index.json", "manifest.json", "oci-layout"])?;
-    std::fs::remove_dir_all(&work).doing(work.display())?;
-    Ok(image)
+    write(&layout.join("manifest.json"), &list)
 }
 
 fn index(descriptors: &[String]) -> String {
@@ -97,6 +115,7 @@ fn add_image(work: &Path, blobs: &Path, folder: &Path, release: &Release) -> Res
     }
     for program in PROGRAMS {
         copy(&folder.join(program), &root.join("usr/local/bin").join(program))?;
+        add_libraries(&folder.join(program), &root)?;
     }
     for (path, text) in FILES {
         write(&root.join(path), text)?;
@@ -111,6 +130,17 @@ fn add_image(work: &Path, blobs: &Path, folder: &Path, release: &Release) -> Res
     let content = sum(&layer)?;
     Cmd::new("gzip").dir(work).args(["-n9", "layer.tar"]).run()?;
     describe(blobs, &content, store(&work.join("layer.tar.gz"), blobs)?, release)
+}
+
+/// Binaries from `dist --binaries` may be linked dynamically. For the static ones of a release, `ldd` fails.
+fn add_libraries(binary: &Path, root: &Path) -> Result<()> {
+    let (is_dynamic, listing) = Cmd::new("ldd").args([binary]).whole_output()?;
+    if is_dynamic {
+        for library in listing.split_whitespace().filter(|word| word.starts_with('/')) {
+            copy(Path::new(library), &root.join(library.trim_start_matches('/')))?;
+        }
+    }
+    Ok(())
 }
 
 /// The certificates that the image trusts. Mozilla's list is preferred to the system's bundle, which also contains the

@@ -45,6 +45,16 @@ impl Release {
         format!("etcd-v{}-{}-{}", self.tracked, std::env::consts::OS, self.target.architecture)
     }
 
+    /// The image tag that all releases share while they track the same etcd release.
+    pub(super) fn shared_tag(&self) -> String {
+        format!("v{}", self.tracked)
+    }
+
+    /// The image tag of one version of Mainstay.
+    pub(super) fn own_tag(&self, version: &str) -> String {
+        format!("v{}-mainstay.{version}", self.tracked)
+    }
+
     /// The package version without the epoch, as it appears in file names.
     pub(super) fn package_version(&self) -> String {
         format!("{}-{}", upstream_version(), self.revision)

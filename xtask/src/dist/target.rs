@@ -11,7 +11,7 @@ pub(crate) struct Target {
     pub(super) rustflags: &'static [&'static str],
 }
 
-const TARGETS: [Target; 2] = [
+pub(super) const TARGETS: [Target; 2] = [
     Target { machine: "x86_64", architecture: "amd64", rustflags: &[] },
     // Without the feature, each CRC instruction is a function call.
     Target { machine: "aarch64", architecture: "arm64", rustflags: &["-Ctarget-feature=+crc"] },

@@ -85,9 +85,10 @@ fn start_release_build() -> Result<Background> {
 
 pub(super) fn run(mut waiting: Vec<Job>, environment: &Environment) -> Summary {
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-    let mut schedule = Schedule { capacity: cpus * SLOTS_PER_CPU, used: 0, is_release_built: false };
+    let is_release_built = std::env::var_os(super::DIST_DIR).is_some();
+    let mut schedule = Schedule { capacity: cpus * SLOTS_PER_CPU, used: 0, is_release_built };
     waiting.sort_by_key(|job| Schedule::order(&job.suite));
-    let needs_release = |job: &Job| covers(NEEDS_RELEASE, &job.suite);
+    let needs_release = |job: &Job| !is_release_built && covers(NEEDS_RELEASE, &job.suite);
     let mut release_build = waiting.iter().any(needs_release).then(start_release_build);
     let (mut running, mut summary) = (Vec::new(), Summary::default());
     let mut last_output = Instant::now();
