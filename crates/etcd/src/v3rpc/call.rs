@@ -413,7 +413,7 @@ impl Services {
                 self.watch_wake.notify_one();
             }
             Some(Waiting::Parked(parked)) if Fault::EndLeaks.is_planted() => {
-                std::mem::forget(parked.messages)
+                std::mem::forget(parked.messages);
             }
             _ => self.release_reservation(to),
         }

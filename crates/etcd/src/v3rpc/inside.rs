@@ -43,7 +43,7 @@ impl Services {
                 }
             }
             What::Rejected(purpose) => {
-                self.report_shortage(Action::Rejected, purpose, &attribution.source.remote)
+                self.report_shortage(Action::Rejected, purpose, &attribution.source.remote);
             }
             _ if !is_open => {}
             What::Message(message) => connection.give(now, call, &message, &mut handler),
