@@ -18,6 +18,10 @@ impl Address {
         self.0.parse().ok()
     }
 
+    pub(crate) fn is_loopback(&self) -> bool {
+        self.ip().map_or(self.0 == "localhost", |ip| ip.is_loopback())
+    }
+
     pub(crate) fn url(&self, port: u16) -> String {
         if self.0.contains(':') {
             format!("https://[{self}]:{port}")

@@ -185,10 +185,14 @@ impl Dialer {
     pub(crate) async fn tolerance(&self, cluster: &Cluster) -> String {
         let urls = cluster.voters().filter_map(|voter| voter.peer_urls.first());
         let responses = join_all(urls.map(|url| self.cluster_at(url))).await;
-        format!(
-            "The cluster has {}.",
-            tolerance(cluster.voters().count(), responses.iter().flatten().count())
-        )
+        let status = tolerance(cluster.voters().count(), responses.iter().flatten().count());
+        match responses.into_iter().find_map(Result::err) {
+            Some(Error::Unreachable { url, reason }) => format!(
+                "Seen from this host, the cluster has {status}.\nThe request to {url} failed: {reason}. \
+                 Run etcdctl doctor before you continue."
+            ),
+            _ => format!("The cluster has {status}."),
+        }
     }
 }
 

@@ -66,7 +66,8 @@ errors! {
          member",
     StillVoter { id: u64 } =>
         "this host is a voter in a cluster with other members, which could lose quorum. First run in that \
-         cluster: etcdctl member remove {id:x}",
+         cluster: etcdctl member remove {id:x}. If that cluster has lost quorum for good, stop its \
+         members instead (systemctl stop etcd), and repeat this command",
     Removed =>
         "this member has been removed from the cluster. To join as a new member, add --move-existing-data",
     NeedsSystemd =>
@@ -106,6 +107,11 @@ errors! {
     SourceAddress { url: String, source: IpAddr } =>
         "the member at {url} rejects this host, whose connections come from {source}. Check --address, or add \
          --extra-address {source}",
+    Loopback { source: IpAddr } =>
+        "members on other machines cannot connect to a loopback address. Use --address {source}",
+    LoopbackCluster =>
+        "the cluster has only loopback addresses, so other machines cannot join. To start over with an empty \
+         cluster, repeat etcdctl setup init there with another --address and --move-existing-data",
     ClockSkew { url: String, seconds: i64 } =>
         "this host's clock differs by {seconds} seconds from that of {url}. Synchronize the clocks, for \
          example with NTP",

@@ -102,6 +102,8 @@ pub(crate) struct State {
     pub(crate) has_service: bool,
     /// The token from which `init` derives the cluster ID. `None` on a host that has joined.
     pub(crate) token: Option<String>,
+    /// The cluster ID at the time of the setup. A restore changes the current one.
+    pub(crate) first_cluster_id: u64,
     /// The cluster as this host has last seen it.
     pub(crate) cluster: Cluster,
 }

@@ -86,6 +86,7 @@ impl<'a> Installer<'a> {
             policy,
             has_service: self.service.is_some(),
             token: None,
+            first_cluster_id: cluster.id,
             cluster,
         };
         check_dedicated(self.host, &state.identity)?;
@@ -123,13 +124,18 @@ impl<'a> Installer<'a> {
                 settings: shown(&self.host.path(MEMBER_ENV)),
             });
         }
-        if has_data
-            && let Ok(cluster) = Dialer::of(self.host).cluster(previous).await
-            && let Some(member) = cluster.member_at(&old.peer_url())
-            && !member.is_learner
-            && cluster.voters().count() > 1
-        {
-            return Err(Error::StillVoter { id: member.id });
+        if !has_data {
+            return Ok(());
+        }
+        let current = Dialer::of(self.host).cluster(previous).await;
+        let cluster = current.as_ref().unwrap_or(&previous.cluster);
+        match cluster.member_at(&old.peer_url()).filter(|it| !it.is_learner && cluster.voters().count() > 1) {
+            Some(member) if current.is_ok() => return Err(Error::StillVoter { id: member.id }),
+            Some(_) => progress(
+                "Warning: this host was one of several voters, none of which responds. If they return, that cluster \
+                 may need this member's old data and certificates for quorum, so keep them.",
+            ),
+            None => {}
         }
         Ok(())
     }
@@ -304,8 +310,15 @@ fn summary(host: &Host, state: &State, status: &str, voters: usize) -> String {
             host.command("certs issue --user app --output app")
         ),
     };
+    let reach = if state.identity.address.is_loopback() {
+        "That is a loopback address, so other machines can neither connect nor join. If they should, start over \
+         with another --address and --move-existing-data."
+    } else {
+        "To check that no firewall blocks that port, run etcdctl doctor on another machine."
+    };
     format!(
-        "Member {} is set up at {}, with mutual TLS and authentication.\n{renewal}\nTo use etcdctl here, run{}:\n  . {}\n\n\
+        "Member {} is set up at {}, with mutual TLS and authentication.\n{reach}\n\
+         {renewal}\nTo use etcdctl here, run{}:\n  . {}\n\n\
          {status}\nNext, {next}\n",
         state.identity.name,
         state.identity.client_url(),

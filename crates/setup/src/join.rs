@@ -75,7 +75,9 @@ pub async fn join(host: &Host, options: Options, file: &Path, key: &Key) -> Resu
     let Invitation { cluster, policy, secret } = envelope::open(file, key)?;
     let mut installer = Installer::new(host, options)?;
     let Options { is_dry_run, may_move_data, .. } = *installer.options();
-    let earlier = installer.resumable().filter(|state| state.cluster.id == cluster.id);
+    let earlier = installer
+        .resumable()
+        .filter(|state| [state.cluster.id, state.first_cluster_id].contains(&cluster.id));
     if let Some(mut state) = earlier
         && state.identity.has_data()?
     {
@@ -135,8 +137,11 @@ async fn find_cluster(dialer: &Dialer, state: &State) -> Result<Cluster> {
     let (own, urls) = (state.identity.peer_url(), state.cluster.peer_urls());
     let results =
         join_all(urls.iter().filter(|url| **url != own).map(|url| contact(dialer, state, url))).await;
+    let is_elsewhere = !state.identity.address.is_loopback()
+        && crate::check::hosts(&urls.join(",")).iter().all(Address::is_loopback);
     // A member that responds explains more than one that is down.
     match results.into_iter().min_by_key(|it| (it.is_err(), matches!(it, Err(Error::Unreachable { .. })))) {
+        Some(Err(_)) if is_elsewhere => Err(Error::LoopbackCluster),
         Some(Err(cause @ Error::Unreachable { .. })) => Err(Error::NoInviter { cause: cause.into() }),
         Some(result) => result,
         None => Err(Error::OwnInvitation { url: own }),
@@ -156,6 +161,7 @@ async fn contact(dialer: &Dialer, state: &State, url: &str) -> Result<Cluster> {
                 (Some(Failure::ServerCertificateUntrusted(_) | Failure::ClientCertificateRejected(_)), _) => {
                     Error::OtherCa { url }
                 }
+                (_, Some(source)) if state.identity.address.is_loopback() => Error::Loopback { source },
                 (Some(Failure::NotGrpc), Some(source)) => Error::SourceAddress { url, source },
                 _ => error,
             })

@@ -28,10 +28,11 @@ with() { (. "$1"; etcdctl "${@:2}"); }
 
 on() { ./on "$@"; }
 
-# Copies a file from the first host to the others, and remembers the key that was last printed.
+# Copies a file from the first host to the others and to this directory, and remembers the key that was last printed.
 share() {
   for n in 2 3; do on 1 "tar c $1" | on $n 'tar x'; done
-  grep '^AGE-SECRET-KEY' output > key || true
+  on 1 "tar c $1" | tar x
+  grep '^AGE-SECRET-KEY' output | tee "$1.key" > key || true
 }
 
 # Runs the blocks of a page that follow `<!-- hosts: N... -->` on those hosts, and its `<!-- hosts-test: COMMAND -->` here.

@@ -3,6 +3,9 @@
 
 for n in 1 2 3; do on $n 'ln -s /run/dist/mainstay-etcd_*.deb .'; done
 run_page production.md
+# The restore has changed the cluster ID, which must not make a repeated join look like another setup.
+on 2 'cat > first.join' < cluster.join
+on 2 'etcdctl certs renew; etcdctl setup join first.join --address 10.0.0.2' < cluster.join.key
 run_page certificates.md
 on 1 '. app/client.env; etcdctl put /app/color green'
 on 2 'etcdctl certs check; systemctl start etcd-certs; systemctl is-active etcd-certs.timer'
@@ -12,4 +15,5 @@ fails '^0$' on 2 'journalctl | grep -c -e "PRIVATE KEY" -e AGE-SECRET'
 on 1 'systemctl stop etcd etcd-certs.timer; rm -r /etc/etcd /var/lib/etcd/default'
 on 2 'etcdctl setup invite --output cluster.join' > key
 on 2 'cat cluster.join' | on 1 'cat > cluster.join'
+fails loopback on 1 'etcdctl setup join cluster.join --address 127.0.0.1' < key
 on 1 'etcdctl setup join cluster.join --address 10.0.0.1' < key | grep 'tolerates 1 failure'
