@@ -119,8 +119,9 @@ impl Services {
     }
 
     fn report_watch_shortage(&self, action: Action, stream: u64, clients: &Clients) {
-        if let Some(client) = clients.get(&place_of(stream).0) {
-            self.report_shortage(action, Use::Watches, &client.remote());
+        let (connection, call) = place_of(stream);
+        if let Some(client) = clients.get(&connection) {
+            self.report_shortage(action, Use::Watches, &client.source_of(call).remote);
         }
     }
 
