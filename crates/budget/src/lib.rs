@@ -192,9 +192,11 @@ impl Budget {
         self.used_for(purpose) > self.capacity() / 4
     }
 
-    /// Lets a response grow beyond its allowance. Only one may at a time, so that it completes while the others wait.
-    pub fn try_overdraft(self: &Arc<Budget>) -> Option<Overdraft> {
-        (!self.is_overdrawn.swap(true, Relaxed)).then(|| Overdraft(self.clone()))
+    /// Lets a response that holds so many bytes grow beyond its allowance, unless there is pressure even without it. Only
+    /// one may at a time, so that it completes while the others wait.
+    pub fn try_overdraft(self: &Arc<Budget>, held: usize) -> Option<Overdraft> {
+        let is_own_pressure = self.used().saturating_sub(held) <= self.capacity() / 4 * 3;
+        (is_own_pressure && !self.is_overdrawn.swap(true, Relaxed)).then(|| Overdraft(self.clone()))
     }
 
     /// Counts bytes until the result is dropped, whatever the pressure.

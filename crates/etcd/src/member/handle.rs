@@ -32,6 +32,7 @@ use crate::member::recorder::Recorder;
 use crate::member::rejected_hosts::RejectedHosts;
 use crate::member::repair::Repairs;
 use crate::member::usage::Usage;
+use crate::member::workers::ReadSlots;
 
 /// State for readers on all threads, replaced after every batch of applied entries.
 pub(crate) struct State {
@@ -71,6 +72,8 @@ pub(crate) struct Shared {
     /// The memory that is held for clients.
     pub(crate) budget: Arc<budget::Budget>,
     pub(crate) watch_memory: Arc<watchstream::WatchMemory>,
+    pub(crate) scan_slots: ReadSlots,
+    pub(crate) bulk_slots: ReadSlots,
     /// State for readers, replaced after every batch of applied entries.
     pub(crate) published: ArcSwap<State>,
     /// Settings of `etcdserver`.
@@ -157,6 +160,8 @@ impl Shared {
             grpc: grpc_settings(&parts.config),
             watch_memory: watchstream::WatchMemory::new(budget.clone()),
             budget,
+            scan_slots: ReadSlots::new(),
+            bulk_slots: ReadSlots::new(),
             request_ids: etcdserver::raft::request_ids(parts.member_id, unix_ms),
             config: parts.config,
             logger: parts.logger,

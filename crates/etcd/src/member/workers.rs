@@ -37,3 +37,20 @@ fn pool(name: &str, threads_max: usize, on_start: fn()) -> Runtime {
     builder.thread_keep_alive(IDLE_MAX).on_thread_start(on_start);
     builder.build().expect("a runtime without sockets and timers needs nothing from the system")
 }
+
+/// Limits how many large reads run at once on all network threads. They take turns in the order of their arrival.
+pub(crate) struct ReadSlots(tokio::sync::Semaphore);
+
+impl ReadSlots {
+    const PERMITS: usize = 1_024;
+
+    pub(crate) fn new() -> ReadSlots {
+        ReadSlots(tokio::sync::Semaphore::new(ReadSlots::PERMITS))
+    }
+
+    /// Waits for one of so many slots. There are at least two, so that one long read does not stop all others.
+    pub(crate) async fn one_of(&self, slots: usize) -> tokio::sync::SemaphorePermit<'_> {
+        let permits = ReadSlots::PERMITS / slots.max(2);
+        self.0.acquire_many(permits as u32).await.expect("the semaphore is never closed")
+    }
+}

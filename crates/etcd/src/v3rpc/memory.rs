@@ -277,7 +277,7 @@ impl ReadGuard {
         self.lowest.update(|lowest| lowest.min(used));
         // Other reads add to the first figure, and keys that are filtered out to the second.
         let (growth, limit) = ((used - self.lowest.get()).min(bytes), self.budget.limit() as u64);
-        self.charge.borrow_mut().set(growth as usize);
+        self.charge.borrow_mut().set(((1 + self.copies) * growth) as usize);
         growth < GROWTH_BYTES_MIN
             || used + self.copies * growth <= limit - (limit / RESERVE_SHARE).min(RESERVE_BYTES_MAX)
     }
@@ -286,7 +286,7 @@ impl ReadGuard {
         let size = self.charge.borrow().bytes();
         let is_allowed = self.overdraft.get().is_some()
             || self.budget.response_allowance(0).is_none_or(|allowance| size <= allowance)
-            || self.budget.try_overdraft().is_some_and(|overdraft| self.overdraft.set(overdraft).is_ok());
+            || self.budget.try_overdraft(size).is_some_and(|overdraft| self.overdraft.set(overdraft).is_ok());
         let yielded = self.yielded.as_ref().filter(|_| !is_allowed);
         yielded.inspect(|yielded| yielded.store(size, Ordering::Relaxed)).is_some()
     }
@@ -327,6 +327,8 @@ mod tests {
         assert!(guards.iter().all(|guard| guard.fits(0, 0) && guard.fits(120 << 20, 40 << 20)));
         assert_eq!(guards.each_ref().map(ReadGuard::must_yield), [false, true, true]);
         drop(guards);
-        assert!(budget.used() == 0 && budget.try_overdraft().is_some());
+        assert!(budget.used() == 0 && budget.try_overdraft(0).is_some());
+        let _unread = budget.charge(Use::Responses, 100 << 20);
+        assert!(budget.try_overdraft(0).is_none());
     }
 }

@@ -28,7 +28,7 @@ use etcdserver::limits::{INLINE_READ_WORK, READS_MAX};
 use etcdserver::read::RangeStream;
 use mvcc::{Budget, DiskAccess, Interruption, Revision};
 use tokio::sync::Notify;
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 
 use super::client::{Calls, Client};
 use super::faults::Fault;
@@ -55,6 +55,10 @@ const LOOKUP_WORK: u64 = 8;
 /// How often starved reads check whether any thread has freed memory, and how many of them at a time.
 const STARVED_INTERVAL: Duration = Duration::from_millis(20);
 const STARVED_BATCH: usize = 1_024;
+
+/// One read of each class may run for every so many bytes of the memory budget. More would only stop each other halfway.
+const SCAN_SLOT_BYTES: usize = 16 << 20;
+const BULK_SLOT_BYTES: usize = 64 << 20;
 
 const DEFERRED_TXNS_MAX: usize = 4_096;
 
@@ -167,8 +171,24 @@ pub(super) enum Output {
     Stream(Box<RangeStream>, Option<Bytes>),
 }
 
+type Outputs = Vec<(Job, Result<Output, Status>)>;
+
+async fn run_on_worker(
+    shared: Arc<Shared>,
+    class: Class,
+    jobs: Vec<(Job, Work)>,
+) -> Result<Outputs, JoinError> {
+    let (capacity, for_worker) = (shared.budget.capacity(), shared.clone());
+    let _slot = match class {
+        Class::Scan => Some(shared.scan_slots.one_of(capacity / SCAN_SLOT_BYTES).await),
+        Class::Bulk => Some(shared.bulk_slots.one_of(capacity / BULK_SLOT_BYTES).await),
+        Class::Disk | Class::Get => None,
+    };
+    readers().spawn_blocking(move || run_batch(&for_worker, jobs)).await
+}
+
 /// Runs the jobs of one worker.
-pub(super) fn run_batch(shared: &Shared, jobs: Vec<(Job, Work)>) -> Vec<(Job, Result<Output, Status>)> {
+pub(super) fn run_batch(shared: &Shared, jobs: Vec<(Job, Work)>) -> Outputs {
     if jobs.len() > 1 {
         let state = shared.published.load_full();
         for revision in jobs.iter().filter_map(|(_, work)| work.uncached()) {
@@ -408,11 +428,7 @@ impl Services {
     }
 
     /// Sends the results of a worker.
-    pub(super) fn finish_batch(
-        &mut self,
-        outputs: Vec<(Job, Result<Output, Status>)>,
-        clients: &mut Clients,
-    ) {
+    pub(super) fn finish_batch(&mut self, outputs: Outputs, clients: &mut Clients) {
         self.offload.running[outputs[0].0.ticket.class as usize] -= 1;
         outputs.into_iter().for_each(|(job, output)| self.finish_job(job, output, clients));
     }
@@ -479,8 +495,7 @@ impl Thread {
                 }
                 for class in Class::ALL {
                     while let Some(jobs) = services.next_batch(class, clients) {
-                        let shared = services.shared.clone();
-                        running.spawn_blocking_on(move || run_batch(&shared, jobs), readers().handle());
+                        running.spawn_local(run_on_worker(services.shared.clone(), class, jobs));
                     }
                 }
                 !services.offload.starved.is_empty()
@@ -491,7 +506,8 @@ impl Thread {
                 () = tokio::time::sleep_until(retry_at.into()), if has_starved => continue,
             };
             for done in std::iter::once(first).chain(std::iter::from_fn(|| running.try_join_next())) {
-                let outputs = done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+                let outputs =
+                    done.flatten().unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
                 let Connections { clients, services, .. } = &mut *self.connections.borrow_mut();
                 services.finish_batch(outputs, clients);
             }
