@@ -98,7 +98,8 @@ fn expensive_requests_are_right_delay_nobody_and_stop_when_cancelled() {
         while link.call(get.clone()).await.unwrap().count == 0 {}
         link.call(put("beside")).await.unwrap();
         assert_eq!(link.call(newest()).await.unwrap().kvs[0].key, "kz");
-        assert!(!call.is_finished() && worker_ticks(&member) > 0);
+        crate::limits::until("a worker to use CPU time", || worker_ticks(&member) > 0);
+        assert!(!call.is_finished());
 
         call.abort();
         let (began, mut before) = (Instant::now(), u64::MAX);
