@@ -155,7 +155,9 @@ async fn addresses_from(
             Ok(found)
         }
         Ok(Err(LookupError::NotFound(why))) => Err(ConnectError::Address(format!("dial tcp: {why}"))),
-        Ok(Err(LookupError::Failed(why))) => Err(ConnectError::Dns(format!("dial tcp: {why}"))),
+        Ok(Err(LookupError::Failed(why) | LookupError::Ambiguous(why))) => {
+            Err(ConnectError::Dns(format!("dial tcp: {why}")))
+        }
         Err(_) => Err(ConnectError::Dns(format!("dial tcp: lookup {host}: i/o timeout"))),
     }
 }

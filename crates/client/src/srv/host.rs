@@ -16,8 +16,10 @@ use super::{is_host, order};
 /// Why a lookup has no result. Each variant holds Go's text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LookupError {
-    /// The name does not exist, in at least one of the domains that were searched.
+    /// The name does not exist.
     NotFound(String),
+    /// The name does not exist in some of the domains that were searched, and the queries for the others failed.
+    Ambiguous(String),
     /// The name servers are unreachable or returned an error, so the name may exist.
     Failed(String),
 }
@@ -27,7 +29,7 @@ impl LookupError {
         LookupError::NotFound(format!("lookup {name}: no such host"))
     }
 
-    /// Whether it remains unknown if the name exists.
+    /// Whether no name server has said that the name does not exist.
     #[must_use]
     pub fn is_failure(&self) -> bool {
         matches!(self, LookupError::Failed(_))
@@ -43,7 +45,7 @@ impl LookupError {
 impl fmt::Display for LookupError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotFound(text) | Self::Failed(text) => f.write_str(text),
+            Self::NotFound(text) | Self::Ambiguous(text) | Self::Failed(text) => f.write_str(text),
         }
     }
 }
@@ -148,8 +150,7 @@ fn in_dns(settings: &Settings, host: &str) -> Result<Vec<SocketAddr>, LookupErro
             return Ok(found);
         }
     }
-    // A search domain that always fails must not make a deleted name look like an outage. The text keeps the failure.
-    Err(if is_missing { LookupError::NotFound(error.to_string()) } else { error })
+    Err(if is_missing && error.is_failure() { LookupError::Ambiguous(error.to_string()) } else { error })
 }
 
 fn query_both_families(settings: &Settings, name: &str) -> [Result<Vec<SocketAddr>, Refusal>; 2] {
@@ -248,11 +249,11 @@ mod tests {
     }
 
     #[test]
-    fn a_failing_search_domain_is_reported_but_is_not_an_outage() {
+    fn a_failing_search_domain_makes_a_missing_name_ambiguous() {
         let settings = server("search failing missing");
         let at = settings.servers[0];
         assert!(in_dns(&server("search refused"), "m1.failing").unwrap_err().is_failure());
-        let failed = LookupError::NotFound(format!("lookup m1 on {at}: server misbehaving"));
+        let failed = LookupError::Ambiguous(format!("lookup m1 on {at}: server misbehaving"));
         assert_eq!(in_dns(&settings, "m1"), Err(failed));
         let missing = LookupError::NotFound(format!("lookup m1. on {at}: no such host"));
         assert_eq!(in_dns(&settings, "m1."), Err(missing));

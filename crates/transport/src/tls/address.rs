@@ -95,7 +95,8 @@ fn is_host_of(
         };
         match found {
             Ok(true) if !is_reverse => return accept(name, false),
-            Ok(false) | Err(LookupError::NotFound(_)) => MATCHED.remove(asked),
+            // A search domain that always fails must not keep the address of a deleted name accepted.
+            Ok(false) | Err(LookupError::NotFound(_) | LookupError::Ambiguous(_)) => MATCHED.remove(asked),
             Ok(true) | Err(LookupError::Failed(_)) => {}
         }
     }
