@@ -143,7 +143,7 @@ impl Node {
     fn is_confirmed_primary(&self) -> bool {
         self.leases.is_primary()
             && !self.is_unconfirmed()
-            && self.has_heard_quorum_within(self.election_ns * 3 / 4)
+            && (self.has_heard_quorum_within(self.election_ns * 3 / 4) || Fault::PauseUnnoticed.is_on())
     }
 
     /// Whether an upstream member may have been the leader when a request arrived (rule 6).
