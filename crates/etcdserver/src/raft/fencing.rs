@@ -10,7 +10,7 @@
 //! - A snapshot hides which writes were applied, so those from before it are never repeated.
 //! - A leader that was cut off cannot know whether its clients still wait. They may have given up and written newer values
 //!   through other members. So it repeats only very recent writes. A follower repeats all, because upstream etcd would
-//!   deliver them just as late.
+//!   deliver them just as late, unless it was cut off for longer than [`STREAM_TIMEOUT_NS`].
 //! - A write that is not repeated waits for the full request timeout, as with upstream etcd. If it failed earlier, a
 //!   former leader could still pass it on, and it would overwrite the client's next write.
 //! - Membership changes and a member's own proposals, such as lease expiries, are neither fenced nor repeated.
@@ -21,6 +21,9 @@ use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::node::Node;
 
+/// After this much silence, upstream etcd closes a peer's stream, which drops the proposals in it.
+const STREAM_TIMEOUT_NS: u64 = 5_000_000_000;
+
 /// What decides whether fenced writes are known to be lost.
 #[derive(Debug, Default)]
 pub(crate) struct Fencing {
@@ -30,11 +33,21 @@ pub(crate) struct Fencing {
     repeated_before: u64,
     /// The index of a snapshot that has been received and not applied yet.
     pub(super) pending_snapshot: Option<u64>,
+    /// When a message of any member last arrived.
+    contact_ns: u64,
     /// Before this time, the cluster may have served clients without this member.
     present_since_ns: u64,
 }
 
 impl Node {
+    /// Notes that a message has arrived. Even without a leader, some member campaigns within two election timeouts.
+    pub(super) fn notice_contact(&mut self) {
+        let before_ns = std::mem::replace(&mut self.fencing.contact_ns, self.now.mono_ns);
+        if self.now.mono_ns > before_ns + STREAM_TIMEOUT_NS.max(self.election_ns * 5 / 2) {
+            self.notice_absence();
+        }
+    }
+
     /// Notes that this member may have been cut off until now. A leader that loses its own entries always was.
     pub(super) fn notice_absence(&mut self) {
         self.fencing.present_since_ns = self.now.mono_ns;

@@ -137,6 +137,7 @@ impl Node {
         if let Some(error) = self.contradiction(&message) {
             return Err(error);
         }
+        self.notice_contact();
         self.observe_incoming(&message);
         if self.is_from_deaf_leader(&message) {
             return Ok(());

@@ -119,17 +119,19 @@ fn a_leader_that_was_cut_off_does_not_repeat_old_writes() {
     assert_eq!((outcomes(&sim), applied_puts(&sim)), (vec![false], 0));
 }
 
-/// Upstream etcd completes such a write, because the forwarded proposal arrives late.
+/// With upstream etcd, the forwarded proposal arrives late, unless its stream has timed out.
 #[test]
-fn a_follower_that_was_cut_off_completes_its_write() {
-    let (mut sim, leader, others) = three();
-    isolate(&mut sim, others[0]);
-    write(&mut sim, others[0]);
-    sim.step(leader, RaftInput::TransferLeader { to: others[1] });
-    sim.tick(&sim.ids(), 30);
-    sim.cut.clear();
-    sim.tick(&sim.ids(), 30);
-    assert_eq!((outcomes(&sim), applied_puts(&sim)), (vec![true], 1));
+fn a_follower_that_was_cut_off_completes_its_write_within_the_stream_timeout() {
+    for (ticks, is_repeated) in [(30, true), (55, false)] {
+        let (mut sim, leader, others) = three();
+        isolate(&mut sim, others[0]);
+        write(&mut sim, others[0]);
+        sim.step(leader, RaftInput::TransferLeader { to: others[1] });
+        sim.tick(&sim.ids(), ticks);
+        sim.cut.clear();
+        sim.tick(&sim.ids(), 30);
+        assert_eq!((outcomes(&sim), applied_puts(&sim)), (vec![is_repeated], is_repeated.into()), "{ticks}");
+    }
 }
 
 /// A paused leader passed a write on when it resumed, and so undid the client's next write.
