@@ -4,7 +4,8 @@
 //! 1. Leadership moves only to a member that is known to be better: it has a higher priority, it is much closer to a
 //!    quorum, or it has written what this member's stalled WAL has not. Any member that keeps up is better than an
 //!    isolated one.
-//! 2. Priority and distance count only after they have favored the same member at every tick for a while.
+//! 2. Priority and distance count only after they have favored the same member at every tick for a while. A round trip
+//!    that varies meanwhile shows congestion, which a transfer would only move to the next leader.
 //! 3. They do not count at all for a long time after any transfer. That leaves an operator's `move-leader` alone, and
 //!    limits automatic transfers to six per hour at the default election timeout.
 
@@ -29,6 +30,8 @@ pub(crate) struct Placement {
     pub(super) transferred_ns: Option<u64>,
     /// The member that would be a better leader, and since when.
     candidate: Option<(u64, u64)>,
+    /// The shortest and the longest round trip to a quorum since it last varied by more than half.
+    rtt_range_ns: (u64, u64),
     /// The commit index at the previous tick. A member that has those entries keeps up.
     committed_before: u64,
 }
@@ -43,6 +46,14 @@ pub struct SuccessorRank {
 impl Placement {
     pub(super) fn new(priority: LeaderPriority) -> Placement {
         Placement { priority, ..Placement::default() }
+    }
+
+    /// Notes a round trip to a quorum, and returns whether it is similar to the previous ones.
+    fn observe_rtt(&mut self, rtt_ns: u64) -> bool {
+        let (least, most) = (self.rtt_range_ns.0.min(rtt_ns), self.rtt_range_ns.1.max(rtt_ns));
+        let is_similar = most - least <= least / 2;
+        self.rtt_range_ns = if is_similar { (least, most) } else { (rtt_ns, rtt_ns) };
+        is_similar
     }
 }
 
@@ -142,7 +153,9 @@ impl Node {
 
     /// The member that has been a better leader for long enough.
     fn steady_candidate(&mut self) -> Option<(u64, TransferReason)> {
-        let is_better = |id: &u64| self.advantage_of(*id).is_some();
+        let has_stable_rtt = self.quorum_rtt_ns().is_some_and(|rtt_ns| self.placement.observe_rtt(rtt_ns));
+        let counts = |why| has_stable_rtt || !matches!(why, TransferReason::Distance);
+        let is_better = |id: &u64| self.advantage_of(*id).is_some_and(counts);
         let best = || {
             let rtt_ns = |id: u64| self.peer_status(id).and_then(|status| status.quorum_rtt_ns);
             let rank = |id: &u64| (self.priority_of(*id), Reverse(rtt_ns(*id).unwrap_or(u64::MAX)));
