@@ -98,15 +98,6 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
         }
     }
 
-    /// Lets all other flows go before this one. Returns whether there are any.
-    pub fn demote(&mut self, key: K) -> bool {
-        if let Some(at) = self.round.iter().position(|other| *other == key) {
-            self.round.remove(at);
-            self.round.push_back(key);
-        }
-        self.round.front().is_some_and(|first| *first != key)
-    }
-
     /// All items, in no particular order.
     pub fn iter(&self) -> impl Iterator<Item = &T> {
         self.flows.values().flat_map(|flow| &flow.items).map(|(_, item)| item)
@@ -154,12 +145,11 @@ mod tests {
     }
 
     #[test]
-    fn flows_can_be_demoted_and_emptied() {
+    fn flows_can_be_emptied() {
         let mut queue = FairQueue::new(1);
         "aabc".chars().for_each(|item| queue.push(item, 1, item));
-        assert!(queue.demote('a'));
         queue.retain(|item| *item != 'c');
         assert!(queue.contains('b') && !queue.contains('c'));
-        assert_eq!(drained(queue), "baa");
+        assert_eq!(drained(queue), "aba");
     }
 }
