@@ -16,6 +16,7 @@ use api::etcdserverpb as pb;
 use config::AutoCompaction;
 use etcdserver::apply::policy::field;
 use etcdserver::effect::Proposal;
+use etcdserver::limits::Buffers;
 use prost::Message;
 use telemetry::logging::Field;
 use telemetry::system::memory;
@@ -49,6 +50,7 @@ pub(crate) async fn follow_memory(shared: Arc<Shared>) {
         let limit = Some(memory::limit()).filter(|limit| *limit < u64::MAX).unwrap_or(before);
         budget.resize(limit, memory::anonymous().unwrap_or(0));
         if budget.limit() as u64 != before {
+            shared.member.push(MemberInput::Resize(Buffers::within(limit, shared.core.max_request_bytes)));
             shared.logger.info(
                 "the memory limit has changed",
                 &[("from-bytes", before.into()), ("to-bytes", limit.into())],

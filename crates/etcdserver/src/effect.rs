@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use crate::apply::reply::Reply;
 use crate::auth::TokenChange;
+use crate::limits::Buffers;
 use crate::membership::ConfEffect;
 
 /// Who is waiting for an answer.
@@ -145,6 +146,8 @@ pub enum RaftInput {
     /// Whether the applied state is so far ahead of the database file that requests of this member's clients
     /// must wait.
     HoldBack(bool),
+    /// The memory limit has changed. What exceeds the new sizes is kept.
+    Resize(Buffers),
     /// Hand leadership to a member.
     TransferLeader {
         /// The member that should lead; 0 leaves the choice to the lane.

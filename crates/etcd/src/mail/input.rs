@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use api::{Status, raftpb};
 use etcdserver::effect::{LeaseQuestion, Proposal, Renewal, ReplyTo};
+use etcdserver::limits::Buffers;
 use rafthttp::{Inbox, PeerEvent};
 use tokio::sync::{Notify, oneshot};
 
@@ -50,6 +51,8 @@ pub(crate) enum MemberInput {
     FastForward(usize),
     /// Hand leadership to a member; 0 leaves the choice to raft.
     TransferLeader(u64),
+    /// The memory limit has changed.
+    Resize(Buffers),
     /// Keep the size of these prefixes current in `Usage::tracked`, instead of that of earlier ones.
     Track(Vec<Vec<u8>>),
     /// Stop. Everything that is applied is written to the database file first, and waiting proposals are

@@ -191,6 +191,7 @@ impl Lane {
                 self.say(Input::Raft(RaftInput::ConfChange { reply_to, change }));
             }
             MemberInput::TransferLeader(to) => self.say(Input::Raft(RaftInput::TransferLeader { to })),
+            MemberInput::Resize(buffers) => self.say(Input::Raft(RaftInput::Resize(buffers))),
             MemberInput::Track(prefixes) => {
                 self.tracked = prefixes;
                 self.track_prefixes();

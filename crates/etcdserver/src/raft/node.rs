@@ -218,6 +218,10 @@ impl Node {
             RaftInput::Aside(successors) => self.stand_aside(successors.as_deref()),
             RaftInput::Isolated(is_isolated) => self.placement.is_isolated = is_isolated,
             RaftInput::HoldBack(behind) => self.proposals.is_held_back = behind,
+            RaftInput::Resize(buffers) => {
+                self.proposals.waiting.resize(buffers.waiting);
+                self.buffers = buffers;
+            }
             RaftInput::TransferLeader { to } => self.transfer_leader(to),
         }
         self.settle();

@@ -70,6 +70,11 @@ impl Waiting {
         }
     }
 
+    /// Changes how many bytes of requests it takes from now on.
+    pub(crate) fn resize(&mut self, bytes_max: u64) {
+        self.bytes_max = bytes_max;
+    }
+
     /// Whether one more request of this size fits.
     pub(crate) fn has_room(&self, bytes: usize) -> bool {
         self.slots.len() < WAITING_MAX && self.bytes + bytes as u64 <= self.bytes_max

@@ -130,10 +130,10 @@ fn a_member_with_a_low_priority_leads_only_when_it_must() {
     assert_eq!(sim.leader(), Some(other));
 }
 
-/// One heartbeat interval, in which the messages from and to the `far` members take 20 ms.
-fn tick_with_distance(sim: &mut Sim, far: &[u64]) {
+/// One heartbeat interval, in which the messages from and to the `far` members take `delay_ms`.
+fn tick_with_distance(sim: &mut Sim, far: &[u64], delay_ms: u64) {
     ALL.iter().for_each(|id| sim.step(*id, RaftInput::Tick));
-    for _ in 0..5 {
+    for _ in 0..100 / delay_ms {
         let mut delayed = Vec::new();
         while ALL.iter().fold(false, |moved, id| sim.drain(*id) | sim.work(*id) | moved) {
             for message in std::mem::take(&mut sim.network) {
@@ -144,7 +144,7 @@ fn tick_with_distance(sim: &mut Sim, far: &[u64]) {
                 }
             }
         }
-        sim.now = sim.now.plus(20 * MILLISECOND);
+        sim.now = sim.now.plus(delay_ms * MILLISECOND);
         delayed.into_iter().for_each(|message| sim.step(message.to(), RaftInput::Message(message)));
     }
 }
@@ -153,10 +153,14 @@ fn tick_with_distance(sim: &mut Sim, far: &[u64]) {
 fn leadership_moves_only_to_a_member_that_is_much_closer_to_a_quorum() {
     let (mut sim, leader, [follower, _]) = three();
     for far in [&[follower][..], ALL] {
-        (0..50).for_each(|_| tick_with_distance(&mut sim, far));
+        (0..50).for_each(|_| tick_with_distance(&mut sim, far, 20));
         assert_eq!(sim.leader(), Some(leader), "{far:?}");
     }
-    (0..30).for_each(|_| tick_with_distance(&mut sim, &[leader]));
+    for delay_ms in [20, 10, 20, 10, 20, 10] {
+        (0..10).for_each(|_| tick_with_distance(&mut sim, &[leader], delay_ms));
+    }
+    assert_eq!(sim.leader(), Some(leader), "congestion is not distance");
+    (0..30).for_each(|_| tick_with_distance(&mut sim, &[leader], 20));
     assert!(sim.leader().is_some_and(|next| next != leader));
 }
 
@@ -164,6 +168,19 @@ fn from_connection(connection: u32, stream: u32, bytes: usize) -> Proposal {
     let body =
         api::etcdserverpb::PutRequest { key: "k".into(), value: vec![0; bytes].into(), ..Default::default() };
     Proposal { body: body.encode_to_vec().into(), ..put(connection.into(), stream) }
+}
+
+#[test]
+fn pending_writes_follow_a_changed_memory_limit() {
+    let (mut sim, leader, _) = three();
+    for (connection, memory, accepted) in [(7, 64 << 20, 8), (8, 1 << 30, 12)] {
+        let before = sim.node(leader).unwrap().committed();
+        sim.step(leader, RaftInput::Resize(crate::limits::Buffers::within(memory, 1 << 20)));
+        let burst = (0..12).map(|stream| from_connection(connection, stream, 1_000_000));
+        sim.step(leader, RaftInput::Propose(burst.collect()));
+        sim.settle();
+        assert_eq!(sim.node(leader).unwrap().committed() - before, accepted);
+    }
 }
 
 #[test]
