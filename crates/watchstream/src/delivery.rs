@@ -410,10 +410,13 @@ impl Delivery {
                 }
                 _ => make()?,
             };
-            let content = content.map(Some).unwrap_or_else(|lack| {
-                interrupted.insert(*stream);
-                self.take_back(output, lack, ids).map(Rc::new)
-            });
+            let content = match content {
+                Ok(content) => Some(content),
+                Err(lack) => {
+                    interrupted.insert(*stream);
+                    self.take_back(output, lack, ids)?.map(Rc::new)
+                }
+            };
             self.pending.extend(content.map(|content| Response {
                 stream: *stream,
                 watch_ids: watch_ids.clone(),
@@ -425,27 +428,40 @@ impl Delivery {
         Ok(())
     }
 
-    /// Makes the stream of an output wait for memory. If that is futile, returns the cancellation of its watchers instead.
+    /// Makes the stream of an output wait for memory. If that is futile, returns its earlier revisions instead, or the
+    /// cancellation of its watchers if it has only one.
     fn take_back(
         &mut self,
-        output: &HubOutput,
+        HubOutput { stream, watch_ids, kind }: &HubOutput,
         NoMemory(bytes): NoMemory,
         ids: &HeaderIds,
-    ) -> Option<Content> {
-        let (stream, Kind::Events { events, .. }) = (output.stream, &output.kind) else {
+    ) -> mvcc::Result<Option<Content>> {
+        let (stream, Kind::Events { events, fragment, .. }) = (*stream, kind) else {
             unreachable!("only events need memory")
         };
-        let wait = self.waits.entry(stream).or_default();
-        if self.memory.is_too_large(bytes) || (wait.is_overdue && self.memory.is_large(bytes)) {
+        let (first, last) = (events[0].revision, events[events.len() - 1].revision);
+        let is_overdue = self.waits.get(&stream).is_some_and(|wait| wait.is_overdue);
+        let is_futile = self.memory.is_too_large(bytes) || (is_overdue && self.memory.is_large(bytes));
+        if !is_futile {
+            self.waits.entry(stream).or_default().bytes = bytes;
+            self.hub.stream_full(stream);
+            watch_ids.iter().for_each(|id| self.hub.rewind(stream, *id, first));
+            return Ok(None);
+        }
+        if first == last {
             self.waits.remove(&stream);
             self.cancelled_streams.push(stream);
-            output.watch_ids.iter().for_each(|id| self.hub.abandon(stream, *id));
-            return Some(Content::too_large(ids, events[events.len() - 1].revision));
+            watch_ids.iter().for_each(|id| self.hub.abandon(stream, *id));
+            return Ok(Some(Content::too_large(ids, last)));
         }
-        wait.bytes = bytes;
-        self.hub.stream_full(stream);
-        output.watch_ids.iter().for_each(|id| self.hub.rewind(stream, *id, events[0].revision));
-        None
+        let revision = first.midpoint(last);
+        watch_ids.iter().for_each(|id| self.hub.rewind(stream, *id, revision + 1));
+        let events = events.iter().take_while(|event| event.revision <= revision).cloned().collect();
+        let kind = Kind::Events { revision, events, fragment: *fragment };
+        match encode(&kind, ids, &self.memory, self.fragment_bytes, self.copying_streams.contains(&stream))? {
+            Ok(content) => Ok(Some(content)),
+            Err(lack) => self.take_back(&HubOutput { stream, watch_ids: watch_ids.clone(), kind }, lack, ids),
+        }
     }
 }
 

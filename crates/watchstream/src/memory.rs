@@ -77,7 +77,7 @@ impl WatchMemory {
     /// The bytes that are available to a response of this size. It must leave some for smaller ones, so the largest wait first.
     /// Other kinds of traffic cannot take the common allowance.
     pub(crate) fn available_to(&self, bytes: usize) -> usize {
-        self.budget.free().max(self.allowance_left()).saturating_sub(bytes.min(self.common_allowance()))
+        self.budget.free().saturating_sub(bytes.min(self.common_allowance())).max(self.allowance_left())
     }
 
     /// Whether a response may wait in vain, because it can lack memory while no stalled client is disconnected.

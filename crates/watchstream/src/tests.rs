@@ -252,6 +252,28 @@ fn a_revision_that_can_never_fit_cancels_only_its_watchers() {
 }
 
 #[test]
+fn the_revisions_before_one_that_can_never_fit_are_delivered() {
+    let mut server = Server::with_memory(8 << 20);
+    server.watch_deletion("prev", 5);
+    let (call, mut events) = (server.watch("prev", 499), 0);
+    let cancellation = loop {
+        match server.take(call) {
+            response if response.canceled => break response,
+            response => events += response.events.len(),
+        }
+    };
+    assert_eq!((events, cancellation.compact_revision), (3, 503));
+}
+
+#[test]
+fn unread_lists_leave_the_common_allowance_to_events() {
+    let mut server = Server::with_memory(64 << 20);
+    let _lists = server.budget.charge(Use::Responses, 33 << 20);
+    let call = server.watch_deletion("prev", 3);
+    assert_eq!(server.read(call), [[302; 300]]);
+}
+
+#[test]
 fn a_large_response_does_not_wait_forever() {
     let mut server = Server::with_memory(16 << 20);
     let _others = server.budget.charge(Use::Responses, 4 << 20);
