@@ -26,6 +26,8 @@ pub const SMALL_BYTES: usize = 32 << 10;
 const HOLDER_SHARE: usize = 4;
 /// One response can exceed the capacity. Each further client then gets this fraction of what the process has to spare.
 const SPARE_SHARE: usize = 16;
+/// The same for a client that has read all its responses.
+const READER_SPARE_SHARE: usize = 2;
 /// A response of this size is admitted whatever its client holds, because waiting would take about as much.
 pub const TINY_BYTES: usize = 1 << 10;
 
@@ -178,13 +180,16 @@ impl Budget {
             Pressure::High => SMALL_BYTES,
             Pressure::Exhausted => TINY_BYTES,
         };
-        let spare = self.spare.load(Relaxed).saturating_sub(self.used()) / SPARE_SHARE;
+        let share = if unread == 0 { READER_SPARE_SHARE } else { SPARE_SHARE };
+        let spare = self.spare.load(Relaxed).saturating_sub(self.used()) / share;
         Some(self.allowance(unread).max(spare.saturating_sub(unread)).max(least))
     }
 
-    /// Whether a client may keep so many bytes of requests. Unread responses alone never stop writes.
+    /// Whether a client may keep so many bytes of requests. Unread responses alone never stop writes. Requests get only half
+    /// of the capacity, because their buffers grow by doubling and are then copied.
     pub fn admits_requests(&self, bytes: usize) -> bool {
-        self.admits(0, bytes) || !self.is_major(Use::Requests)
+        let has_share = bytes <= SMALL_BYTES || self.used_for(Use::Requests) <= self.capacity() / 2;
+        has_share && (self.admits(0, bytes) || !self.is_major(Use::Requests))
     }
 
     /// Whether this purpose takes more than a quarter of the capacity. Under pressure, at least one does.
@@ -273,10 +278,19 @@ mod tests {
         let _unread = budget.charge(Use::Responses, 608 << 20);
         assert_eq!(
             [0, 608 << 20].map(|unread| budget.response_allowance(unread)),
-            [Some(10 << 20), Some(TINY_BYTES)]
+            [Some(80 << 20), Some(TINY_BYTES)]
         );
         assert!(budget.admits_requests(100 << 20));
         let _incomplete = budget.charge(Use::Requests, 129 << 20);
+        assert!(!budget.admits_requests(1 << 20) && budget.admits_requests(SMALL_BYTES));
+    }
+
+    #[test]
+    fn large_requests_stop_at_half_of_the_capacity() {
+        let budget = Budget::new(256 << 20);
+        let mut incomplete = budget.charge(Use::Requests, 64 << 20);
+        assert!(budget.admits_requests(1 << 20) && budget.is_worth_reclaiming(Use::Requests));
+        incomplete.set(65 << 20);
         assert!(!budget.admits_requests(1 << 20) && budget.admits_requests(SMALL_BYTES));
     }
 

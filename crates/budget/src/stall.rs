@@ -66,7 +66,7 @@ impl Budget {
     /// Whether closing holders of this kind would help. It stays true somewhat longer than the pressure lasts, so that
     /// closing is rare.
     pub fn is_worth_reclaiming(&self, purpose: Use) -> bool {
-        self.used() > self.capacity() / 2 && self.is_major(purpose)
+        (purpose == Use::Requests || self.used() > self.capacity() / 2) && self.is_major(purpose)
     }
 }
 

@@ -45,6 +45,7 @@ pub(crate) async fn follow_memory(shared: Arc<Shared>) {
         if is_needed || round % GIVE_BACK_ROUNDS == 0 {
             memory::give_back(is_needed);
         }
+        memory::set_eager_purging(is_needed);
         // The limit cannot be read while the process has no file descriptor left.
         let before = budget.limit() as u64;
         let limit = Some(memory::limit()).filter(|limit| *limit < u64::MAX).unwrap_or(before);

@@ -206,6 +206,10 @@ impl Services {
     /// Rejects the incomplete requests of the connection that has most, if they exceed its allowance. Withholding
     /// flow-control credit instead would keep them from ever completing.
     pub(super) fn shed_incomplete(&mut self, clients: &mut Clients) {
+        // A burst frees buffers faster than `follow_memory` would notice.
+        if self.shared.budget.is_major(Use::Requests) {
+            memory::set_eager_purging(true);
+        }
         if !self.shared.budget.admits_requests(usize::MAX)
             && let Some((number, client)) =
                 clients.iter_mut().max_by_key(|(_, it)| it.memory.requests.bytes())
@@ -278,8 +282,12 @@ impl ReadGuard {
         // Other reads add to the first figure, and keys that are filtered out to the second.
         let (growth, limit) = ((used - self.lowest.get()).min(bytes), self.budget.limit() as u64);
         self.charge.borrow_mut().set(((1 + self.copies) * growth) as usize);
-        growth < GROWTH_BYTES_MIN
-            || used + self.copies * growth <= limit - (limit / RESERVE_SHARE).min(RESERVE_BYTES_MAX)
+        // `admits_response` would drop such a response anyway.
+        let is_doomed = self.yielded.is_none()
+            && self.budget.used().saturating_sub(self.charge.borrow().bytes()) > self.budget.capacity() / 2
+            && self.budget.pressure() == Pressure::Exhausted;
+        let reserve = if is_doomed { limit / 4 } else { (limit / RESERVE_SHARE).min(RESERVE_BYTES_MAX) };
+        growth < GROWTH_BYTES_MIN || used + self.copies * growth <= limit - reserve
     }
 
     fn must_yield(&self) -> bool {

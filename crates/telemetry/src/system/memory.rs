@@ -1,5 +1,6 @@
 //! How much memory this process may use, and returning what it no longer needs.
 
+use std::ffi::{c_int, c_long};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -72,6 +73,30 @@ pub fn give_back(all: bool) {
     }
     // SAFETY: no pointers; any thread may call it at any time.
     unsafe { mi_collect(all) }
+}
+
+/// Makes the allocator return freed memory at once, which is slower, or again after its usual delay.
+#[allow(unsafe_code, reason = "functions of the allocator")]
+pub fn set_eager_purging(is_eager: bool) {
+    /// `mi_option_purge_delay` in mimalloc.h.
+    const PURGE_DELAY: c_int = 15;
+    /// The delay to restore, while purging is eager.
+    static USUAL_MS: parking_lot::Mutex<Option<c_long>> = parking_lot::Mutex::new(None);
+    unsafe extern "C" {
+        fn mi_option_get(option: c_int) -> c_long;
+        fn mi_option_set(option: c_int, value: c_long);
+    }
+    let mut usual_ms = USUAL_MS.lock();
+    if is_eager == usual_ms.is_some() {
+        return;
+    }
+    // Without a delay, the allocator no longer looks at what it has scheduled.
+    give_back(true);
+    // SAFETY: no pointers. The option is one word, and a thread that still sees the old value only purges at another time.
+    unsafe {
+        let restored = std::mem::replace(&mut *usual_ms, is_eager.then(|| mi_option_get(PURGE_DELAY)));
+        mi_option_set(PURGE_DELAY, restored.unwrap_or(0));
+    }
 }
 
 #[cfg(test)]
