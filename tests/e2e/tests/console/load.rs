@@ -33,8 +33,9 @@ fn root_finds_the_source_of_load_and_other_users_are_denied() {
         (client, responses)
     });
     fixture.put(&app, "/app/config", "visible");
-    for report in 0..80 {
-        fixture.put(&scanner, format!("/registry/reports/{report}"), vec![b'r'; 256 << 10]);
+    // More revisions than a stream queues.
+    for report in 0..400 {
+        fixture.put(&scanner, format!("/registry/reports/{report}"), vec![b'r'; 52_400]);
     }
 
     let console = fixture.console(&[ROOT]);
