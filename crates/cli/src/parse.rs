@@ -115,7 +115,7 @@ fn child(command: &Command, name: &[u8]) -> Option<&'static Command> {
     if let Some(exact) = command.children.iter().find(|child| child.name.as_bytes() == name) {
         return Some(exact);
     }
-    // Whoever types `set` means the command of the v2 API, not `setup`, and needs the suggestion of `put`.
+    // Typing `set` means the command of the v2 API, not `setup`, and needs the suggestion of `put`.
     if name.is_empty() || name == b"set" {
         return None;
     }

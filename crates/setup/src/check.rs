@@ -1,4 +1,4 @@
-//! `certs check`: names every problem of a set of certificate files, whoever made them. It only reads.
+//! `certs check`: names every problem of a set of certificate files, from any tool. It only reads.
 
 mod find;
 

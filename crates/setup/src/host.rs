@@ -163,7 +163,7 @@ impl Host {
         }
     }
 
-    /// Whoever can write to the directory could have the next renewal sign for them.
+    /// Anyone who can write to the directory could have the next renewal sign for them.
     pub(crate) fn check_owner(&self) -> Result<()> {
         let user = rustix::process::geteuid().as_raw();
         for (dir, forbidden) in [(self.dir.clone(), 0o002), (self.path(PRIVATE), 0o077)] {

@@ -1,6 +1,6 @@
 //! Drives the real services of a network thread with random clients, cancellations and changes of state.
 //!
-//! No task runs and the member's clock stands still. The test plays the member thread, the workers and the timers, so a
+//! No task runs and the member's clock is stopped. The test plays the member thread, the workers and the timers, so a
 //! seed determines the order of events.
 
 use std::collections::{BTreeMap, VecDeque};

@@ -5,7 +5,7 @@
 //!    quorum, or it has written what this member's stalled WAL has not. Any member that keeps up is better than an
 //!    isolated one.
 //! 2. Priority and distance count only after they have favored the same member at every tick for a while. A round trip
-//!    that varies meanwhile shows congestion, which a transfer would only move to the next leader.
+//!    that varies in that time shows congestion, which a transfer would only move to the next leader.
 //! 3. They do not count at all for a long time after any transfer. That leaves an operator's `move-leader` alone, and
 //!    limits automatic transfers to six per hour at the default election timeout.
 
