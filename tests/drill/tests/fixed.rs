@@ -97,3 +97,11 @@ fn a_new_member_with_a_lower_learner_limit_counts_all_voters() {
     let Some((code, text)) = drill(&[plan, "--shrink=0"]) else { return };
     assert_eq!(code, 0, "{text}");
 }
+
+/// The copy has applied more than the original, which is down for a while.
+#[test]
+fn advice_goes_to_a_member_and_not_to_its_copy() {
+    let plan = "--replay=voters=1 add-learner:1 heal clone-dir:1 kill:0";
+    let Some((code, text)) = drill(&[plan, "--shrink=0"]) else { return };
+    assert_eq!(code, 0, "{text}");
+}

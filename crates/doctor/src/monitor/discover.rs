@@ -45,6 +45,7 @@ pub(super) async fn discover(
     let visits = join_all(endpoints.iter().take(MEMBERS_MAX).map(visit)).await;
     let id = most_common_cluster(&visits);
     let mut ours: Vec<&Connection> = connections(&visits).filter(|one| one.seen.belongs_to(id)).collect();
+    ours.retain(|one| !connections(&visits).any(|original| may_be_copy(one, original)));
     ours.sort_by_key(|one| std::cmp::Reverse(freshness(one)));
     let roster = Roster::listed(ours.iter().copied(), id)
         .or(known.filter(|known| id == 0 || id == known.cluster_id))
@@ -53,6 +54,21 @@ pub(super) async fn discover(
     let mut located = join_all(roster.members.iter().map(|listed| search.locate(listed))).await;
     located.extend(search.strays(&located));
     Discovery { roster, located }
+}
+
+/// A server on a copy of a member's data directory has the same ID, but responds at the client URL of another member.
+/// So does a load balancer, to which the member's own address is also preferable.
+fn may_be_copy(one: &Connection, original: &Connection) -> bool {
+    let id = one.seen.member_id();
+    let is_misplaced = |connection: &Connection| {
+        let others = original.members.iter().flatten().filter(|member| member.id != id.0);
+        others.flat_map(|member| &member.client_ur_ls).any(|url| is_same_address(url, &connection.endpoint))
+    };
+    original.seen.member_id() == id
+        && original.seen.cluster_id() == one.seen.cluster_id()
+        && original.is_usable()
+        && is_misplaced(one)
+        && !is_misplaced(original)
 }
 
 /// The member that has applied the most has the newest membership.

@@ -292,7 +292,10 @@ fn hidden(cluster: &Cluster, member: &Member) -> Finding {
     let advice = "Add an address that leads only to this member to --endpoints.";
     match cluster.is_connected(member) {
         Some(false) => {
-            down(cluster, member, format!("no responding member is connected to it, and {shared}"))
+            down(cluster, member, format!("no responding member is connected to it, and {shared}")).advice(
+                "If that server runs on a copy of another member's data directory, stop it before any other step, and run \
+                 doctor again. What clients wrote to it may exist only in its data.",
+            )
         }
         Some(true) => {
             let what = format!("it is connected to its peers, but was not checked: {shared}");
