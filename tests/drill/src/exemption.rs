@@ -21,6 +21,7 @@ pub(crate) enum Exemption {
     Repair,
     Differs,
     FullDisk,
+    NeededWhileFull,
 }
 
 enum Ground {
@@ -51,6 +52,7 @@ impl Exemption {
             Self::FullDisk => {
                 Meaningless("when a full disk stops a member depends on the free pages in its file")
             }
+            Self::NeededWhileFull => Listed("While the quorum needs a member whose disk is full"),
         }
     }
 }

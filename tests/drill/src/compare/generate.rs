@@ -15,7 +15,7 @@ use crate::plan::{Plan, Setting, Step, name};
 /// The steps that the clients perform.
 pub(super) const WORKLOADS: &[Action] =
     &[LargePuts, BulkLoad, BulkDelete, Lists, SlowLists, Watchers, SlowFanOut, Mirror, Poll];
-const HICCUPS: &[Action] = &[Stall, Blip, Unplug];
+pub(super) const HICCUPS: &[Action] = &[Stall, Blip, Unplug];
 /// An action that is listed twice is twice as likely.
 const CONDITIONS: &[Action] = &[LimitBandwidth, LimitBandwidth, LosePackets, SlowSyncs, StopDns];
 const OUTAGES: &[Action] = &[Kill, Pause, Isolate, Cut, FillDisk, FillDisk, HangDisk, FailSyncs];

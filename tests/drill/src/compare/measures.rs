@@ -84,13 +84,20 @@ impl Experience {
         self.0.values().flat_map(BTreeMap::values).filter_map(|reading| reading.exemption).collect()
     }
 
+    fn value(&self, client: &str, measure: Measure) -> u64 {
+        self.0.get(client).and_then(|readings| readings.get(&measure)).map_or(0, |reading| reading.value)
+    }
+
     pub(super) fn worse_than(&self, upstream: &Experience) -> Vec<Finding> {
         let mut findings = Vec::new();
         for (client, readings) in &self.0 {
             for (&measure, ours) in readings.iter().filter(|(_, reading)| reading.exemption.is_none()) {
-                let theirs = upstream.0.get(client).and_then(|readings| readings.get(&measure));
-                let theirs = theirs.map_or(0, |reading| reading.value);
-                if ours.value > FACTOR * theirs + measure.margin() {
+                let theirs = upstream.value(client, measure);
+                // An event that upstream has lost has no delay there, although a late one is better.
+                let has_more_events = measure == Measure::EventDelay
+                    && self.value(client, Measure::MissedEvents)
+                        < upstream.value(client, Measure::MissedEvents);
+                if ours.value > FACTOR * theirs + measure.margin() && !has_more_events {
                     let (client, example) = (client.clone(), ours.example.clone());
                     findings.push(Finding {
                         client,
@@ -149,6 +156,16 @@ mod tests {
         assert!(findings(Measure::FailedCalls, &[3], &[]).is_empty());
         let exempt = experience(Measure::Elections, &[1], Some(Exemption::Repair));
         assert!(exempt.worse_than(&Experience::default()).is_empty());
+    }
+
+    #[test]
+    fn a_late_event_is_no_worse_than_a_missed_one() {
+        let mut late = experience(Measure::EventDelay, &[800], None);
+        let missed = experience(Measure::MissedEvents, &[2], None);
+        assert!(late.worse_than(&missed).is_empty());
+        assert_eq!(missed.worse_than(&late).len(), 1);
+        late.add("json", Measure::MissedEvents, Reading { value: 2, ..Reading::default() });
+        assert_eq!(late.worse_than(&missed).len(), 1);
     }
 
     #[test]

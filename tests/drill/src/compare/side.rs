@@ -10,7 +10,7 @@ use harness::{Manner, PATIENCE};
 use super::SIDES;
 use super::clients::Clients;
 use super::faults::{MemoryLimit, Network, Unreachable};
-use super::generate::WORKLOADS;
+use super::generate::{HICCUPS, WORKLOADS};
 use super::measures::{Experience, Measure, Reading};
 use crate::exemption::Exemption;
 use crate::machine::{Harm, Machine};
@@ -37,6 +37,8 @@ struct Side<'a, 'b> {
     faulted: BTreeMap<usize, Action>,
     /// Why the leader may have had to step down on one side only.
     leader_exemption: Option<Exemption>,
+    /// Whether a brief outage has left no quorum without the members whose disk is full.
+    has_needed_full_member: bool,
 }
 
 pub(crate) fn run(world: &mut World<'_>, program: &Path) -> Checked<Experience> {
@@ -55,7 +57,17 @@ pub(crate) fn run(world: &mut World<'_>, program: &Path) -> Checked<Experience> 
         .wait(PATIENCE, |_| Ok(SIDES.iter().all(|side| Path::new("..").join(side).join("ready").exists())))?;
     let machines = world.members();
     let clients = Clients::start(program, machines.iter().map(|i| world.machines[*i].process.endpoint()))?;
-    Side { world, clients, network, memory, machines, faulted: BTreeMap::new(), leader_exemption: None }.run()
+    Side {
+        world,
+        clients,
+        network,
+        memory,
+        machines,
+        faulted: BTreeMap::new(),
+        leader_exemption: None,
+        has_needed_full_member: false,
+    }
+    .run()
 }
 
 /// Why the step may make a member leave service on one side only.
@@ -105,6 +117,7 @@ impl Side<'_, '_> {
             for (measure, reading) in readings {
                 let exemption = match measure {
                     Measure::WrongAnswers => None,
+                    Measure::RejectedCalls if self.has_needed_full_member => Some(Exemption::NeededWhileFull),
                     // An old revision shares its page with keys that only this client reads.
                     _ if !has_source => {
                         (has_corrupt_keys || client == "scan").then_some(Exemption::NoRepairSource)
@@ -160,6 +173,10 @@ impl Side<'_, '_> {
             for i in &targets {
                 self.faulted.entry(*i).or_insert(step.action);
             }
+        } else if HICCUPS.contains(&step.action) {
+            let full = self.faulted.iter().filter(|(i, action)| **action == FillDisk && !targets.contains(i));
+            let (left, minority) = (self.machines.len() - targets.len(), self.machines.len() / 2);
+            self.has_needed_full_member |= left > minority && left - full.count() <= minority;
         }
         if leader.is_some_and(|leader| targets.contains(&leader)) {
             self.leader_exemption = self.leader_exemption.or(exemption);
