@@ -11,10 +11,10 @@ use budget::{Action, SMALL_BYTES, Use};
 use bytes::Bytes;
 use etcdserver::apply::policy::field;
 use etcdserver::apply::quota;
-use etcdserver::apply::request::{DeleteRange, Put, Range, Txn, to_propose};
+use etcdserver::apply::request::{DeleteRange, Op, Put, Range, Txn, to_propose};
 use etcdserver::apply::txn::{delete_needs, for_each_need, put_needs};
 use etcdserver::apply::validate;
-use etcdserver::auth::{Caller, Need};
+use etcdserver::auth::{Access, Caller, Need};
 use etcdserver::effect::{Asker, Proposal, ReplyTo};
 use etcdserver::read::{self, RangeStream};
 use grpc::Replies;
@@ -42,7 +42,9 @@ impl Handler<'_> {
             return self.refuse_for_quota(call);
         }
         validate::put(&put)?;
-        self.propose_at_cost(state, cost, call, field::PUT, to_propose::<PutRequest>(message, put.odd)?)?;
+        let proposal = self.proposal(call, field::PUT, to_propose::<PutRequest>(message, put.odd)?)?;
+        let kept_bytes = kept_by_put(state, caller_of(&proposal), &put);
+        self.propose_at_cost(state, cost, call, proposal, kept_bytes)?;
         self.count_write(state, put.key, |check| put_needs(&put).try_for_each(check));
         Ok(())
     }
@@ -102,7 +104,9 @@ impl Handler<'_> {
             self.services.report_shortage(Action::Rejected, Use::Responses, &self.attribution.source.remote);
             return Err(ErrorCode::TooManyRequests.into());
         }
-        self.propose_at_cost(state, cost, call, field::TXN, to_propose::<TxnRequest>(message, txn.odd)?)?;
+        let proposal = self.proposal(call, field::TXN, to_propose::<TxnRequest>(message, txn.odd)?)?;
+        let kept_bytes = kept_by_txn(state, caller_of(&proposal), &txn);
+        self.propose_at_cost(state, cost, call, proposal, kept_bytes)?;
         self.count_write(state, accounting::first_key(&txn), |check| for_each_need(&txn, check));
         if validate::may_keep_deleted(&txn) || self.may_split_members(state, &txn) {
             self.doubt_last(call)?;
@@ -291,6 +295,24 @@ impl Services {
     pub(super) fn address(&self, connection: u32, call: u32) -> ReplyTo {
         ReplyTo { asker: Asker::Network(self.thread), connection, stream: call }
     }
+}
+
+/// The size of the stored value that a put with `ignore_value` copies. A put that will be denied must not reveal it.
+fn kept_by_put(state: &State, caller: Caller<'_>, put: &Put<'_>) -> usize {
+    if !put.ignore_value || state.store.auth.check_keys(caller, Access::Write, put.key, b"").is_err() {
+        return 0;
+    }
+    state.store.view.value_len(put.key).unwrap_or(0) as usize
+}
+
+/// The same for the larger branch of a transaction.
+fn kept_by_txn(state: &State, caller: Caller<'_>, txn: &Txn<'_>) -> usize {
+    let kept_by = |op: &Op<'_>| match op {
+        Op::Put(put) => kept_by_put(state, caller, put),
+        Op::Txn(nested) => kept_by_txn(state, caller, nested),
+        Op::Empty | Op::Range(_) | Op::DeleteRange(_) => 0,
+    };
+    usize::max(txn.success.iter().map(kept_by).sum(), txn.failure.iter().map(kept_by).sum())
 }
 
 /// Checks whether a request would be refused in this state.

@@ -31,7 +31,8 @@ impl Handler<'_> {
             request.id = self.services.shared.request_ids.next_lease();
             self.trace_lease(call, request.id);
         }
-        self.propose_at_cost(state, LEASE_COST, call, field::LEASE_GRANT, request.encode_to_vec().into())
+        let proposal = self.proposal(call, field::LEASE_GRANT, request.encode_to_vec().into())?;
+        self.propose_at_cost(state, LEASE_COST, call, proposal, 0)
     }
 
     pub(super) fn lease_revoke(&mut self, call: u32, message: &[u8]) -> Result<(), Status> {

@@ -25,6 +25,9 @@ use crate::mail::Door;
 
 /// A read that has taken less is never rejected, so that paging works on a member at its limit.
 const GROWTH_BYTES_MIN: usize = 4 << 20;
+/// One transaction may copy stored values of this fraction of the memory. Every member must apply it in one piece, also
+/// while its write buffers are full, so what is free on this one does not matter.
+const KEPT_SHARE: usize = 8;
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(1);
 /// A thread logs at most one delay and one rejection in this time.
 const LOG_INTERVAL_MS: u64 = 1_000;
@@ -133,23 +136,38 @@ pub(super) fn holders(clients: &mut Clients) -> Vec<Holder<HolderId>> {
 }
 
 impl Handler<'_> {
-    /// Reserves memory for the write that was just proposed, or takes it back.
+    /// Reserves memory for a write with a request of `sent` bytes, which also copies `kept` bytes of stored values.
     #[inline]
-    pub(super) fn charge_proposal(&mut self, call: u32, bytes: usize) -> Result<(), Status> {
-        let budget = &self.services.shared.budget;
-        if bytes <= TINY_BYTES || (bytes <= SMALL_BYTES && !budget.is_tight()) {
+    pub(super) fn reserve_write(&mut self, call: u32, sent: usize, kept: usize) -> Result<(), Status> {
+        let (shared, bytes) = (&self.services.shared, sent + kept);
+        let budget = &shared.budget;
+        if bytes <= TINY_BYTES || (bytes <= SMALL_BYTES && kept == 0 && !budget.is_tight()) {
             return Ok(());
         }
+        let has_room = budget.has_room_for_requests();
+        let reservation = budget.reserve_write(bytes);
         // A flood of large writes must not keep out a client that sends small ones in turn.
-        let has_pending = || self.calls.values().any(|it| matches!(it, Waiting::Proposed(_)));
-        if !budget.has_room_for_requests() && (bytes > SMALL_BYTES || has_pending()) {
-            self.services.turn.proposals.pop();
-            self.services.report_shortage(Action::Rejected, Use::Requests, &self.attribution.source.remote);
-            return Err(ErrorCode::TooManyRequests.into());
-        }
-        self.calls.insert(call, Waiting::Proposed(budget.reserve_write(bytes)));
-        Ok(())
+        let is_exempt =
+            || bytes <= SMALL_BYTES && !self.calls.values().any(|it| matches!(it, Waiting::Proposed(_)));
+        let error = if kept > (budget.limit() / KEPT_SHARE).max(shared.config.max_request_bytes as usize) {
+            ErrorCode::RequestTooLarge
+        } else if (has_room && (kept == 0 || can_apply_at_once(budget))) || is_exempt() {
+            self.calls.insert(call, Waiting::Proposed(reservation));
+            return Ok(());
+        } else {
+            ErrorCode::TooManyRequests
+        };
+        self.services.report_shortage(Action::Rejected, Use::Requests, &self.attribution.source.remote);
+        Err(error.into())
     }
+}
+
+/// Whether all pending writes fit into memory together. The write path bounds only the size of raft entries, and apply
+/// does not pause while the disk is full.
+fn can_apply_at_once(budget: &Budget) -> bool {
+    let needed = budget.reserved_for_writes();
+    needed <= budget.limit() - budget.ceiling()
+        || budget.ceiling().checked_sub(needed).is_some_and(|others| !budget.exceeds(others))
 }
 
 impl Services {

@@ -327,14 +327,19 @@ impl Handler<'_> {
 
     /// Puts a request into the turn's batch.
     fn propose(&mut self, call: u32, field: u32, body: Bytes) -> Result<(), Status> {
+        let proposal = self.proposal(call, field, body)?;
+        self.services.turn.proposals.push(proposal);
+        Ok(())
+    }
+
+    fn proposal(&self, call: u32, field: u32, body: Bytes) -> Result<Proposal, Status> {
         if body.len() > self.services.shared.config.max_request_bytes as usize {
             return Err(ErrorCode::RequestTooLarge.into());
         }
         let reply_to = Some(self.reply_to(call));
         let shared = &self.services.shared;
         let identity = shared.auth.proposer(&shared.published.load().store.auth, &self.who)?;
-        self.services.turn.proposals.push(Proposal { reply_to, identity, field, body });
-        Ok(())
+        Ok(Proposal { reply_to, identity, field, body })
     }
 
     /// Passes an admitted call to its service.

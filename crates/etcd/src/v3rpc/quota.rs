@@ -6,7 +6,6 @@
 use api::Status;
 use api::error::ErrorCode;
 use api::etcdserverpb::AlarmRequest;
-use bytes::Bytes;
 use etcdserver::apply::alarm::{self, CORRUPT, NOSPACE};
 use etcdserver::apply::policy::field;
 use etcdserver::effect::{Proposal, ReplyTo};
@@ -35,24 +34,22 @@ impl Handler<'_> {
 
     /// As [`Handler::propose`], for a request that needs space. Under the NOSPACE alarm it would be refused
     /// when it is applied. It is refused here already, because the space that is left in the log is for
-    /// requests that free some.
+    /// requests that free some. For `kept_bytes`, see [`Handler::reserve_write`].
     pub(super) fn propose_at_cost(
         &mut self,
         state: &State,
         cost: u64,
         call: u32,
-        field: u32,
-        body: Bytes,
+        proposal: Proposal,
+        kept_bytes: usize,
     ) -> Result<(), Status> {
-        // As in etcd, an oversized request or an invalid token gets its own error first.
-        let bytes = body.len();
-        self.propose(call, field, body)?;
         let alarms = &state.store.alarms;
         if cost > 0 && alarms.any(NOSPACE) && !alarms.any(CORRUPT) {
-            self.services.turn.proposals.pop();
             return Err(ErrorCode::NoSpace.into());
         }
-        self.charge_proposal(call, bytes)
+        self.reserve_write(call, proposal.body.len(), kept_bytes)?;
+        self.services.turn.proposals.push(proposal);
+        Ok(())
     }
 }
 

@@ -530,3 +530,37 @@ fn a_write_is_charged_until_it_is_applied_if_it_is_large_or_memory_is_tight() {
         assert_eq!(world.shared.budget.reserved_for_writes(), 0);
     }
 }
+
+#[test]
+fn stored_values_that_writes_keep_must_fit_into_memory() {
+    use pb::request_op::Request;
+    let keep = |key: usize| pb::PutRequest { ignore_value: true, ..put(&key.to_string(), 0) };
+    let txn = |requests: Vec<Request>| pb::TxnRequest {
+        failure: requests.into_iter().map(|it| pb::RequestOp { request: Some(it) }).collect(),
+        ..Default::default()
+    };
+    let nested =
+        txn(vec![Request::RequestTxn(txn((0..8).map(|key| Request::RequestPut(keep(key))).collect()))]);
+    for (method, message, copied, error) in [
+        (Method::KvPut, keep(0).encode_to_vec(), LARGE_BYTES, ErrorCode::TooManyRequests),
+        (Method::KvTxn, nested.encode_to_vec(), 8 * LARGE_BYTES, ErrorCode::RequestTooLarge),
+    ] {
+        let scratch = tempfile::tempdir().unwrap();
+        let mut world = World::new(0, &scratch.path().join("audit"));
+        (0..8).for_each(|key| world.store.change(field::PUT, &put(&key.to_string(), LARGE_BYTES)));
+        world.publish();
+        world.connect();
+        let budget = world.shared.budget.clone();
+        let mut rejection = || {
+            let taken = world.client(1, |codec, sink| {
+                let id = codec.open(0, sink_method(method), Metadata::default(), &message, sink);
+                codec.take(id.unwrap())
+            });
+            if let Some(Taken::End(code, _)) = taken { Some(code) } else { None }
+        };
+        budget.resize(MEMORY / 2, 0);
+        assert_eq!((rejection(), budget.reserved_for_writes()), (Some(Status::from(error).code), 0));
+        budget.resize(1 << 40, 0);
+        assert_eq!((rejection(), budget.reserved_for_writes() / copied), (None, 3));
+    }
+}

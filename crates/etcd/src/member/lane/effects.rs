@@ -16,6 +16,8 @@ use crate::member::{commit, log, space};
 
 /// Entries of a batch that takes much less time to apply than to write.
 const SHORT_BATCH: usize = 8;
+/// Commits above this fraction of the memory can free enough buffers to fill it before the allocator returns any.
+const LARGE_COMMIT_SHARE: usize = 16;
 
 impl Lane {
     pub(super) fn effect(&mut self, effect: Effect) {
@@ -27,7 +29,7 @@ impl Lane {
                 self.hand_off_inline();
                 self.log.push(log::Job::Snapshot(snapshot));
             }
-            Effect::Commit(commit) => self.shared.commit.push(commit::Job::Commit(commit)),
+            Effect::Commit(batch) => self.commit(commit::Job::Commit(batch)),
             Effect::Install { index, before } => {
                 self.shared.commit.push(commit::Job::Install { index, before });
             }
@@ -87,6 +89,14 @@ impl Lane {
                 self.shared.report(&report);
             }
         }
+    }
+
+    fn commit(&self, job: commit::Job) {
+        let budget = &self.shared.budget;
+        if self.member.applier().store().unflushed_bytes() > budget.limit() / LARGE_COMMIT_SHARE {
+            budget.purge_eagerly();
+        }
+        self.shared.commit.push(job);
     }
 
     /// A sole voter writes inline when nothing else waits, which saves two thread switches. It also does so
