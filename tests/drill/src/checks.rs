@@ -156,7 +156,11 @@ impl World<'_> {
                 || matches!(world.comparison(&survey), Comparison::Exempt(_))
                 || !world.is_quorum(&world.select(Machine::can_respond)))
         })?;
-        Ok((Outcome { service: self.service(&survey), comparison: self.comparison(&survey) }, survey))
+        let is_voter = std::array::from_fn(|i| self.voters().contains(&i));
+        Ok((
+            Outcome { service: self.service(&survey), comparison: self.comparison(&survey), is_voter },
+            survey,
+        ))
     }
 
     /// A member whose disk hangs must still respond to a write, if only with an error.

@@ -22,6 +22,7 @@ pub(crate) enum Exemption {
     Differs,
     FullDisk,
     NeededWhileFull,
+    OtherVoters,
 }
 
 enum Ground {
@@ -43,6 +44,7 @@ impl Exemption {
                 Meaningless("upstream can serve only by applying the WAL that undoes the restore")
             }
             Self::DatabaseAhead => Listed("A member whose database is ahead of its WAL"),
+            Self::OtherVoters => Meaningless("the restore or copy met different voters on upstream"),
             Self::Outage => Meaningless("the outage keeps this member from serving with either server"),
             Self::OtherRelease => Meaningless("the faulty member runs a release that is not under test"),
             Self::NoAlternative => Meaningless("there is no intact quorum that clients could turn to"),

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
 use crate::compare::{self, Comparer};
+use crate::exemption::Exemption;
 use crate::machine::Releases;
 use crate::plan::{MACHINES, Plan, Setting};
 use crate::verdict::{Check, Checked, Comparison, Outcomes, STAGES, Service};
@@ -84,7 +85,7 @@ impl Runner {
         if plan.has(Setting::FromPrevious) && self.releases.previous.is_none() {
             return Check::Setup.fail("this drill starts on the previous release; pass --previous DIR");
         }
-        let ours = self.spawn(plan, Subject::Mainstay, logs.join("mainstay"))?;
+        let mut ours = self.spawn(plan, Subject::Mainstay, logs.join("mainstay"))?;
         let mut summary = format!("{:?}, then {:?}", ours[0].service, ours[1].service);
         let mut worse: Vec<usize> = (0..STAGES.len()).collect();
         worse.retain(|at| {
@@ -97,6 +98,14 @@ impl Runner {
             let theirs = self.spawn(plan, Subject::Upstream, logs.join(format!("upstream-{replay}")))?;
             summary += &format!("; upstream: {:?}, then {:?}", theirs[0].service, theirs[1].service);
             worse.retain(|at| theirs[*at].service == Service::Correct);
+            worse.retain(|&at| {
+                let differs =
+                    ours[at].comparison == Comparison::Racy && ours[at].is_voter != theirs[at].is_voter;
+                if differs {
+                    ours[at].comparison = Comparison::Exempt(Exemption::OtherVoters);
+                }
+                !differs
+            });
             if worse.iter().any(|at| ours[*at].comparison == Comparison::Racy) {
                 let again = self.spawn(plan, Subject::Mainstay, logs.join(format!("mainstay-{replay}")))?;
                 worse.retain(|at| {

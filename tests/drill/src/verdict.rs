@@ -78,6 +78,8 @@ pub(crate) enum Comparison {
 pub(crate) struct Outcome {
     pub(crate) service: Service,
     pub(crate) comparison: Comparison,
+    /// For each machine.
+    pub(crate) is_voter: [bool; crate::plan::MACHINES],
 }
 
 /// When the outcomes of a drill are taken.
