@@ -40,8 +40,8 @@ pub(super) fn page(options: &Options, upstream: &str, machine: &str, results: &R
          the higher throughput.\n\
          - The speed of a virtual machine drifts within seconds, so ratios are more reliable than absolute \
          figures.\n\
-         - A round is repeated if steal time exceeds {}% of CPU time or unrelated processes use more than {}%. \
-         A dagger (†) marks a row that still includes such a round, and is therefore less reliable.\n\
+         - A round is disturbed if steal time exceeds {}% of CPU time or unrelated processes use more than {}%. \
+         A dagger (†) marks a row that includes such a round, and is therefore less reliable.\n\
          - Puts and gets at saturation use values of 256 bytes. Rounds with 16,000 clients last at least \
          {MANY_CLIENTS_SECONDS} s.\n",
         rounds(options.rounds),
