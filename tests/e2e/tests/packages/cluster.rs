@@ -114,7 +114,9 @@ fn three_of_debians_members_are_replaced_one_by_one() {
     let scratch = tempfile::tempdir().expect("scratch is writable");
     let mut machines = machines(scratch.path(), 3);
     for machine in &mut machines {
-        std::fs::copy(DEBIANS, machine.root.join("usr/bin/etcd")).expect("it is a program");
+        // If this process wrote the file, another test's child could inherit it open, and starting it would fail with ETXTBSY.
+        let copied = Command::new("cp").arg(DEBIANS).arg(machine.root.join("usr/bin/etcd")).status();
+        assert!(copied.unwrap().success());
         machine.start();
     }
     machines.iter().for_each(|machine| machine.writes("debian"));
