@@ -64,6 +64,12 @@ impl Group {
         Group::new(name, Fixture::Fresh)
     }
 
+    /// The same for cases that check timers. The member does not sync, because other suites share its disk.
+    #[must_use]
+    pub fn timed(name: &'static str) -> Group {
+        Group::fresh(name).flags(&["--unsafe-no-fsync"])
+    }
+
     /// A group on the member that all shared groups use; it must keep to keys of its own.
     #[must_use]
     pub fn shared(name: &'static str) -> Group {

@@ -94,7 +94,7 @@ fn unix_seconds() -> u64 {
 }
 
 fn over() -> Group {
-    Group::fresh("the time of signed tokens")
+    Group::timed("the time of signed tokens")
         .flags(&["--bcrypt-cost=4", &format!("{},ttl=5s", *SIGNS)])
         .setup(users)
         .case("AU-071", async |t| {

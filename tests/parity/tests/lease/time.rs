@@ -16,8 +16,8 @@ const MANY: usize = 1500;
 
 pub(super) fn groups() -> Vec<Group> {
     let restart = Group::fresh("leases over a restart").cases(&["LE-026", "LE-027"], restarted);
-    let alone = Group::fresh("one lease").cases(&["LE-022", "LE-023", "LE-024", "LE-025"], together);
-    let many = Group::fresh("many leases").case("LE-030", many_leases_expire_together);
+    let alone = Group::timed("one lease").cases(&["LE-022", "LE-023", "LE-024", "LE-025"], together);
+    let many = Group::timed("many leases").case("LE-030", many_leases_expire_together);
     vec![restart, alone, many]
 }
 
@@ -130,12 +130,11 @@ async fn many_leases_expire_together(t: &Target) -> Outcome {
         let rounds = 1 + since.as_millis() as usize / 450;
         if t.side() == Side::Go {
             holds(&format!("at most {rounds} rounds of 500"), MANY - left <= rounds * 500, (left, since))?;
+        } else {
+            // Upstream has only 16 revocations in flight, so its total time measures the machine.
+            let limit = Duration::from_secs(2) + SLACK + apart;
+            holds("all gone about 2 s after the first", since < limit, (left, since))?;
         }
-        holds(
-            "all gone about 2 s after the first",
-            since < Duration::from_millis(2000) + SLACK + apart,
-            (left, since),
-        )?;
         if left == 0 {
             return Ok(());
         }

@@ -15,10 +15,10 @@ const TWO_TICKS: Duration = Duration::from_millis(2500);
 const TICK: Duration = Duration::from_millis(950);
 
 pub(super) fn groups() -> Vec<Group> {
-    let busy = Group::fresh("periodic progress")
+    let busy = Group::timed("periodic progress")
         .flags(EVERY_SECOND)
         .cases(&["WA-034", "WA-035", "WA-036"], periodic);
-    let idle = Group::fresh("a start that is not reached yet")
+    let idle = Group::timed("a start that is not reached yet")
         .flags(EVERY_SECOND)
         .case("WA-067", progress_begins_at_the_start_revision)
         .case("WA-070", a_watcher_of_the_next_revision_waits_for_a_write);
