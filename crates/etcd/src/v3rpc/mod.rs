@@ -333,12 +333,12 @@ impl Handler<'_> {
     }
 
     fn proposal(&self, call: u32, field: u32, body: Bytes) -> Result<Proposal, Status> {
-        if body.len() > self.services.shared.config.max_request_bytes as usize {
-            return Err(ErrorCode::RequestTooLarge.into());
-        }
         let reply_to = Some(self.reply_to(call));
         let shared = &self.services.shared;
         let identity = shared.auth.proposer(&shared.published.load().store.auth, &self.who)?;
+        if body.len() > shared.config.max_request_bytes as usize {
+            return Err(ErrorCode::RequestTooLarge.into());
+        }
         Ok(Proposal { reply_to, identity, field, body })
     }
 

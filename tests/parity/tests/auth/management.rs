@@ -259,6 +259,10 @@ fn changes() -> Group {
             let (root, v) = (login(t, "root", "rpw").await?, login(t, "u1", "p1").await?);
             root.ok(change_password("u1", "p2")).await?;
             v.refused(range("foo"), E::InvalidAuthToken).await?;
+            // An invalid token is reported before the size of the request, and a missing one after it.
+            let oversized = put("foo", "x".repeat(1_600_000));
+            v.refused(oversized.clone(), E::InvalidAuthToken).await?;
+            t.refused(oversized, E::RequestTooLarge).await?;
             t.refused(authenticate("u1", "p1"), E::AuthFailed).await?;
             login(t, "u1", "p2").await?.ok(range("foo")).await.map(drop)
         })
