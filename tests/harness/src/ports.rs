@@ -4,6 +4,7 @@
 //! the system may give it to an outgoing connection. So ports come from below the range that the system gives to
 //! those, and a process takes them in blocks, each guarded by a lock on a file for as long as the process lives.
 
+use std::collections::{BTreeSet, VecDeque};
 use std::fs::{File, Permissions, TryLockError};
 use std::os::unix::fs::PermissionsExt;
 use std::sync::{Mutex, PoisonError};
@@ -18,14 +19,14 @@ const BLOCKS: u16 = 200;
 const _: () = assert!(FIRST + BLOCK * BLOCKS <= 32_768);
 
 /// The blocks of this process.
-static BLOCKS_TAKEN: Mutex<Blocks> = Mutex::new(Blocks { locks: Vec::new(), next: 0, end: 0 });
+static BLOCKS_TAKEN: Mutex<Blocks> = Mutex::new(Blocks { locks: Vec::new(), free: VecDeque::new() });
 
 struct Blocks {
     /// The locked files. They stay open as long as the process lives, and the system unlocks them however it
     /// ends.
     locks: Vec<File>,
-    next: u16,
-    end: u16,
+    /// The ports of the last block that have not been returned yet.
+    free: VecDeque<u16>,
 }
 
 /// A loopback port that nobody listens on, and that no other test process gets while this one lives.
@@ -34,33 +35,29 @@ struct Blocks {
 pub fn free_port() -> u16 {
     let mut blocks = BLOCKS_TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
     loop {
-        if blocks.next == blocks.end {
-            let (lock, first) = take_block();
-            blocks.locks.push(lock);
-            (blocks.next, blocks.end) = (first, first + BLOCK);
-        }
-        let port = blocks.next;
-        blocks.next += 1;
-        // A program that is not a test may listen there.
-        if !is_taken(port) {
+        if let Some(port) = blocks.free.pop_front() {
             return port;
         }
+        let (lock, first) = take_block();
+        blocks.locks.push(lock);
+        // A program that is not a test may listen there. Listing the sockets is too slow to repeat for each port.
+        let taken = listening_ports();
+        blocks.free.extend((first..first + BLOCK).filter(|port| !taken.contains(port)));
     }
 }
 
-/// Whether somebody listens on a port, as the kernel lists it. A listener of our own would tell too, but a program
+/// The ports that have a listener, as the kernel lists them. A listener of our own would tell too, but a program
 /// that another thread starts at that moment gets a copy of it. On a busy machine it still has that when the server
 /// wants the port.
-fn is_taken(port: u16) -> bool {
-    let end = format!(":{port:04X}");
-    ["/proc/thread-self/net/tcp", "/proc/thread-self/net/tcp6"].iter().any(|table| {
-        // The second one is only there with IPv6.
-        let table = std::fs::read_to_string(table).unwrap_or_default();
-        table.lines().any(|line| {
-            let row: Vec<&str> = line.split_whitespace().take(4).collect();
-            matches!(row[..], [_, local, _, "0A"] if local.ends_with(&end))
-        })
-    })
+fn listening_ports() -> BTreeSet<u16> {
+    // Threads in other network namespaces share the block, so these are the tables of the process. The second needs IPv6.
+    let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"]
+        .map(|table| std::fs::read_to_string(table).unwrap_or_default());
+    let port = |line: &str| match line.split_whitespace().take(4).collect::<Vec<_>>()[..] {
+        [_, local, _, "0A"] => u16::from_str_radix(local.rsplit_once(':')?.1, 16).ok(),
+        _ => None,
+    };
+    tables.iter().flat_map(|table| table.lines()).filter_map(port).collect()
 }
 
 fn take_block() -> (File, u16) {
@@ -95,7 +92,7 @@ mod tests {
     fn a_port_on_which_somebody_listens_is_taken() {
         let port = free_port();
         let _listener = TcpListener::bind(("127.0.0.1", port)).expect("it is free");
-        assert!(is_taken(port));
+        assert!(listening_ports().contains(&port));
     }
 
     #[test]

@@ -42,8 +42,8 @@ struct Side {
     metrics: u16,
     proxy: u16,
     _proxy: Process,
-    /// The server's program as text. It contains the names of fields and the error messages.
-    program: String,
+    /// The server's binary. It contains the names of fields and the error messages.
+    program: Vec<u8>,
     /// Answers of `--help`, by command line.
     help: BTreeMap<String, String>,
 }
@@ -66,8 +66,11 @@ impl Side {
         // Some metrics are there once a client has called.
         assert_eq!(run(&binaries.etcdctl, &["--endpoints", &member.endpoint(), "get", "a"]).code, 0);
         let program = std::fs::read(&binaries.etcd).expect("the program can be read");
-        let program = String::from_utf8_lossy(&program).into_owned();
         Side { binaries, member, metrics, proxy, _proxy: process, program, help: BTreeMap::new() }
+    }
+
+    fn binary_contains(&self, text: &str) -> bool {
+        memchr::memmem::find(&self.program, text.as_bytes()).is_some()
     }
 
     /// What a tool says about a command.
@@ -263,7 +266,7 @@ fn words(column: &'static str) -> impl Fn(&mut Side, &Row) -> String {
             return "an option of .proto files".into();
         }
         let text = row[column].split(['%', '<', '(']).next().unwrap_or_default().trim_end();
-        format!("{}", side.program.contains(text))
+        format!("{}", side.binary_contains(text))
     }
 }
 

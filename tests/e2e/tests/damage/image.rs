@@ -49,9 +49,7 @@ impl Contents {
 
     /// The offsets at which `text` occurs.
     pub(crate) fn find(&self, text: &str) -> Vec<usize> {
-        // Replacing each non-ASCII byte by one other byte keeps the offsets.
-        let ascii = self.bytes.iter().map(|byte| if byte.is_ascii() { *byte } else { 0 }).collect();
-        String::from_utf8(ascii).unwrap().match_indices(text).map(|(at, _)| at).collect()
+        memchr::memmem::find_iter(&self.bytes, text).collect()
     }
 }
 
