@@ -40,7 +40,8 @@ impl Files {
 }
 
 fn openssl(arguments: &[&str]) -> String {
-    let output = output(Command::new("openssl").args(arguments), PATIENCE);
+    // Otherwise most of the time goes into parsing the system's CA certificates, which no command here uses.
+    let output = output(Command::new("openssl").args(arguments).env("SSL_CERT_FILE", "/dev/null"), PATIENCE);
     let told = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "openssl {}: {told}", arguments.join(" "));
     String::from_utf8(output.stdout).expect("openssl writes text")
