@@ -152,6 +152,8 @@ pub(crate) struct Cluster {
     pub(crate) id: u64,
     /// The members, followed by the given endpoints that lead to none.
     pub(crate) members: Vec<Member>,
+    /// For each member ID that several servers have, those servers, named by their endpoints.
+    pub(crate) duplicates: Vec<Vec<Member>>,
     /// Whether `members` has every member and its role.
     pub(crate) is_membership_known: bool,
     /// Whether it also has their names and URLs.

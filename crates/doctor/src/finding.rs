@@ -55,6 +55,7 @@ macro_rules! kinds {
 }
 
 kinds! {
+    DuplicateId = "duplicate-id", "Several servers run with the same member ID";
     NoQuorum = "no-quorum", "A majority of the voting members is missing";
     Scheme = "scheme", "The endpoint has the wrong scheme (http or https)";
     PeerPort = "peer-port", "The endpoint is a peer port";

@@ -148,6 +148,23 @@ impl Pages {
         }
     }
 
+    /// Whether the pages show that they come from different processes, and not from one with two addresses.
+    pub(super) fn is_other_process(&self, other: &Pages) -> bool {
+        // Metrics without a member ID are those of a proxy.
+        let start = |pages: &Pages| pages.metrics.member_id.and(pages.metrics.process_start);
+        let vars = self.vars.as_ref().zip(other.vars.as_ref());
+        let statuses = self.mainstay.as_ref().zip(other.mainstay.as_ref());
+        // The start time is derived from the boot time, which is rounded and moves with the clock.
+        start(self).zip(start(other)).is_some_and(|(one, other)| one.abs_diff(other) > 1)
+            || vars.is_some_and(|(one, other)| one.cmdline != other.cmdline)
+            || statuses.is_some_and(|(one, other)| one.name != other.name || one.data_dir != other.data_dir)
+    }
+
+    /// The server's own `--name`. The member list has the one that was published last.
+    pub(crate) fn name(&self) -> Option<&str> {
+        self.mainstay.as_ref().map(|own| own.name.as_str()).or_else(|| self.flag("name"))
+    }
+
     /// Why a page is missing.
     pub(crate) fn failure(&self) -> String {
         match &self.error {
@@ -188,4 +205,31 @@ pub(super) fn is_same_address(one: &str, other: &str) -> bool {
 /// Unix time in seconds.
 pub(super) fn now() -> f64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn started_at(start: i64) -> Pages {
+        let metrics =
+            Metrics { member_id: Some(MemberId(1)), process_start: Some(start), ..Metrics::default() };
+        Pages { metrics, vars: Some(Vars::default()), mainstay: Some(Default::default()), ..Pages::default() }
+    }
+
+    #[test]
+    fn only_values_that_both_report_tell_processes_apart() {
+        let mut proxy = Pages::default();
+        proxy.metrics.process_start = Some(500);
+        for same in [started_at(100), started_at(101), Pages::default(), proxy] {
+            assert!(!started_at(100).is_other_process(&same), "{same:?}");
+        }
+        let mut others = [102, 100, 100, 100].map(started_at);
+        others[1].vars.as_mut().unwrap().cmdline.push("--name=b".into());
+        others[2].mainstay.as_mut().unwrap().name = "b".into();
+        others[3].mainstay.as_mut().unwrap().data_dir = "/b".into();
+        for other in others {
+            assert!(started_at(100).is_other_process(&other), "{other:?}");
+        }
+    }
 }

@@ -115,6 +115,8 @@ pub(crate) struct Machine {
     pub(crate) requested_role: Option<Role>,
     pub(crate) outages: BTreeSet<Outage>,
     pub(crate) harm: Harm,
+    /// The other machine whose member ID its directory has.
+    pub(crate) clone_of: Option<usize>,
     /// The size of its log output when all databases were last known to be correct.
     pub(crate) log_len_before_damage: usize,
     /// How often the supervisor still restarts the process when it exits.

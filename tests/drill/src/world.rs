@@ -112,6 +112,7 @@ impl<'a> World<'a> {
             requested_role: None,
             outages: [Outage::Stopped].into(),
             harm: Harm::Intact,
+            clone_of: None,
             log_len_before_damage: 0,
             restarts_left: 0,
         })
@@ -388,6 +389,7 @@ impl<'a> World<'a> {
         self.machines[i].volume.set_fault(None)?;
         remove(&self.machines[i].file(""))?;
         self.machines[i].harm = Harm::Intact;
+        self.machines[i].clone_of = None;
         self.shared.lock().ledger.doubts[i] = Doubt::Nothing;
         Ok(())
     }

@@ -2,11 +2,14 @@
 //!
 //! A member is identified by the ID in its responses, never by its address: several members may share one.
 
+use std::cell::RefCell;
+
 use api::etcdserverpb as pb;
 use client::Client;
 use futures_util::future::join_all;
 
-use super::connection::{Connection, Opened};
+use super::connection::{Connection, Connector, Opened};
+use super::duplicates;
 use crate::facts::{Cluster, Contact, Member, MemberId, Observation, Problem};
 use crate::pages::is_same_address;
 
@@ -31,15 +34,21 @@ struct Located {
 pub(super) struct Discovery {
     roster: Roster,
     located: Vec<Located>,
+    duplicates: Vec<Vec<Member>>,
 }
 
 /// `known` is used if no given endpoint returns a member list. `open` connects to an endpoint, with the token of
 /// another client if it gets one.
 pub(super) async fn discover(
+    connector: &Connector,
     endpoints: &[String],
     known: Option<Roster>,
     open: impl AsyncFn(&str, Option<&Client>) -> Opened,
 ) -> Discovery {
+    let reached = RefCell::new(Vec::new());
+    let open = async |endpoint: &str, login: Option<&Client>| {
+        open(endpoint, login).await.inspect(|connection| reached.borrow_mut().push(connection.clone()))
+    };
     let visit =
         async |endpoint: &String| Visit { endpoint: endpoint.clone(), result: open(endpoint, None).await };
     let visits = join_all(endpoints.iter().take(MEMBERS_MAX).map(visit)).await;
@@ -53,7 +62,9 @@ pub(super) async fn discover(
     let search = Search { open: &open, visits: &visits, ours: &ours, roster: &roster };
     let mut located = join_all(roster.members.iter().map(|listed| search.locate(listed))).await;
     located.extend(search.strays(&located));
-    Discovery { roster, located }
+    let mut reached = reached.into_inner();
+    reached.retain(|one| one.seen.belongs_to(roster.cluster_id));
+    Discovery { roster, located, duplicates: duplicates::find(connector, reached).await }
 }
 
 /// A server on a copy of a member's data directory has the same ID, but responds at the client URL of another member.
@@ -99,6 +110,7 @@ impl Discovery {
         Cluster {
             id: self.roster.cluster_id,
             members: members.collect(),
+            duplicates: self.duplicates,
             is_membership_known: self.roster.is_complete,
             has_member_list: self.roster.has_addresses,
             alarms,
@@ -161,11 +173,12 @@ impl Roster {
 
 fn self_description(connection: &Connection) -> pb::Member {
     let (seen, pages) = (&connection.seen, &connection.seen.pages);
-    let (name, peer_ur_ls) = match &pages.mainstay {
-        Some(own) => (own.name.clone(), own.peer_urls.clone()),
+    let name = pages.name().unwrap_or_default().to_owned();
+    let peer_ur_ls = match &pages.mainstay {
+        Some(own) => own.peer_urls.clone(),
         None => {
             let urls = pages.flag("initial-advertise-peer-urls").into_iter().flat_map(|urls| urls.split(','));
-            (pages.flag("name").unwrap_or_default().to_owned(), urls.map(str::to_owned).collect())
+            urls.map(str::to_owned).collect()
         }
     };
     let is_learner = seen.status.is_learner;
@@ -199,6 +212,11 @@ impl<Open: AsyncFn(&str, Option<&Client>) -> Opened> Search<'_, Open> {
         let given = self.ours.iter().find(|connection| connection.seen.member_id() == id);
         if let Some(&connection) = given.filter(|given| given.seen.denial.is_none() || voter.is_none()) {
             member.endpoint = connection.endpoint.clone();
+            // A server on a copy of its directory publishes its own name and client URLs. Visiting those reveals it.
+            if connection.seen.pages.name().is_some_and(|name| name != listed.name) {
+                let urls = listed.client_ur_ls.iter().take(MEMBERS_MAX);
+                join_all(urls.map(|url| self.try_url(url, id, voter))).await;
+            }
             return Located { member, connection: Some(connection.clone()) };
         }
         let urls = given.map(|given| &given.endpoint).into_iter().chain(&listed.client_ur_ls);

@@ -2,10 +2,12 @@
 //!
 //! `discover.rs` finds the members, `connection.rs` queries one endpoint, and `http.rs` finds and reads its HTTP routes.
 //! `polls.rs` repeats that for live views, and `compare.rs` collects the hashes of the members' data.
+//! `duplicates.rs` finds servers that share a member ID.
 
 mod compare;
 mod connection;
 mod discover;
+mod duplicates;
 mod http;
 mod polls;
 
@@ -151,7 +153,7 @@ impl Monitor {
 
     async fn discover(&self, open: impl AsyncFn(&str, Option<&Client>) -> connection::Opened) -> Discovery {
         let known = self.roster.borrow().clone();
-        let found = discover(self.command_line.endpoints(), known, open).await;
+        let found = discover(&self.connector, self.command_line.endpoints(), known, open).await;
         self.roster.replace(found.newest_roster());
         found
     }

@@ -12,6 +12,7 @@ mod consistency;
 mod coverage;
 mod details;
 mod divergence;
+mod duplicates;
 pub(crate) mod health;
 mod host;
 mod links;
@@ -51,6 +52,7 @@ pub(crate) fn diagnose(cluster: &Cluster) -> Vec<Finding> {
     for finding in &mut findings {
         finding.details.extend(details::of(cluster, finding));
     }
+    duplicates::check(cluster, &mut findings);
     findings.sort_by(|one, other| {
         other.severity.cmp(&one.severity).then(one.kind.cmp(&other.kind)).then(one.member.cmp(&other.member))
     });

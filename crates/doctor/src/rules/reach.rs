@@ -273,7 +273,7 @@ pub(super) fn first_start(cluster: &Cluster, member: &Member) -> Step {
     flags.extend(join_flags(member, &members));
     Step::start(
         member,
-        "Start the new member with these settings. You can choose another name for it:",
+        "Start the new member on an empty data directory with these settings. You can choose another name for it:",
         flags,
     )
 }
@@ -292,10 +292,11 @@ fn hidden(cluster: &Cluster, member: &Member) -> Finding {
     let advice = "Add an address that leads only to this member to --endpoints.";
     match cluster.is_connected(member) {
         Some(false) => {
-            down(cluster, member, format!("no responding member is connected to it, and {shared}")).advice(
-                "If that server runs on a copy of another member's data directory, stop it before any other step, and run \
-                 doctor again. What clients wrote to it may exist only in its data.",
-            )
+            let what = format!("no responding member is connected to it, and {shared}");
+            let caution = "If that server runs on a copy of another member's data directory, start that member, stop the \
+                           copy, and run doctor again before any other step. The quorum may depend on the copy, and what \
+                           clients wrote to it may exist only in its data.";
+            Finding { details: vec![caution.to_owned()], ..down(cluster, member, what) }
         }
         Some(true) => {
             let what = format!("it is connected to its peers, but was not checked: {shared}");

@@ -22,7 +22,9 @@ pub(super) fn replace(cluster: &Cluster, member: &Member) -> Vec<Step> {
         return Vec::new();
     }
     let others = others.iter().filter(|one| one.seen.replicates()).count();
-    let is_needed_for_quorum = !own.is_empty() && cluster.voters() > 2 && others <= cluster.voters() / 2;
+    // A member that does not respond to doctor may still replicate.
+    let may_vote = !own.is_empty() || member.is_voter() && cluster.is_connected(member) == Some(true);
+    let is_needed_for_quorum = may_vote && cluster.voters() > 2 && others <= cluster.voters() / 2;
     let Some(removal) = remove(cluster, member).filter(|_| !is_needed_for_quorum) else { return Vec::new() };
     let is_running = matches!(
         member.contact,

@@ -114,15 +114,19 @@ pub(super) fn offer_restore(
 }
 
 /// Named by ID, because a member's name may contain slashes.
-fn snapshot_file(cluster: &Cluster, member: &Member) -> String {
+pub(super) fn snapshot_file(cluster: &Cluster, member: &Member) -> String {
     format!("member-{}{}.db", member.id.unwrap_or_default(), cluster.set_aside_suffix)
 }
 
-/// `None` for a member that would reject the request.
 fn save_snapshot(cluster: &Cluster, member: &Member) -> Option<Step> {
+    save_snapshot_as(cluster, member, &snapshot_file(cluster, member))
+}
+
+/// `None` for a member that would reject the request.
+pub(super) fn save_snapshot_as(cluster: &Cluster, member: &Member, file: &str) -> Option<Step> {
     member.observation().filter(|seen| member.is_voter() && !seen.is_corrupt())?;
     let line = cluster.command_line.at(std::slice::from_ref(&member.endpoint));
-    let command = line.command(&format!("snapshot save {}", snapshot_file(cluster, member)));
+    let command = line.command(&format!("snapshot save {file}"));
     Some(Step::run(format!("Save the data of {}:", member.label()), command))
 }
 

@@ -576,3 +576,29 @@ fn members_that_are_polled_at_different_moments_do_not_lag() {
     let overview = crate::overview::Overview::of(&cluster, Vec::new());
     assert_eq!(overview.responding().map(|(_, status)| status.lag).collect::<Vec<_>>(), [0; 3]);
 }
+
+/// A server on a copy of the second member's directory has published its own client URL, where it does not serve.
+#[test]
+fn a_silent_member_that_completes_the_quorum_is_not_replaced() {
+    let mut cluster = healthy(3);
+    let Contact::Responded(leader) = &mut cluster.members[0].contact else { unreachable!() };
+    leader.pages.metrics.active_peers = vec![MemberId(2)];
+    let is_replaced =
+        |cluster: &Cluster, i: usize| !super::replace::replace(cluster, &cluster.members[i]).is_empty();
+    cluster.members[1].contact = Contact::Failed(Problem::Connection(Failure::Silent));
+    assert!(is_replaced(&cluster, 1));
+    cluster.members[2].contact = Contact::Failed(Problem::Connection(Failure::Silent));
+    assert_eq!([1, 2].map(|i| is_replaced(&cluster, i)), [false, true]);
+}
+
+#[test]
+fn a_duplicate_id_comes_first_and_withholds_other_remedies() {
+    let mut cluster = healthy(3);
+    cluster.members[2].contact = Contact::Failed(Problem::Connection(Failure::Refused));
+    cluster.duplicates = vec![vec![cluster.members[0].clone(); 2]];
+    let findings = diagnose(&cluster);
+    assert_eq!([findings[0].kind, findings[1].kind], [Kind::DuplicateId, Kind::Down]);
+    let actions: Vec<_> =
+        findings[1].remedies.iter().flat_map(|one| &one.steps).map(|step| &step.action).collect();
+    assert_eq!(actions, [&Action::Manual]);
+}

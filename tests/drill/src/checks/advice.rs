@@ -11,6 +11,7 @@ use crate::verdict::{Check, Checked};
 use crate::world::{MAY_HAPPEN, MUST_HAPPEN, World};
 
 const REMEDIES_MAX: usize = 12;
+const KEEP_ONE_SERVER: &str = "Of the servers at";
 
 impl Finding {
     fn needs_action(&self) -> bool {
@@ -20,7 +21,10 @@ impl Finding {
 
 impl Remedy {
     fn is_executable(&self) -> bool {
-        self.steps.iter().any(|step| !matches!(step, Instruction::Manual { .. }))
+        self.steps.iter().any(|step| match step {
+            Instruction::Manual { text } => text.starts_with(KEEP_ONE_SERVER),
+            _ => true,
+        })
     }
 }
 
@@ -125,6 +129,9 @@ impl World<'_> {
                         return Ok(Some(rebuild));
                     }
                 }
+                Instruction::Manual { text } if text.starts_with(KEEP_ONE_SERVER) => {
+                    self.discard_copies(text)?;
+                }
                 Instruction::Manual { text } => {
                     if let Some((label, _)) = text.split_once(", move the data directory aside") {
                         // The last word is the name, or the address that follows an ambiguous name.
@@ -149,6 +156,16 @@ impl World<'_> {
             }
         }
         Ok(None)
+    }
+
+    /// Keeps one of the servers whose client URLs are in `text`, preferably the original.
+    fn discard_copies(&mut self, text: &str) -> Checked {
+        let mut servers = self.select(|machine| text.contains(&machine.client_url()));
+        if servers.len() < 2 {
+            return Check::Advice.fail(format!("doctor takes one server for several: {text}"));
+        }
+        servers.sort_by_key(|i| self.machines[*i].clone_of);
+        servers[1..].iter().try_for_each(|i| self.wipe(*i))
     }
 
     fn machine_named(&self, name: &str) -> Checked<usize> {

@@ -140,6 +140,8 @@ impl World<'_> {
                 copy(&self.machines[from].database(), &self.machines[i].database())?;
             } else {
                 self.fork("two members have the same id");
+                let original = self.machines[from].clone_of.unwrap_or(from);
+                self.machines[i].clone_of = (original != i).then_some(original);
                 // The clone acknowledges entries in the name of the original, whose WAL then lacks them.
                 self.record_harm(from, Harm::Log, Doubt::Nothing);
                 self.record_harm(i, Harm::Log, Doubt::Everything);

@@ -63,6 +63,32 @@ pub(crate) fn shared_client_url() {
     fixture.assert_clean();
 }
 
+/// The copy predates `member add`, so it looks like a healthy cluster of one.
+pub(crate) fn copied_directory() {
+    let mut fixture = Fixture::start(1, &[]);
+    let alias = fixture.members[0].endpoint().replace("127.0.0.1", "localhost");
+    fixture.use_endpoints(&[0], &format!("--endpoints={alias}"));
+    fixture.assert_clean();
+
+    fixture.members[0].stop();
+    fixture.shell("cp -a \"m0's data\" m1").ok();
+    fixture.restart(0, NO_FLAGS);
+    let copy = fixture.announce("--learner");
+    fixture.restart(copy, NO_FLAGS);
+    assert!(fixture.fill(copy, 0..10, 1));
+    fixture.use_endpoints(&[copy, 0], "");
+    let finding = fixture.assert_tools_agree("duplicate-id", 1);
+    fixture.resolve_with(&finding, 1, |fixture| {
+        if fixture.members[copy].is_running() {
+            fixture.members[copy].stop();
+            fixture.shell("mv m1 m1.copy").ok();
+        }
+    });
+    assert_eq!(fixture.shell("ls server-*.db | wc -l; grep -l bulk/9 server-*.db | wc -l").ok(), "2\n1\n");
+    let finding = fixture.finding("not-started");
+    fixture.resolve(&finding, 0);
+}
+
 pub(crate) fn growing_cluster() {
     let mut fixture = Fixture::start(1, &[]);
     // etcdctl rejects a flag whose variable is set.

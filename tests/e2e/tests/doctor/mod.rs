@@ -54,6 +54,7 @@ const SCENARIOS: &[(&str, fn())] = scenarios![
     links::stale_peer_url,
     members::growing_cluster,
     members::shared_client_url,
+    members::copied_directory,
     quorum::missing_members_return,
     space::quota_filled_with_history,
     space::full_disk,
