@@ -86,9 +86,10 @@ impl World<'_> {
         Ok(None)
     }
 
-    fn repair_as_advised(&self, command: &str) -> Checked {
+    /// Returns the output.
+    fn repair_as_advised(&self, command: &str) -> Checked<String> {
         match self.shell(Release::Current, command)? {
-            output if output.code == 0 => Ok(()),
+            output if output.code == 0 => Ok(output.stdout),
             output => Check::Advice.fail(format!("etcdutl check advises `{command}`: {}", output.stderr)),
         }
     }
@@ -108,8 +109,8 @@ impl World<'_> {
 
     pub(super) fn rebuild(&mut self, Rebuild { member, command }: &Rebuild) -> Checked {
         self.abandon_cluster()?;
-        self.repair_as_advised(command)?;
-        self.start_new_cluster(*member, command)
+        let printed = self.repair_as_advised(command)?;
+        self.start_new_cluster(*member, command, &printed)
     }
 
     /// Without a quorum, the remaining advice needs a person's judgement. This follows `docs/recovery.md` instead: if
@@ -126,7 +127,8 @@ impl World<'_> {
                 machine.data_dir(),
                 machine.wal_flag()
             );
-            if self.shell(Release::Current, &line)?.code != 0 {
+            let output = self.shell(Release::Current, &line)?;
+            if output.code != 0 {
                 if is_reliable
                     && machine.harm == Harm::Intact
                     && machine.log().contains("published local member")
@@ -136,7 +138,7 @@ impl World<'_> {
                 }
                 continue;
             }
-            return self.start_new_cluster(i, &line);
+            return self.start_new_cluster(i, &line, &output.stdout);
         }
         self.trace("no member can be repaired, so only the backup is left");
         Ok(())
@@ -148,9 +150,13 @@ impl World<'_> {
         Ok(())
     }
 
-    fn start_new_cluster(&mut self, i: usize, repair: &str) -> Checked {
+    fn start_new_cluster(&mut self, i: usize, repair: &str, printed: &str) -> Checked {
         self.machines[i].release = Release::Current;
         self.start(i);
+        // The member that raised an alarm is no longer there to clear it.
+        if printed.contains("run `etcdctl alarm disarm`") {
+            self.run_advised(&format!("etcdctl --endpoints={} alarm disarm", self.machines[i].client_url()))?;
+        }
         if self
             .wait(MUST_HAPPEN, |world| Ok(world.runtime.block_on(world.machines[i].client.write()).is_ok()))?
         {
