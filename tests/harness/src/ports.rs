@@ -46,9 +46,8 @@ pub fn free_port() -> u16 {
     }
 }
 
-/// The ports that have a listener, as the kernel lists them. A listener of our own would tell too, but a program
-/// that another thread starts at that moment gets a copy of it. On a busy machine it still has that when the server
-/// wants the port.
+/// The ports that have a listener, as the kernel lists them. Testing a port by binding it is not safe: a process that
+/// another thread forks at that moment inherits the socket, and may still hold it when the server binds the port.
 fn listening_ports() -> BTreeSet<u16> {
     // Threads in other network namespaces share the block, so these are the tables of the process. The second needs IPv6.
     let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"]
