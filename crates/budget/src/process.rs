@@ -120,6 +120,13 @@ pub struct WriteReservation {
     bytes: usize,
 }
 
+impl WriteReservation {
+    /// The size of the write, without its copies.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
 impl Drop for WriteReservation {
     fn drop(&mut self) {
         self.budget.writes.fetch_sub(self.bytes, Relaxed);

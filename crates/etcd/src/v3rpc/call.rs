@@ -377,8 +377,7 @@ impl Services {
             Waiting::Read(read) => (None, self.resume_read(to, read, client)),
             Waiting::Parked(parked) => (Some(parked), Ok(())),
             Waiting::Doubtful(proposal) => {
-                let tried = super::kv::try_proposal(&self.shared.published.load(), &proposal);
-                (None, tried.map(|()| self.turn.proposals.push(proposal)))
+                (None, client.handler(to.connection, self).0.propose_doubtful(to.stream, proposal))
             }
             kept => match client.calls.entry(to.stream).or_insert(kept) {
                 Waiting::Watch { delayed, .. } => (delayed.take(), Ok(())),

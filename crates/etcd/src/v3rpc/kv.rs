@@ -105,13 +105,22 @@ impl Handler<'_> {
             return Err(ErrorCode::TooManyRequests.into());
         }
         let proposal = self.proposal(call, field::TXN, to_propose::<TxnRequest>(message, txn.odd)?)?;
-        let kept_bytes = kept_by_txn(state, caller_of(&proposal), &txn);
+        let kept_bytes = kept_by_txn(&txn, &|put| kept_by_put(state, caller_of(&proposal), put));
         self.propose_at_cost(state, cost, call, proposal, kept_bytes)?;
         self.count_write(state, accounting::first_key(&txn), |check| for_each_need(&txn, check));
-        if validate::may_keep_deleted(&txn) || self.may_split_members(state, &txn) {
+        if validate::may_keep_deleted(&txn)
+            || self.may_keep_too_much(&txn)
+            || self.may_split_members(state, &txn)
+        {
             self.doubt_last(call)?;
         }
         Ok(())
+    }
+
+    /// Whether the values that a transaction keeps could exceed their limit in a state that this member has not applied yet.
+    fn may_keep_too_much(&self, txn: &Txn<'_>) -> bool {
+        let value_bytes_max = self.services.shared.config.max_request_bytes as usize;
+        kept_by_txn(txn, &|put| usize::from(put.ignore_value) * value_bytes_max) > self.kept_bytes_max()
     }
 
     /// Attributes the write that a call has just proposed to its client, unless it is going to be denied.
@@ -145,7 +154,7 @@ impl Handler<'_> {
     }
 
     /// Takes the last request out of the batch again, because Go's members could crash on it, or carry it
-    /// out although the others refuse it. It is only proposed after a check that it would not be refused.
+    /// out although the others refuse it, or it could exhaust the memory. It is only proposed after a check that it would not be refused.
     pub(super) fn doubt_last(&mut self, call: u32) -> Result<(), Status> {
         let Some(proposal) = self.services.turn.proposals.pop() else { return Ok(()) };
         let state = self.state();
@@ -157,6 +166,19 @@ impl Handler<'_> {
         let to = self.reply_to(call);
         self.services.turn.reads.push(to);
         self.calls.insert(call, Waiting::Doubtful(proposal));
+        Ok(())
+    }
+
+    /// Proposes a request that has waited for its read index, if it passes the checks in the current state.
+    pub(super) fn propose_doubtful(&mut self, call: u32, proposal: Proposal) -> Result<(), Status> {
+        let state = self.state();
+        try_proposal(&state, &proposal)?;
+        if proposal.field == field::TXN {
+            let txn = Txn::parse(&proposal.body)?;
+            let kept_bytes = kept_by_txn(&txn, &|put| kept_by_put(&state, caller_of(&proposal), put));
+            self.reserve_write(call, proposal.body.len(), kept_bytes)?;
+        }
+        self.services.turn.proposals.push(proposal);
         Ok(())
     }
 
@@ -305,18 +327,18 @@ fn kept_by_put(state: &State, caller: Caller<'_>, put: &Put<'_>) -> usize {
     state.store.view.value_len(put.key).unwrap_or(0) as usize
 }
 
-/// The same for the larger branch of a transaction.
-fn kept_by_txn(state: &State, caller: Caller<'_>, txn: &Txn<'_>) -> usize {
+/// The sum of such sizes in the larger branch of a transaction.
+fn kept_by_txn(txn: &Txn<'_>, size: &impl Fn(&Put<'_>) -> usize) -> usize {
     let kept_by = |op: &Op<'_>| match op {
-        Op::Put(put) => kept_by_put(state, caller, put),
-        Op::Txn(nested) => kept_by_txn(state, caller, nested),
+        Op::Put(put) => size(put),
+        Op::Txn(nested) => kept_by_txn(nested, size),
         Op::Empty | Op::Range(_) | Op::DeleteRange(_) => 0,
     };
     usize::max(txn.success.iter().map(kept_by).sum(), txn.failure.iter().map(kept_by).sum())
 }
 
 /// Checks whether a request would be refused in this state.
-pub(super) fn try_proposal(state: &State, proposal: &Proposal) -> Result<(), Status> {
+fn try_proposal(state: &State, proposal: &Proposal) -> Result<(), Status> {
     read::try_request(&state.store, caller_of(proposal), proposal.field, &proposal.body)
 }
 

@@ -2,6 +2,7 @@
 //! memory in `offload.rs`, and the buffers of writes and of raft are `etcdserver::limits::Buffers`.
 
 use std::cell::{Cell, OnceCell, RefCell};
+use std::iter::once;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -136,6 +137,12 @@ pub(super) fn holders(clients: &mut Clients) -> Vec<Holder<HolderId>> {
 }
 
 impl Handler<'_> {
+    /// The most bytes of stored values that one write may copy.
+    pub(super) fn kept_bytes_max(&self) -> usize {
+        let shared = &self.services.shared;
+        (shared.budget.limit() / KEPT_SHARE).max(shared.config.max_request_bytes as usize)
+    }
+
     /// Reserves memory for a write with a request of `sent` bytes, which also copies `kept` bytes of stored values.
     #[inline]
     pub(super) fn reserve_write(&mut self, call: u32, sent: usize, kept: usize) -> Result<(), Status> {
@@ -146,10 +153,15 @@ impl Handler<'_> {
         }
         let has_room = budget.has_room_for_requests();
         let reservation = budget.reserve_write(bytes);
-        // A flood of large writes must not keep out a client that sends small ones in turn.
-        let is_exempt =
-            || bytes <= SMALL_BYTES && !self.calls.values().any(|it| matches!(it, Waiting::Proposed(_)));
-        let error = if kept > (budget.limit() / KEPT_SHARE).max(shared.config.max_request_bytes as usize) {
+        // A flood of large writes must not keep out a client that has only a few small ones pending.
+        let is_exempt = || {
+            let pending = self.calls.values().filter_map(|waiting| match waiting {
+                Waiting::Proposed(reservation) => Some(reservation.bytes()),
+                _ => None,
+            });
+            once(bytes).chain(pending).try_fold(SMALL_BYTES, usize::checked_sub).is_some()
+        };
+        let error = if kept > self.kept_bytes_max() {
             ErrorCode::RequestTooLarge
         } else if (has_room && (kept == 0 || can_apply_at_once(budget))) || is_exempt() {
             self.calls.insert(call, Waiting::Proposed(reservation));

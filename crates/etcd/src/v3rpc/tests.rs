@@ -531,36 +531,92 @@ fn a_write_is_charged_until_it_is_applied_if_it_is_large_or_memory_is_tight() {
     }
 }
 
-#[test]
-fn stored_values_that_writes_keep_must_fit_into_memory() {
+fn keep(key: usize) -> pb::PutRequest {
+    pb::PutRequest { ignore_value: true, ..put(&key.to_string(), 0) }
+}
+
+/// A transaction that keeps the values of [`World::store_values`] in a nested one.
+fn keep_all() -> Vec<u8> {
     use pb::request_op::Request;
-    let keep = |key: usize| pb::PutRequest { ignore_value: true, ..put(&key.to_string(), 0) };
     let txn = |requests: Vec<Request>| pb::TxnRequest {
         failure: requests.into_iter().map(|it| pb::RequestOp { request: Some(it) }).collect(),
         ..Default::default()
     };
-    let nested =
-        txn(vec![Request::RequestTxn(txn((0..8).map(|key| Request::RequestPut(keep(key))).collect()))]);
+    txn(vec![Request::RequestTxn(txn((0..8).map(|key| Request::RequestPut(keep(key))).collect()))])
+        .encode_to_vec()
+}
+
+impl World {
+    fn store_values(&mut self, bytes: usize) {
+        (0..8).for_each(|key| self.store.change(field::PUT, &put(&key.to_string(), bytes)));
+        self.publish();
+    }
+
+    /// Starts a call on the first connection.
+    fn send(&mut self, method: Method, message: &[u8]) -> u32 {
+        self.client(1, |codec, sink| codec.open(0, sink_method(method), Metadata::default(), message, sink))
+            .flatten()
+            .unwrap()
+    }
+
+    fn is_rejected(&mut self, id: u32, error: ErrorCode) -> bool {
+        let Some(Taken::End(code, _)) = self.client(1, |codec, _| codec.take(id)) else { return false };
+        assert_eq!(code, Status::from(error).code);
+        true
+    }
+}
+
+#[test]
+fn stored_values_that_writes_keep_must_fit_into_memory() {
     for (method, message, copied, error) in [
         (Method::KvPut, keep(0).encode_to_vec(), LARGE_BYTES, ErrorCode::TooManyRequests),
-        (Method::KvTxn, nested.encode_to_vec(), 8 * LARGE_BYTES, ErrorCode::RequestTooLarge),
+        (Method::KvTxn, keep_all(), 8 * LARGE_BYTES, ErrorCode::RequestTooLarge),
     ] {
         let scratch = tempfile::tempdir().unwrap();
         let mut world = World::new(0, &scratch.path().join("audit"));
-        (0..8).for_each(|key| world.store.change(field::PUT, &put(&key.to_string(), LARGE_BYTES)));
-        world.publish();
+        world.store_values(LARGE_BYTES);
         world.connect();
         let budget = world.shared.budget.clone();
-        let mut rejection = || {
-            let taken = world.client(1, |codec, sink| {
-                let id = codec.open(0, sink_method(method), Metadata::default(), &message, sink);
-                codec.take(id.unwrap())
-            });
-            if let Some(Taken::End(code, _)) = taken { Some(code) } else { None }
+        let mut is_rejected = || {
+            let id = world.send(method, &message);
+            world.is_rejected(id, error)
         };
         budget.resize(MEMORY / 2, 0);
-        assert_eq!((rejection(), budget.reserved_for_writes()), (Some(Status::from(error).code), 0));
+        assert_eq!((is_rejected(), budget.reserved_for_writes()), (true, 0));
         budget.resize(1 << 40, 0);
-        assert_eq!((rejection(), budget.reserved_for_writes() / copied), (None, 3));
+        assert_eq!((is_rejected(), budget.reserved_for_writes() / copied), (false, 3));
     }
+}
+
+/// A follower that had not applied the large values admitted the transaction, which then killed the other members.
+#[test]
+fn kept_values_are_measured_after_a_lagging_member_has_caught_up() {
+    for (bytes, is_rejected, copies) in [(LARGE_BYTES, true, 0), (20_000, false, 3)] {
+        let scratch = tempfile::tempdir().unwrap();
+        let mut world = World::new(0, &scratch.path().join("audit"));
+        world.store_values(1);
+        world.connect();
+        let id = world.send(Method::KvTxn, &keep_all());
+        world.store_values(bytes);
+        let Some(MemberInput::Read(reads)) = world.inputs.pop_front() else { panic!("no read index") };
+        world.deliver(Mail::ReadReady(reads));
+        assert_eq!(world.is_rejected(id, ErrorCode::RequestTooLarge), is_rejected);
+        assert_eq!(matches!(world.inputs.pop_front(), Some(MemberInput::Propose(..))), !is_rejected);
+        assert_eq!(world.shared.budget.reserved_for_writes() / (8 * bytes), copies);
+    }
+}
+
+/// Beside a flood of large writes, a client lost every small write that overlapped with another of its own.
+#[test]
+fn each_connection_may_have_a_few_small_writes_pending() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut world = World::new(0, &scratch.path().join("audit"));
+    world.store_values(10_000);
+    world.connect();
+    let _flood = world.shared.budget.reserve_write(MEMORY as usize);
+    let rejections = [0, 1, 2, 3].map(|key| {
+        let id = world.send(Method::KvPut, &keep(key).encode_to_vec());
+        world.is_rejected(id, ErrorCode::TooManyRequests)
+    });
+    assert_eq!(rejections, [false, false, false, true]);
 }

@@ -26,7 +26,7 @@ pub(crate) enum Waiting {
     /// A request that may have to be refused before it is proposed. That is decided after a read index.
     Doubtful(Proposal),
     /// A write that the member has, if it is large or memory is tight.
-    Proposed(#[expect(dead_code, reason = "it is released when dropped")] budget::WriteReservation),
+    Proposed(budget::WriteReservation),
     /// A write that found no space. It is refused once the NOSPACE alarm is applied.
     Alarm,
     /// A compaction with `physical`: its answer waits until everything up to this revision is compacted.
