@@ -6,7 +6,7 @@
 //! - Under pressure, a client may hold a fraction of what is left, so the largest holders stop first (Choudhury and Hahne,
 //!   "Dynamic Queue Length Thresholds", 1998).
 //! - A client that holds nothing always gets [`SMALL_BYTES`].
-//! - Memory is taken from a client only while another one lacks it (`stall.rs`).
+//! - Memory is taken from a client only while another one lacks it (`stall.rs`), or replicated writes do (`process.rs`).
 //!
 //! Reading order: this file, `process.rs`, `blocks.rs`, `stall.rs`.
 

@@ -84,6 +84,27 @@ impl Budget {
         self.limit() - (self.limit() / RESERVE_SHARE).min(RESERVE_BYTES_MAX)
     }
 
+    /// The same for what cannot be requested again, which gets half of the reserve.
+    pub fn hard_ceiling(&self) -> usize {
+        self.ceiling().midpoint(self.limit())
+    }
+
+    /// Whether clients hold memory that raft entries of so many bytes need for their remaining copies. The write path takes
+    /// up to half of the memory, so clients may always keep a quarter.
+    pub fn crowds_out_entries(&self, bytes: usize) -> bool {
+        self.used() > self.limit() / 4
+            && self.exceeds(self.hard_ceiling().saturating_sub((WRITE_COPIES - 1) * bytes))
+    }
+
+    /// The sizes above which holders are disconnected for such entries, in descending order. All threads take these steps
+    /// at the same pace, so the largest holders go first although no thread knows those of the others.
+    pub fn eviction_thresholds(&self) -> impl Iterator<Item = usize> + use<> {
+        let least = self.limit() / GUARANTEED_SHARE;
+        std::iter::successors(Some(self.used() / 2), move |&bytes| {
+            (bytes > least).then_some(least.max(bytes / 2))
+        })
+    }
+
     /// Whether less than half of the memory is left, which is what the buffers of writes can take.
     pub fn is_tight(&self) -> bool {
         self.left_of(self.limit() / 2) <= self.reserved_for_writes()
@@ -167,6 +188,16 @@ mod tests {
             budget.admits_requests(1 << 20)
         };
         assert!(admits(|| Some(200 << 20)) && !admits(|| Some(210 << 20)));
+    }
+
+    #[test]
+    fn entries_take_memory_from_clients_only_if_they_would_not_fit_and_clients_hold_much() {
+        let budget = Budget::of(Process { resident: || Some(200 << 20), ..Process::default() }, 256 << 20);
+        let mut unread = budget.charge(Use::Responses, 96 << 20);
+        assert_eq!([0, 24, 25].map(|mib| budget.crowds_out_entries(mib << 20)), [false, false, true]);
+        assert!(budget.eviction_thresholds().eq([48, 24, 12, 6, 4].map(|mib| mib << 20)));
+        unread.set(64 << 20);
+        assert!(!budget.crowds_out_entries(100 << 20));
     }
 
     #[test]

@@ -297,6 +297,43 @@ fn reads_wait_only_under_pressure_and_continue_when_the_limit_is_raised() {
     });
 }
 
+/// A member that held one slowly read response was killed by the writes that another member had admitted.
+#[test]
+fn replicated_writes_take_the_memory_of_the_largest_unread_response() {
+    let scratch = tempfile::tempdir().unwrap();
+    let Some(small) = with_memory(128, scratch.path()) else { return };
+    let cluster = Cluster::start(&[&ours(), &small], scratch.path(), &[THREADS]);
+    let member = cluster.member(1);
+    let used = || metric(member, r#"mainstay_memory_used_bytes{use="responses"}"#);
+    let disconnections = || metric(member, r#"mainstay_memory_shortages_total{action="disconnected"}"#);
+    let read_slowly = |limit| {
+        let request = pb::RangeRequest { limit, ..range("k", "l") };
+        pipeline(&member.endpoint(), "KV/Range", 1, &message(&request.encode_to_vec()))
+    };
+    runtime().block_on(async {
+        let [writer, reader] = [0, 1].map(|i| Link::new(&cluster.member(i).client_url()));
+        for number in 0..40 {
+            writer.call(put(&format!("k{number}"), 1_000_000)).await.unwrap();
+        }
+        let _readers = [2, 40].map(read_slowly);
+        crate::limits::until("the unread responses", || used() > 41e6);
+        writer.call(put("small", 1)).await.unwrap();
+        reader.call(range("small", "")).await.unwrap();
+        assert_eq!(disconnections(), 0.0);
+
+        let keep = |number| {
+            let put = pb::PutRequest { ignore_value: true, ..put(&format!("k{number}"), 0) };
+            pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
+        };
+        let txn = pb::TxnRequest { success: (0..35).map(keep).collect(), ..Default::default() };
+        writer.call(txn).await.unwrap();
+        crate::limits::until("the memory to be returned", || used() < 10e6);
+        crate::limits::until("the log message", || member.log().contains("which replicated writes need"));
+        assert!(disconnections() == 1.0 && used() > 1e6);
+        assert_eq!(reader.call(range("k0", "")).await.unwrap().kvs[0].version, 2);
+    });
+}
+
 /// A connection was limited to 128 MiB of requests, and shared events counted once for each watcher.
 #[test]
 fn nothing_is_rejected_while_memory_is_plentiful() {

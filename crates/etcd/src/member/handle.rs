@@ -18,7 +18,7 @@ use rafthttp::Transport;
 use telemetry::logging::Logger;
 use telemetry::metrics::Metrics;
 use telemetry::tracing::Traces;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 
 use crate::mail::{Mail, MemberInput, TaskMailbox, ThreadMailbox};
 use crate::member::ask::Tasks;
@@ -110,6 +110,8 @@ pub(crate) struct Shared {
     pub(crate) versions_wanted: Notify,
     /// Notified when the other members should be asked about their disks.
     pub(crate) room_wanted: Notify,
+    /// The size of the raft entries that last found their memory held by clients.
+    pub(crate) crowded_out_bytes: watch::Sender<usize>,
     /// Notified when this member was removed from the cluster, which ends the process.
     pub(crate) removed: Notify,
     is_removed: AtomicBool,
@@ -199,6 +201,7 @@ impl Shared {
             forwards: TaskMailbox::default(),
             versions_wanted: Notify::new(),
             room_wanted: Notify::new(),
+            crowded_out_bytes: watch::Sender::new(0),
             removed: Notify::new(),
             is_removed: AtomicBool::new(false),
             repairs: parts.repairs,

@@ -30,6 +30,9 @@ const GROWTH_BYTES_MIN: usize = 4 << 20;
 /// while its write buffers are full, so what is free on this one does not matter.
 const KEPT_SHARE: usize = 8;
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(1);
+/// The time in which other threads close their larger holders.
+const EVICTION_PAUSE: Duration = Duration::from_millis(10);
+const EVICTED: &str = "disconnecting a client that holds memory which replicated writes need";
 /// A thread logs at most one delay and one rejection in this time.
 const LOG_INTERVAL_MS: u64 = 1_000;
 
@@ -185,6 +188,10 @@ fn can_apply_at_once(budget: &Budget) -> bool {
 impl Services {
     /// Counts and logs what a client suffers for lack of memory.
     pub(super) fn report_shortage(&self, action: Action, purpose: Use, remote: &str) {
+        self.report_shortage_as(describe(action, purpose), action, purpose, remote);
+    }
+
+    fn report_shortage_as(&self, message: &'static str, action: Action, purpose: Use, remote: &str) {
         let (budget, now, next_ms) = (&self.shared.budget, self.now_ms(), &self.next_log_ms[action as usize]);
         budget.record(action);
         if action == Action::Disconnected || now >= next_ms.get() {
@@ -194,8 +201,9 @@ impl Services {
                 ("use", purpose.label().into()),
                 ("used-bytes", budget.used().into()),
                 ("budget-bytes", budget.capacity().into()),
+                ("pending-write-bytes", budget.reserved_for_writes().into()),
             ];
-            self.shared.logger.warn(describe(action, purpose), &fields);
+            self.shared.logger.warn(message, &fields);
         }
     }
 
@@ -273,16 +281,22 @@ impl Services {
     }
 
     /// Takes the memory of a stalled holder, unless enough has been freed.
-    pub(super) fn reclaim(&mut self, Holder { id, purpose, .. }: Holder<HolderId>, clients: &mut Clients) {
-        let is_needed = self.shared.budget.is_worth_reclaiming(purpose);
-        let Some(client) = clients.get_mut(&id.connection).filter(|_| is_needed) else { return };
+    pub(super) fn reclaim(&mut self, holder: Holder<HolderId>, clients: &mut Clients) {
+        if self.shared.budget.is_worth_reclaiming(holder.purpose) {
+            self.evict(holder, describe(Action::Disconnected, holder.purpose), clients);
+        }
+    }
+
+    fn evict(&mut self, holder: Holder<HolderId>, reason: &'static str, clients: &mut Clients) {
+        let Holder { id, purpose, .. } = holder;
+        let Some(client) = clients.get_mut(&id.connection) else { return };
         if purpose == Use::Requests && client.http1.is_none() {
             return client.reject_incomplete(id.connection, self);
         }
-        self.report_shortage(Action::Disconnected, purpose, &client.attribution.source.remote);
+        self.report_shortage_as(reason, Action::Disconnected, purpose, &client.attribution.source.remote);
         let Some(call) = id.call else { return self.turn.closed.push(id.connection) };
         let replies = client.connection.replies();
-        replies.evict(call, describe(Action::Disconnected, purpose));
+        replies.evict(call, reason);
         self.end(self.address(id.connection, call), &mut client.calls, replies, None);
         self.touch(id.connection, client);
     }
@@ -297,15 +311,38 @@ impl Thread {
             tokio::time::sleep(RECLAIM_INTERVAL).await;
             let all = || holders(&mut self.connections.borrow_mut().clients);
             for holder in detector.check(&shared.budget, shared.now_ms(), all) {
-                {
-                    let Connections { clients, services, .. } = &mut *self.connections.borrow_mut();
-                    services.reclaim(holder, clients);
-                }
-                self.flush_turn();
-                // The task of a JSON client must run to free its memory.
-                tokio::task::yield_now().await;
+                self.free_memory(|services, clients| services.reclaim(holder, clients)).await;
             }
         }
+    }
+
+    /// Closes the largest holders when raft entries lack memory. This member cannot reject the writes of the others, and a
+    /// burst of them would kill it long before a client counts as stalled.
+    pub(super) async fn evictor(self: Rc<Thread>) {
+        let shared = self.connections.borrow().services.shared.clone();
+        let (budget, mut crowded_out) = (&shared.budget, shared.crowded_out_bytes.subscribe());
+        while crowded_out.changed().await.is_ok() {
+            let bytes = *crowded_out.borrow_and_update();
+            let is_needed = || budget.crowds_out_entries(bytes);
+            for threshold in budget.eviction_thresholds().take_while(|_| is_needed()) {
+                let mut largest = holders(&mut self.connections.borrow_mut().clients);
+                largest.retain(|holder| holder.held > threshold);
+                for holder in largest.into_iter().take_while(|_| is_needed()) {
+                    self.free_memory(|services, clients| services.evict(holder, EVICTED, clients)).await;
+                }
+                tokio::time::sleep(EVICTION_PAUSE).await;
+            }
+        }
+    }
+
+    async fn free_memory(&self, close: impl FnOnce(&mut Services, &mut Clients)) {
+        {
+            let Connections { clients, services, .. } = &mut *self.connections.borrow_mut();
+            close(services, clients);
+        }
+        self.flush_turn();
+        // The task of a JSON client must run to free its memory.
+        tokio::task::yield_now().await;
     }
 }
 
@@ -368,8 +405,8 @@ impl ReadGuard {
         match self.need {
             _ if must_leave_room => budget.limit() / 4 * 3,
             Some(_) => budget.ceiling(),
-            // The result of a write cannot be requested again, so it gets half of the reserve.
-            None => budget.ceiling().midpoint(budget.limit()),
+            // The result of a write cannot be requested again.
+            None => budget.hard_ceiling(),
         }
     }
 

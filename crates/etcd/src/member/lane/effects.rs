@@ -92,11 +92,20 @@ impl Lane {
     }
 
     fn commit(&self, job: commit::Job) {
-        let budget = &self.shared.budget;
-        if self.member.applier().store().unflushed_bytes() > budget.limit() / LARGE_COMMIT_SHARE {
+        let (budget, bytes) = (&self.shared.budget, self.member.applier().store().unflushed_bytes());
+        if bytes > budget.limit() / LARGE_COMMIT_SHARE {
             budget.purge_eagerly();
         }
+        self.claim_memory(bytes);
         self.shared.commit.push(job);
+    }
+
+    /// Has the network threads free the memory for copying entries of so many bytes. A single member has admitted each
+    /// write itself, and rejects those that do not fit.
+    fn claim_memory(&self, bytes: usize) {
+        if self.has_company() && self.shared.budget.crowds_out_entries(bytes) {
+            self.shared.crowded_out_bytes.send_replace(bytes);
+        }
     }
 
     /// A sole voter writes inline when nothing else waits, which saves two thread switches. It also does so
@@ -108,6 +117,10 @@ impl Lane {
     fn append(&mut self, append: Append) {
         if let Some(last) = append.entries.last() {
             self.meter.appended(last.index);
+        }
+        let bytes: usize = append.entries.iter().map(|entry| entry.bytes.len()).sum();
+        if bytes > budget::SMALL_BYTES {
+            self.claim_memory(bytes + self.member.applier().store().gathered_bytes());
         }
         let is_short = append.entries.len() <= SHORT_BATCH && self.log.is_quick();
         let may_stand_still = !self.has_company() && (is_short || self.shared.member.is_empty());
