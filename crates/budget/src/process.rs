@@ -4,7 +4,7 @@ use std::ffi::c_long;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::{Budget, Use};
+use crate::{Budget, SMALL_BYTES, Use};
 
 /// Purging stays eager for this many calls of [`Budget::refresh`] after memory was last scarce.
 const EAGER_ROUNDS: u32 = 3;
@@ -99,10 +99,8 @@ impl Budget {
     /// The sizes above which holders are disconnected for such entries, in descending order. All threads take these steps
     /// at the same pace, so the largest holders go first although no thread knows those of the others.
     pub fn eviction_thresholds(&self) -> impl Iterator<Item = usize> + use<> {
-        let least = self.limit() / GUARANTEED_SHARE;
-        std::iter::successors(Some(self.used() / 2), move |&bytes| {
-            (bytes > least).then_some(least.max(bytes / 2))
-        })
+        let next = |&bytes: &usize| (bytes > SMALL_BYTES).then_some(SMALL_BYTES.max(bytes / 4));
+        std::iter::successors(next(&self.used()), next)
     }
 
     /// Whether less than half of the memory is left, which is what the buffers of writes can take.
@@ -159,7 +157,6 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
-    use crate::SMALL_BYTES;
 
     #[test]
     fn purging_is_eager_from_the_start_of_a_burst_until_memory_has_been_plentiful_for_a_while() {
@@ -195,7 +192,7 @@ mod tests {
         let budget = Budget::of(Process { resident: || Some(200 << 20), ..Process::default() }, 256 << 20);
         let mut unread = budget.charge(Use::Responses, 96 << 20);
         assert_eq!([0, 24, 25].map(|mib| budget.crowds_out_entries(mib << 20)), [false, false, true]);
-        assert!(budget.eviction_thresholds().eq([48, 24, 12, 6, 4].map(|mib| mib << 20)));
+        assert!(budget.eviction_thresholds().eq([24_576, 6_144, 1_536, 384, 96, 32].map(|kib| kib << 10)));
         unread.set(64 << 20);
         assert!(!budget.crowds_out_entries(100 << 20));
     }

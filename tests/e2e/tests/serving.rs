@@ -297,41 +297,62 @@ fn reads_wait_only_under_pressure_and_continue_when_the_limit_is_raised() {
     });
 }
 
-/// A member that held one slowly read response was killed by the writes that another member had admitted.
-#[test]
-fn replicated_writes_take_the_memory_of_the_largest_unread_response() {
+/// Lets clients of a small member leave responses of these sizes unread, while another member admits a large transaction.
+/// Returns how many of them the small one disconnects.
+fn evictions(threads: &str, megabytes: &[i64]) -> Option<f64> {
     let scratch = tempfile::tempdir().unwrap();
-    let Some(small) = with_memory(128, scratch.path()) else { return };
-    let cluster = Cluster::start(&[&ours(), &small], scratch.path(), &[THREADS]);
+    let small = with_memory(128, scratch.path())?;
+    let cluster = Cluster::start(&[&ours(), &small], scratch.path(), &[threads]);
     let member = cluster.member(1);
     let used = || metric(member, r#"mainstay_memory_used_bytes{use="responses"}"#);
     let disconnections = || metric(member, r#"mainstay_memory_shortages_total{action="disconnected"}"#);
-    let read_slowly = |limit| {
+    let read_slowly = |&limit: &i64| {
         let request = pb::RangeRequest { limit, ..range("k", "l") };
-        pipeline(&member.endpoint(), "KV/Range", 1, &message(&request.encode_to_vec()))
+        let (mut raw, headers) = (Raw::open(&member.endpoint()), request_headers("/etcdserverpb.KV/Range"));
+        assert!(raw.send(&frame(kind::HEADERS, flag::END_HEADERS, 1, &headers)));
+        assert!(raw.send(&frame(kind::DATA, flag::END_STREAM, 1, &message(&request.encode_to_vec()))));
+        assert!(raw.wait_for(kind::HEADERS, PATIENCE).is_some());
+        raw
+    };
+    let keep = |number| {
+        let put = pb::PutRequest { ignore_value: true, ..put(&format!("k{number}"), 0) };
+        pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
     };
     runtime().block_on(async {
         let [writer, reader] = [0, 1].map(|i| Link::new(&cluster.member(i).client_url()));
         for number in 0..40 {
             writer.call(put(&format!("k{number}"), 1_000_000)).await.unwrap();
         }
-        let _readers = [2, 40].map(read_slowly);
-        crate::limits::until("the unread responses", || used() > 41e6);
+        // Otherwise the readers could be disconnected for these puts.
+        reader.call(pb::HashRequest {}).await.unwrap();
+        let _readers: Vec<_> = megabytes.iter().map(read_slowly).collect();
+        crate::limits::until("the unread responses", || used() > 40e6);
         writer.call(put("small", 1)).await.unwrap();
         reader.call(range("small", "")).await.unwrap();
         assert_eq!(disconnections(), 0.0);
 
-        let keep = |number| {
-            let put = pb::PutRequest { ignore_value: true, ..put(&format!("k{number}"), 0) };
-            pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
-        };
-        let txn = pb::TxnRequest { success: (0..35).map(keep).collect(), ..Default::default() };
-        writer.call(txn).await.unwrap();
-        crate::limits::until("the memory to be returned", || used() < 10e6);
+        writer
+            .call(pb::TxnRequest { success: (0..40).map(keep).collect(), ..Default::default() })
+            .await
+            .unwrap();
+        crate::limits::until("the memory to be returned", || used() <= f64::from(32 << 20));
         crate::limits::until("the log message", || member.log().contains("which replicated writes need"));
-        assert!(disconnections() == 1.0 && used() > 1e6);
         assert_eq!(reader.call(range("k0", "")).await.unwrap().kvs[0].version, 2);
     });
+    Some(disconnections())
+}
+
+/// A member that held one slowly read response was killed by the writes that another member had admitted.
+#[test]
+fn replicated_writes_take_the_memory_of_the_largest_holder_first() {
+    let Some(count) = evictions("--network-threads=1", &[2, 40, 1]) else { return };
+    assert_eq!(count, 1.0);
+}
+
+#[test]
+fn replicated_writes_take_the_memory_of_small_holders_only_as_far_as_needed() {
+    let Some(count) = evictions(THREADS, &[1; 42]) else { return };
+    assert!((8.0..20.0).contains(&count), "{count}");
 }
 
 /// A connection was limited to 128 MiB of requests, and shared events counted once for each watcher.

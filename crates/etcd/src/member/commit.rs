@@ -23,6 +23,8 @@ use crate::member::lines::{fields_of_end, say_defragmented, say_defragmenting};
 pub(crate) enum Job {
     /// Write to the file.
     Commit(Commit),
+    /// Give the network threads time to free the memory for a commit of so many bytes.
+    AwaitMemory(usize),
     /// Move pages until the file is as small as it can be.
     Defragment(oneshot::Sender<Result<(), String>>),
     /// Defragment because the member has decided to, keeping the file below this size.
@@ -52,6 +54,9 @@ const HAND_OVER_SHORT: Duration = Duration::from_millis(20);
 const REST_POLL: Duration = Duration::from_secs(1);
 /// How long the memory of a large commit is kept for the next one.
 const BUFFER_IDLE: Duration = Duration::from_millis(500);
+/// How long a commit waits for clients to be disconnected, and how often it checks. Small holders keep their memory.
+const EVICTION_WAIT: Duration = Duration::from_millis(200);
+const EVICTION_POLL: Duration = Duration::from_millis(2);
 /// How often a file that another process has locked is tried again, as in bbolt.
 const LOCK_POLL: Duration = Duration::from_millis(50);
 
@@ -162,6 +167,12 @@ impl Committer {
     fn run_job(&mut self, job: Job) {
         match job {
             Job::Commit(commit) => self.commit(&commit),
+            Job::AwaitMemory(bytes) => {
+                let deadline = Instant::now() + EVICTION_WAIT;
+                while self.shared.budget.crowds_out_entries(bytes) && Instant::now() < deadline {
+                    std::thread::sleep(EVICTION_POLL);
+                }
+            }
             Job::Defragment(done) => {
                 self.begin_defragmentation();
                 self.defragments.add(done, &self.shared.metrics.defrag_inflight);

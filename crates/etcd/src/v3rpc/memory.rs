@@ -2,6 +2,7 @@
 //! memory in `offload.rs`, and the buffers of writes and of raft are `etcdserver::limits::Buffers`.
 
 use std::cell::{Cell, OnceCell, RefCell};
+use std::cmp::Reverse;
 use std::iter::once;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -327,6 +328,7 @@ impl Thread {
             for threshold in budget.eviction_thresholds().take_while(|_| is_needed()) {
                 let mut largest = holders(&mut self.connections.borrow_mut().clients);
                 largest.retain(|holder| holder.held > threshold);
+                largest.sort_unstable_by_key(|holder| Reverse(holder.held));
                 for holder in largest.into_iter().take_while(|_| is_needed()) {
                     self.free_memory(|services, clients| services.evict(holder, EVICTED, clients)).await;
                 }

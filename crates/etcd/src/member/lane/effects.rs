@@ -96,16 +96,20 @@ impl Lane {
         if bytes > budget.limit() / LARGE_COMMIT_SHARE {
             budget.purge_eagerly();
         }
-        self.claim_memory(bytes);
+        if self.claim_memory(bytes) {
+            self.shared.commit.push(commit::Job::AwaitMemory(bytes));
+        }
         self.shared.commit.push(job);
     }
 
-    /// Has the network threads free the memory for copying entries of so many bytes. A single member has admitted each
-    /// write itself, and rejects those that do not fit.
-    fn claim_memory(&self, bytes: usize) {
-        if self.has_company() && self.shared.budget.crowds_out_entries(bytes) {
+    /// Has the network threads free the memory for copying entries of so many bytes, and returns whether they must. A
+    /// single member has admitted each write itself, and rejects those that do not fit.
+    fn claim_memory(&self, bytes: usize) -> bool {
+        let is_short = self.has_company() && self.shared.budget.crowds_out_entries(bytes);
+        if is_short {
             self.shared.crowded_out_bytes.send_replace(bytes);
         }
+        is_short
     }
 
     /// A sole voter writes inline when nothing else waits, which saves two thread switches. It also does so
