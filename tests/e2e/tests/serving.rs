@@ -326,6 +326,7 @@ fn evictions(threads: &str, megabytes: &[i64]) -> Option<f64> {
         // Otherwise the readers could be disconnected for these puts.
         reader.call(pb::HashRequest {}).await.unwrap();
         let _readers: Vec<_> = megabytes.iter().map(read_slowly).collect();
+        // The first 64 KiB of each have been sent.
         crate::limits::until("the unread responses", || used() > 40e6);
         writer.call(put("small", 1)).await.unwrap();
         reader.call(range("small", "")).await.unwrap();
@@ -351,7 +352,7 @@ fn replicated_writes_take_the_memory_of_the_largest_holder_first() {
 
 #[test]
 fn replicated_writes_take_the_memory_of_small_holders_only_as_far_as_needed() {
-    let Some(count) = evictions(THREADS, &[1; 42]) else { return };
+    let Some(count) = evictions(THREADS, &[1; 44]) else { return };
     assert!((8.0..20.0).contains(&count), "{count}");
 }
 
