@@ -24,6 +24,8 @@ pub use stall::{Holder, StallDetector};
 
 /// What each client may hold under any pressure.
 pub const SMALL_BYTES: usize = 32 << 10;
+/// The capacity is at least this fraction of the memory.
+const CAPACITY_SHARE_MIN: usize = 8;
 /// Under pressure, one client may hold this fraction of what is left.
 const HOLDER_SHARE: usize = 4;
 /// One response can exceed the capacity. Each further client then gets this fraction of what the process has to spare.
@@ -104,6 +106,8 @@ pub struct Budget {
     process: Process,
     purging: parking_lot::Mutex<Option<process::EagerPurging>>,
     is_overdrawn: AtomicBool,
+    /// See [`Budget::set_has_peers`].
+    has_peers: AtomicBool,
     used: [AtomicUsize; Use::ALL.len()],
     /// See [`Budget::reserve_write`].
     writes: AtomicUsize,
@@ -132,7 +136,7 @@ impl Budget {
         let left = (limit / 4 * 3).saturating_sub(uncharged);
         self.limit.store(limit, Relaxed);
         self.uncharged.store(uncharged, Relaxed);
-        self.capacity.store(left.clamp(limit / 8, limit / 2), Relaxed);
+        self.capacity.store(left.clamp(limit / CAPACITY_SHARE_MIN, limit / 2), Relaxed);
     }
 
     /// The memory that the whole process may use.
@@ -208,6 +212,10 @@ impl Budget {
             Pressure::Exhausted => TINY_BYTES,
         };
         let spare = match unread {
+            // One large response can use up the first figure, and must not stop the pages of others.
+            0 if self.must_leave_room_for_peers() => (self.left_of(self.limit() / 16 * 11)
+                / READER_SPARE_SHARE)
+                .max(self.left_of(self.limit() / 16 * 13) / SPARE_SHARE),
             0 => self.headroom() / READER_SPARE_SHARE,
             _ => self.left_of(self.limit() / 4 * 3) / SPARE_SHARE,
         };

@@ -4,7 +4,7 @@ use std::ffi::c_long;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::{Budget, SMALL_BYTES, Use};
+use crate::{Budget, CAPACITY_SHARE_MIN, SMALL_BYTES, Use};
 
 /// Purging stays eager for this many calls of [`Budget::refresh`] after memory was last scarce.
 const EAGER_ROUNDS: u32 = 3;
@@ -89,11 +89,34 @@ impl Budget {
         self.ceiling().midpoint(self.limit())
     }
 
-    /// Whether clients hold memory that raft entries of so many bytes need for their remaining copies. The write path takes
-    /// up to half of the memory, so clients may always keep a quarter.
+    /// Notes whether other members can admit writes, which this one then cannot reject.
+    pub fn set_has_peers(&self, has_peers: bool) {
+        self.has_peers.store(has_peers, Relaxed);
+    }
+
+    /// Whether further reads must leave a quarter of the memory to the writes of peers, which this member applies before it
+    /// can disconnect anybody: apply pauses at an eighth, and its last transaction can add as much again. While clients hold
+    /// little, those writes may already be what fills the memory.
+    pub fn must_leave_room_for_peers(&self) -> bool {
+        self.has_peers.load(Relaxed) && self.used() > self.limit() / 4
+    }
+
+    /// Whether clients hold memory that raft entries of so many bytes need for their remaining copies. A single member has
+    /// admitted each write itself, and rejects those that do not fit.
     pub fn crowds_out_entries(&self, bytes: usize) -> bool {
-        self.used() > self.limit() / 4
+        self.used() > self.limit() / CAPACITY_SHARE_MIN
+            && self.has_peers.load(Relaxed)
             && self.exceeds(self.hard_ceiling().saturating_sub((WRITE_COPIES - 1) * bytes))
+    }
+
+    /// The same. If so, the copies count as used until the next measurement, or the retries of disconnected clients would
+    /// take the memory again.
+    pub fn claim_for_entries(&self, bytes: usize) -> bool {
+        let is_short = self.crowds_out_entries(bytes);
+        if is_short {
+            self.resize(self.limit() as u64, (self.resident() + (WRITE_COPIES - 1) * bytes) as u64);
+        }
+        is_short
     }
 
     /// The sizes above which holders are disconnected for such entries, in descending order. All threads take these steps
@@ -191,10 +214,45 @@ mod tests {
     fn entries_take_memory_from_clients_only_if_they_would_not_fit_and_clients_hold_much() {
         let budget = Budget::of(Process { resident: || Some(200 << 20), ..Process::default() }, 256 << 20);
         let mut unread = budget.charge(Use::Responses, 96 << 20);
+        assert!(!budget.crowds_out_entries(100 << 20));
+        budget.set_has_peers(true);
         assert_eq!([0, 24, 25].map(|mib| budget.crowds_out_entries(mib << 20)), [false, false, true]);
         assert!(budget.eviction_thresholds().eq([24_576, 6_144, 1_536, 384, 96, 32].map(|kib| kib << 10)));
-        unread.set(64 << 20);
+        unread.set(32 << 20);
         assert!(!budget.crowds_out_entries(100 << 20));
+    }
+
+    #[test]
+    fn many_readers_leave_a_quarter_of_the_memory_to_the_writes_of_peers() {
+        let held_mib = |has_peers| {
+            let budget = Budget::new(256 << 20);
+            budget.set_has_peers(has_peers);
+            budget.resize(256 << 20, 20 << 20);
+            let mut unread = budget.charge(Use::Responses, 0);
+            while budget.response_allowance(0).is_none_or(|bytes| bytes >= 3 << 20) {
+                unread.set(unread.bytes() + (3 << 20));
+            }
+            unread.bytes() >> 20
+        };
+        assert_eq!([false, true].map(held_mib), [201, 153]);
+    }
+
+    #[test]
+    fn the_largest_response_of_a_member_with_peers_does_not_stop_the_pages_of_others() {
+        let budget = Budget::new(256 << 20);
+        budget.set_has_peers(true);
+        let _unread = budget.charge(Use::Responses, 192 << 20);
+        assert_eq!(budget.response_allowance(0), Some(1 << 20));
+    }
+
+    #[test]
+    fn a_disconnected_client_does_not_get_back_the_memory_that_entries_have_claimed() {
+        let budget = Budget::of(Process { resident: || Some(230 << 20), ..Process::default() }, 256 << 20);
+        budget.set_has_peers(true);
+        let mut unread = budget.charge(Use::Responses, 150 << 20);
+        assert!(budget.claim_for_entries(30 << 20));
+        unread.set(90 << 20);
+        assert!(budget.response_allowance(0).is_some_and(|bytes| bytes <= SMALL_BYTES));
     }
 
     #[test]

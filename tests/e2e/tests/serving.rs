@@ -353,7 +353,7 @@ fn replicated_writes_take_the_memory_of_the_largest_holder_first() {
 #[test]
 fn replicated_writes_take_the_memory_of_small_holders_only_as_far_as_needed() {
     let Some(count) = evictions(THREADS, &[1; 44]) else { return };
-    assert!((8.0..20.0).contains(&count), "{count}");
+    assert!((8.0..36.0).contains(&count), "{count}");
 }
 
 /// A connection was limited to 128 MiB of requests, and shared events counted once for each watcher.

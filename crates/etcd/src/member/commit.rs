@@ -55,7 +55,7 @@ const REST_POLL: Duration = Duration::from_secs(1);
 /// How long the memory of a large commit is kept for the next one.
 const BUFFER_IDLE: Duration = Duration::from_millis(500);
 /// How long a commit waits for clients to be disconnected, and how often it checks. Small holders keep their memory.
-const EVICTION_WAIT: Duration = Duration::from_millis(200);
+const EVICTION_WAIT: Duration = Duration::from_millis(500);
 const EVICTION_POLL: Duration = Duration::from_millis(2);
 /// How often a file that another process has locked is tried again, as in bbolt.
 const LOCK_POLL: Duration = Duration::from_millis(50);

@@ -396,6 +396,7 @@ impl ReadGuard {
     fn ceiling(&self, size: usize) -> usize {
         let budget = &self.budget;
         let must_leave_room = match self.need {
+            Some(_) if budget.must_leave_room_for_peers() => true,
             // Several large responses wait for each other instead of taking the memory of writes.
             Some(_) => size > budget.capacity() / 6 && self.other_responses() > budget.capacity() / 2,
             // `admits_response` would drop such a response anyway.
@@ -495,6 +496,16 @@ mod tests {
         assert_eq!([0, 1].map(|copies| grow([read(&budget, copies)])[0]), [(200, None), (100, None)]);
         RESIDENT_MIB.set(250);
         assert_eq!(grow([read(&budget, 0)]), [(3, None)]);
+    }
+
+    #[test]
+    fn a_read_leaves_a_quarter_of_the_memory_to_the_writes_of_peers() {
+        let (budget, _) = member(0);
+        budget.set_has_peers(true);
+        assert_eq!(grow([read(&budget, 0)]), [(152, None)]);
+        // If those writes use the memory already, a read still gets what is free.
+        RESIDENT_MIB.set(190);
+        assert_eq!(grow([read(&budget, 0)]), [(50, None)]);
     }
 
     #[test]

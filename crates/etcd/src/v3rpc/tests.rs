@@ -522,9 +522,7 @@ fn a_write_is_charged_until_it_is_applied_if_it_is_large_or_memory_is_tight() {
             (World::new(0, &scratch.path().join("audit")), put("key", bytes).encode_to_vec());
         world.shared.budget.resize(MEMORY, resident);
         world.connect();
-        world.client(1, |codec, sink| {
-            codec.open(0, sink_method(Method::KvPut), Metadata::default(), &message, sink)
-        });
+        world.send(Method::KvPut, &message);
         assert_eq!(world.shared.budget.reserved_for_writes() / bytes, copies);
         world.run_member();
         assert_eq!(world.shared.budget.reserved_for_writes(), 0);

@@ -102,10 +102,9 @@ impl Lane {
         self.shared.commit.push(job);
     }
 
-    /// Has the network threads free the memory for copying entries of so many bytes, and returns whether they must. A
-    /// single member has admitted each write itself, and rejects those that do not fit.
+    /// Has the network threads free the memory for copying entries of so many bytes, and returns whether they must.
     fn claim_memory(&self, bytes: usize) -> bool {
-        let is_short = self.has_company() && self.shared.budget.crowds_out_entries(bytes);
+        let is_short = self.shared.budget.claim_for_entries(bytes);
         if is_short {
             self.shared.crowded_out_bytes.send_replace(bytes);
         }

@@ -24,6 +24,7 @@ impl Lane {
                 Some(_) => {}
             }
         }
+        self.shared.budget.set_has_peers(!members.is_empty());
         self.peers = members;
         if cluster.is_removed(own) {
             self.shared.say_removed();
