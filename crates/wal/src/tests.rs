@@ -197,6 +197,19 @@ fn entries_come_back_across_segments() {
 }
 
 #[test]
+fn a_batch_that_is_written_in_several_pieces_comes_back_whole() {
+    let disk = MemDisk::new();
+    let mut wal = create(&disk);
+    let entries: Vec<_> = (1..=10).map(|index| entry(index, 1, &vec![index as u8; 1 << 20])).collect();
+    let written = wal.write(&Vec::from_iter(entries.iter().map(encoded)), Some(&state(1, 1, 10))).unwrap();
+    assert_eq!(written.bytes >> 20, 10);
+    wal.sync().unwrap();
+    drop(wal);
+    let (_, replay) = open(&disk, &beginning()).unwrap();
+    assert!(replay.entries == entries && replay.hard_state == state(1, 1, 10));
+}
+
+#[test]
 fn a_later_entry_replaces_those_from_its_index_on() {
     let disk = MemDisk::new();
     let mut wal = create(&disk);

@@ -298,13 +298,19 @@ impl Wal {
             let counting = HardState { commit: Some(self.newest_snapshot), ..*state };
             put_state(&mut encoder, &counting, &mut buffer);
         }
+        let start = self.offset;
         for entry in entries {
+            // A copy of a whole large batch could exhaust the memory of a small member.
+            if buffer.len() >= BUFFER_KEPT {
+                self.write_frames(&buffer, encoder)?;
+                buffer.clear();
+            }
             encoder.put(Kind::Entry, &entry.bytes, &mut buffer);
         }
         if let Some(state) = hard_state {
             put_state(&mut encoder, state, &mut buffer);
         }
-        let bytes = buffer.len() as u64;
+        let bytes = self.offset - start + buffer.len() as u64;
         let done = self.write_frames(&buffer, encoder);
         self.buffer = buffer;
         self.buffer.shrink_to(BUFFER_KEPT);
