@@ -20,6 +20,8 @@ pub const WAITING_BYTES_MAX: u64 = 256 << 20;
 /// Cost of the client requests that a member admits to raft at a time: a few milliseconds of work. Further ones wait
 /// for their turn.
 pub const PROPOSAL_WINDOW_BYTES: u64 = 2 << 20;
+/// The most to which that window widens for members that are far apart, or that overload makes seem so.
+pub const PROPOSAL_WINDOW_BYTES_MAX: u64 = 32 << 20;
 /// What a request costs besides its bytes.
 pub const PROPOSAL_OVERHEAD_BYTES: u32 = 2 << 10;
 /// Cost of the requests that one connection gets admitted before it is the next one's turn.
@@ -129,6 +131,8 @@ pub const MAX_LEARNERS_DEFAULT: usize = 1;
 pub struct Buffers {
     /// Instead of [`WAITING_BYTES_MAX`].
     pub waiting: u64,
+    /// Instead of [`PROPOSAL_WINDOW_BYTES_MAX`].
+    pub window: u64,
     /// Instead of [`UNFLUSHED_BYTES_MAX`].
     pub unflushed: usize,
     /// Instead of [`LOG_BYTES_MAX`].
@@ -147,6 +151,7 @@ impl Default for Buffers {
     fn default() -> Buffers {
         Buffers {
             waiting: WAITING_BYTES_MAX,
+            window: PROPOSAL_WINDOW_BYTES_MAX,
             unflushed: UNFLUSHED_BYTES_MAX,
             log: LOG_BYTES_MAX,
             log_hard: LOG_BYTES_HARD_MAX,
@@ -159,14 +164,15 @@ impl Default for Buffers {
 
 impl Buffers {
     /// The limits for a process that may use `memory` bytes and takes requests of up to `request` bytes.
-    /// Together the buffers hold about half of the memory at most, but always have room for a few requests.
+    /// Together the buffers hold about two thirds of the memory at most, but always have room for a few requests.
     pub fn within(memory: u64, request: u32) -> Buffers {
         let few = 2 * (u64::from(request) + RAFT_MESSAGE_BYTES_MAX);
         let part = |of: u64, full: u64| full.min((memory / of).max(few));
         let full = Buffers::default();
         Buffers {
-            waiting: part(8, full.waiting),
-            unflushed: part(16, full.unflushed as u64) as usize,
+            waiting: part(4, full.waiting),
+            window: part(64, full.window),
+            unflushed: part(32, full.unflushed as u64) as usize,
             log: part(16, full.log),
             log_hard: part(4, full.log_hard).max(2 * few).min(full.log_hard),
             snapshot_interval: part(8, full.snapshot_interval),
@@ -207,8 +213,8 @@ mod tests {
             }
         }
         let small = Buffers::within(512 << 20, REQUEST_BYTES_DEFAULT);
-        assert_eq!((small.waiting, small.unflushed, small.log), (64 << 20, 32 << 20, 32 << 20));
-        assert_eq!(small.snapshot_interval, 64 << 20);
+        assert_eq!((small.waiting, small.unflushed, small.log), (128 << 20, 16 << 20, 32 << 20));
+        assert_eq!((small.snapshot_interval, small.window), (64 << 20, 8 << 20));
         assert_eq!(Buffers::within(u64::MAX, REQUEST_BYTES_DEFAULT).log_hard, LOG_BYTES_HARD_MAX);
         // One request of the largest size always fits.
         assert!(Buffers::within(64 << 20, 100 << 20).waiting >= 100 << 20);

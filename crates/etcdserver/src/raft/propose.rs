@@ -290,7 +290,7 @@ impl Node {
 
     /// Adjusts the admission window. Called with every tick.
     pub(super) fn resize_window(&mut self) {
-        self.proposals.window.tick(self.leader_rtt_ns());
+        self.proposals.window.tick(self.leader_rtt_ns(), self.buffers.window);
         self.proposals.waiting.tick();
     }
 

@@ -36,8 +36,9 @@ impl Window {
     }
 
     /// Widens the window with the distance between the members, which requests spend waiting and not working.
-    pub(super) fn tick(&mut self, quorum_rtt_ns: Option<u64>) {
-        self.wide = PROPOSAL_WINDOW_BYTES * (quorum_rtt_ns.unwrap_or(0) / FAR_RTT_NS).clamp(1, 16);
+    pub(super) fn tick(&mut self, quorum_rtt_ns: Option<u64>, widest: u64) {
+        let distance = (quorum_rtt_ns.unwrap_or(0) / FAR_RTT_NS).max(1);
+        self.wide = PROPOSAL_WINDOW_BYTES.saturating_mul(distance).min(widest);
         self.narrow_ticks_left = self.narrow_ticks_left.saturating_sub(1);
     }
 
@@ -82,9 +83,21 @@ mod tests {
         assert!(window.lets_pass(1, FLOOD));
         for _ in 0..NARROW_TICKS {
             assert!(window.admits(0) && !window.admits(HALF));
-            window.tick(None);
+            window.tick(None, PROPOSAL_WINDOW_BYTES);
         }
         assert!(window.admits(HALF) && !window.admits(2 * HALF));
+    }
+
+    /// Overload lengthened the round trips, and the wider window then exhausted the memory of small members.
+    #[test]
+    fn it_widens_with_the_round_trip_time_up_to_a_limit() {
+        for (rtt_ns, widest, size) in
+            [(0, 32, 2), (3 * FAR_RTT_NS, 32, 6), (u64::MAX, 32, 32), (u64::MAX, 5, 5)]
+        {
+            let mut window = Window::new();
+            window.tick(Some(rtt_ns), widest << 20);
+            assert_eq!(window.size(), size << 20);
+        }
     }
 
     #[test]

@@ -17,7 +17,7 @@ use crate::member::{commit, log, space};
 /// Entries of a batch that takes much less time to apply than to write.
 const SHORT_BATCH: usize = 8;
 /// Commits above this fraction of the memory can free enough buffers to fill it before the allocator returns any.
-const LARGE_COMMIT_SHARE: usize = 16;
+const LARGE_COMMIT_SHARE: usize = 32;
 
 impl Lane {
     pub(super) fn effect(&mut self, effect: Effect) {
