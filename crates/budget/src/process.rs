@@ -4,7 +4,7 @@ use std::ffi::c_long;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::{Budget, CAPACITY_SHARE_MIN, SMALL_BYTES, Use};
+use crate::{Action, Budget, CAPACITY_SHARE_MIN, SMALL_BYTES, Use};
 
 /// Purging stays eager for this many calls of [`Budget::refresh`] after memory was last scarce.
 const EAGER_ROUNDS: u32 = 3;
@@ -13,6 +13,8 @@ const RESERVE_SHARE: usize = 16;
 const RESERVE_BYTES_MAX: usize = 256 << 20;
 /// Clients may hold this fraction of the memory even if the process has none left, so that large writes continue in turn.
 const GUARANTEED_SHARE: usize = 64;
+/// See [`Budget::growth_for_entries`].
+const BURST_FACTOR: usize = 16;
 /// A write is copied for the WAL, for the store and for the pages of the database.
 const WRITE_COPIES: usize = 3;
 
@@ -95,7 +97,7 @@ impl Budget {
     }
 
     /// Whether further reads must leave a quarter of the memory to the writes of peers, which this member applies before it
-    /// can disconnect anybody: apply pauses at an eighth, and its last transaction can add as much again. While clients hold
+    /// can disconnect anybody: apply pauses at a sixteenth, and its last transaction can add an eighth. While clients hold
     /// little, those writes may already be what fills the memory.
     pub fn must_leave_room_for_peers(&self) -> bool {
         self.has_peers.load(Relaxed) && self.used() > self.limit() / 4
@@ -106,7 +108,13 @@ impl Budget {
     pub fn crowds_out_entries(&self, bytes: usize) -> bool {
         self.used() > self.limit() / CAPACITY_SHARE_MIN
             && self.has_peers.load(Relaxed)
-            && self.exceeds(self.hard_ceiling().saturating_sub((WRITE_COPIES - 1) * bytes))
+            && self.exceeds(self.hard_ceiling().saturating_sub(self.growth_for_entries(bytes)))
+    }
+
+    /// Large entries tend to come in bursts, of which more arrives while clients are disconnected.
+    fn growth_for_entries(&self, bytes: usize) -> usize {
+        let burst = (BURST_FACTOR * bytes).min(2 * (self.limit() - self.ceiling()));
+        burst.max((WRITE_COPIES - 1) * bytes)
     }
 
     /// The same. If so, the copies count as used until the next measurement, or the retries of disconnected clients would
@@ -114,7 +122,17 @@ impl Budget {
     pub fn claim_for_entries(&self, bytes: usize) -> bool {
         let is_short = self.crowds_out_entries(bytes);
         if is_short {
-            self.resize(self.limit() as u64, (self.resident() + (WRITE_COPIES - 1) * bytes) as u64);
+            self.resize(self.limit() as u64, (self.resident() + self.growth_for_entries(bytes)) as u64);
+        }
+        is_short
+    }
+
+    /// Whether further entries should wait at the leader, because those that have arrived may need the remaining memory.
+    /// That counts as a delay.
+    pub fn delays_entries(&self) -> bool {
+        let is_short = self.exceeds(self.limit() - 3 * (self.limit() - self.ceiling()));
+        if is_short {
+            self.record(Action::Delayed);
         }
         is_short
     }
@@ -148,7 +166,9 @@ impl Budget {
         let (limit, requests) = (self.limit(), self.used_for(Use::Requests));
         let (copies, unread) = (requests + self.reserved_for_writes(), self.used().saturating_sub(requests));
         // The write path bounds its copies. If it has filled the memory itself, most of them exist already.
-        let growth = copies.min(unread.clamp(limit / 8, limit / 4));
+        // Peers add their own writes, which this member learns of only later.
+        let least = if self.has_peers.load(Relaxed) { limit / 4 } else { limit / 8 };
+        let growth = copies.min(unread.clamp(least, limit / 4));
         !self.is_tight()
             || copies + unread <= limit / GUARANTEED_SHARE
             || !self.exceeds(self.ceiling().saturating_sub(growth))
@@ -202,12 +222,14 @@ mod tests {
 
     #[test]
     fn pending_writes_stop_requests_only_near_the_limit() {
-        let admits = |resident: fn() -> Option<u64>| {
+        let admits = |has_peers, resident: fn() -> Option<u64>| {
             let budget = Budget::of(Process { resident, ..Process::default() }, 256 << 20);
+            budget.set_has_peers(has_peers);
             let _pending = budget.reserve_write(50 << 20);
             budget.admits_requests(1 << 20)
         };
-        assert!(admits(|| Some(200 << 20)) && !admits(|| Some(210 << 20)));
+        assert!(admits(false, || Some(200 << 20)) && !admits(false, || Some(210 << 20)));
+        assert!(admits(true, || Some(170 << 20)) && !admits(true, || Some(180 << 20)));
     }
 
     #[test]
@@ -218,7 +240,9 @@ mod tests {
         budget.set_has_peers(true);
         assert_eq!([0, 24, 25].map(|mib| budget.crowds_out_entries(mib << 20)), [false, false, true]);
         assert!(budget.eviction_thresholds().eq([24_576, 6_144, 1_536, 384, 96, 32].map(|kib| kib << 10)));
-        unread.set(32 << 20);
+        budget.resize(230 << 20, 0);
+        assert_eq!([1, 2].map(|mib| budget.crowds_out_entries(mib << 20)), [false, true]);
+        unread.set(28 << 20);
         assert!(!budget.crowds_out_entries(100 << 20));
     }
 
@@ -253,6 +277,14 @@ mod tests {
         assert!(budget.claim_for_entries(30 << 20));
         unread.set(90 << 20);
         assert!(budget.response_allowance(0).is_some_and(|bytes| bytes <= SMALL_BYTES));
+    }
+
+    #[test]
+    fn entries_wait_at_the_leader_only_near_the_limit() {
+        let budget = Budget::of(Process { resident: || Some(210 << 20), ..Process::default() }, 260 << 20);
+        assert!(!budget.delays_entries());
+        budget.resize(256 << 20, 0);
+        assert!(budget.delays_entries() && budget.count(Action::Delayed) == 1);
     }
 
     #[test]

@@ -142,7 +142,8 @@ fn start(
     })?;
     let network_threads = accept::network_threads(config);
     let metrics = Metrics::new(network_threads, config.special.extensive_metrics);
-    let member = Arc::new(ThreadMailbox::default());
+    let (member, budget) = (Arc::new(ThreadMailbox::default()), process_budget());
+    let for_peers = budget.clone();
     let transport = Transport::new(Local {
         member_id: lanes.member_id,
         cluster_id: lanes.cluster_id,
@@ -152,6 +153,7 @@ fn start(
         logger: logger.clone(),
         counts: metrics.peers.clone(),
         member: member.clone(),
+        lacks_memory: Box::new(move || for_peers.delays_entries()),
     });
     // Not only once its log names them: that may take hours, and they alone can tell it that it was removed.
     remotes.into_iter().for_each(|known| transport.add_peer(known.id, known.peer_urls));
@@ -163,6 +165,7 @@ fn start(
         traces,
         member,
         transport,
+        budget,
         cluster_id: lanes.cluster_id,
         member_id: lanes.member_id,
         state: lanes.state(),
@@ -176,6 +179,13 @@ fn start(
         start,
     });
     run_until_stopped(&shared, lanes, listeners, signals, exporter, limits)
+}
+
+fn process_budget() -> Arc<budget::Budget> {
+    use telemetry::system::memory;
+    let process =
+        budget::Process { resident: memory::anonymous, replace_purge_delay: memory::replace_purge_delay };
+    budget::Budget::of(process, memory::limit())
 }
 
 fn run_until_stopped(

@@ -203,6 +203,7 @@ mod tests {
             logger: Logger::silent(),
             counts: Arc::new(metrics::Peers::default()),
             member,
+            lacks_memory: Box::new(|| false),
         });
         transport.add_peer(2, vec![format!("http://{}", peer.local_addr().unwrap())]);
         let here = thread::current().id();

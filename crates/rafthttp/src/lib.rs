@@ -35,6 +35,7 @@ pub mod repair;
 pub mod snapshot;
 mod stream;
 pub mod survey;
+mod throttle;
 mod transport;
 
 use api::version::{MIN_CLUSTER, Minor, Version};

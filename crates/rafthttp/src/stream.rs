@@ -20,10 +20,10 @@ use http_body_util::BodyExt;
 use hyper::body::{Frame, Incoming};
 use tokio::time::{Instant, Sleep};
 
-use super::codec::{Decoder, Encoder, is_link_heartbeat, link_heartbeat};
-use super::gone;
+use super::codec::{Decoder, Encoder, is_link_heartbeat, link_heartbeat, weight};
 use super::peer::{Kind, Peer, Taken};
 use super::transport::Inner;
+use super::{gone, throttle};
 
 /// Time between two link heartbeats.
 const HEARTBEAT: Duration = Duration::from_nanos(5_000_000_000 / 3);
@@ -256,10 +256,14 @@ async fn receive(inner: &Arc<Inner>, peer: &Arc<Peer>, kind: Kind, mut body: Inc
                 Err(malformed) => break Some(malformed),
             }
         };
+        let bytes = batch.iter().map(weight).sum();
         inner.deliver(Some(peer), &mut batch);
         if let Some(malformed) = malformed {
             peer.counts.received_failures.add(1);
             return malformed.to_string();
+        }
+        if kind == Kind::Append {
+            throttle::after(bytes, &inner.lacks_memory).await;
         }
     }
 }

@@ -113,6 +113,7 @@ impl Node {
             logger: Logger::silent(),
             counts: counts.clone(),
             member: member.clone(),
+            lacks_memory: Box::new(|| false),
         }));
         let served = transport.clone();
         let url = port(&runtime, move |request| serve(served.clone(), request));

@@ -28,6 +28,7 @@ use super::event::{Inbox, PeerEvent, Rejection};
 use super::peer::{Dropped, Kind, Peer};
 use super::received::Received;
 use super::stream::Carrier;
+use super::throttle::LacksMemory;
 use super::{Identity, link, pipeline, probe, snapshot, stream};
 
 /// Most bytes of messages that wait to be given to their peers. This happens all the time, so few ever wait.
@@ -54,6 +55,7 @@ pub struct Local {
     pub counts: Arc<metrics::Peers>,
     /// Where messages of peers go.
     pub member: Arc<dyn Inbox>,
+    pub lacks_memory: LacksMemory,
 }
 
 /// What all tasks of the transport share.
@@ -65,6 +67,7 @@ pub struct Inner {
     pub(super) logger: Logger,
     pub(super) counts: Arc<metrics::Peers>,
     pub(super) member: Arc<dyn Inbox>,
+    pub(super) lacks_memory: LacksMemory,
     peers: RwLock<BTreeMap<u64, Arc<Peer>>>,
     remotes: RwLock<BTreeMap<u64, Arc<Peer>>>,
     removed: RwLock<BTreeSet<u64>>,
@@ -113,6 +116,7 @@ impl Transport {
             logger: local.logger,
             counts: local.counts,
             member: local.member,
+            lacks_memory: local.lacks_memory,
             peers: RwLock::default(),
             remotes: RwLock::default(),
             removed: RwLock::default(),

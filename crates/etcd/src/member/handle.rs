@@ -146,18 +146,11 @@ pub(crate) struct Parts {
     pub(crate) autopilot: Arc<Autopilot>,
     pub(crate) member: Arc<ThreadMailbox<MemberInput>>,
     pub(crate) transport: Transport,
+    pub(crate) budget: Arc<budget::Budget>,
     pub(crate) repairs: Arc<Repairs>,
     pub(crate) limits: Option<limits::Limiter>,
     pub(crate) audit: Option<Arc<audit::AuditLog>>,
     pub(crate) start: Instant,
-}
-
-/// The budget of this process. Unit tests share one process, so its memory says nothing about them.
-fn process_budget() -> Arc<budget::Budget> {
-    use budget::{Budget, Process};
-    use telemetry::system::memory;
-    let process = Process { resident: memory::anonymous, replace_purge_delay: memory::replace_purge_delay };
-    Budget::of(if cfg!(test) { Process::default() } else { process }, memory::limit())
 }
 
 impl Shared {
@@ -165,7 +158,7 @@ impl Shared {
         let unix_ms =
             SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
         let request_timeout = std::time::Duration::from_nanos(parts.core.request_timeout_ns());
-        let budget = process_budget();
+        let budget = parts.budget;
         Arc::new(Shared {
             grpc: grpc_settings(&parts.config),
             watch_memory: watchstream::WatchMemory::new(budget.clone()),

@@ -137,6 +137,7 @@ fn shared(store: &Store, audit_path: &Path) -> Arc<Shared> {
         logger: logger.clone(),
         counts: metrics.peers.clone(),
         member: member.clone(),
+        lacks_memory: Box::new(|| false),
     });
     transport.stop();
     Shared::new(Parts {
@@ -145,6 +146,7 @@ fn shared(store: &Store, audit_path: &Path) -> Arc<Shared> {
         repairs: Arc::new(crate::member::repair::Repairs::new(&config, &logger)),
         audit: Some(::audit::AuditLog::open(&audit, &logger).unwrap()),
         disk: Arc::new(disk::monitor::MonitoredDisk::new(disk::mem::MemDisk::new(), || Duration::ZERO)),
+        budget: budget::Budget::new(MEMORY),
         limits: Some(limiter),
         traces: None,
         cluster_id: 1,
@@ -197,7 +199,6 @@ impl World {
     fn new(seed: u64, audit_path: &Path) -> World {
         let store = Store::new();
         let shared = shared(&store, audit_path);
-        shared.budget.resize(MEMORY, 0);
         let (rng, thread) =
             (SmallRng::seed_from_u64(seed), Thread::new(0, shared.clone(), AlarmBarrier::new()));
         let (open, keys, served, inputs, tokens) = Default::default();
