@@ -143,7 +143,6 @@ fn start(
     let network_threads = accept::network_threads(config);
     let metrics = Metrics::new(network_threads, config.special.extensive_metrics);
     let (member, budget) = (Arc::new(ThreadMailbox::default()), process_budget());
-    let for_peers = budget.clone();
     let transport = Transport::new(Local {
         member_id: lanes.member_id,
         cluster_id: lanes.cluster_id,
@@ -153,7 +152,7 @@ fn start(
         logger: logger.clone(),
         counts: metrics.peers.clone(),
         member: member.clone(),
-        lacks_memory: Box::new(move || for_peers.delays_entries()),
+        lacks_memory: delays_entries(budget.clone()),
     });
     // Not only once its log names them: that may take hours, and they alone can tell it that it was removed.
     remotes.into_iter().for_each(|known| transport.add_peer(known.id, known.peer_urls));
@@ -186,6 +185,10 @@ fn process_budget() -> Arc<budget::Budget> {
     let process =
         budget::Process { resident: memory::anonymous, replace_purge_delay: memory::replace_purge_delay };
     budget::Budget::of(process, memory::limit())
+}
+
+fn delays_entries(budget: Arc<budget::Budget>) -> rafthttp::LacksMemory {
+    Box::new(move || budget.delays_entries())
 }
 
 fn run_until_stopped(

@@ -171,7 +171,8 @@ impl Buffers {
         let full = Buffers::default();
         Buffers {
             waiting: part(4, full.waiting),
-            window: part(64, full.window),
+            // A request of any size passes a window that is not full.
+            window: (memory / 64).clamp(PROPOSAL_WINDOW_BYTES, full.window),
             unflushed: part(32, full.unflushed as u64) as usize,
             log: part(16, full.log),
             log_hard: part(4, full.log_hard).max(2 * few).min(full.log_hard),
@@ -216,6 +217,7 @@ mod tests {
         assert_eq!((small.waiting, small.unflushed, small.log), (128 << 20, 16 << 20, 32 << 20));
         assert_eq!((small.snapshot_interval, small.window), (64 << 20, 8 << 20));
         assert_eq!(Buffers::within(u64::MAX, REQUEST_BYTES_DEFAULT).log_hard, LOG_BYTES_HARD_MAX);
+        assert_eq!(Buffers::within(256 << 20, 10 << 20).window, 4 << 20);
         // One request of the largest size always fits.
         assert!(Buffers::within(64 << 20, 100 << 20).waiting >= 100 << 20);
     }

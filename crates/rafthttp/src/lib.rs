@@ -44,6 +44,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 pub use codec::parse;
 pub use event::{Inbox, PeerEvent, Rejection};
 pub use peer::Kind;
+pub use throttle::LacksMemory;
 pub use transport::{Local, Transport};
 
 /// Peers of older versions are refused.

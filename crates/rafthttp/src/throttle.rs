@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 /// Whether the member lacks the memory for further entries.
-pub(crate) type LacksMemory = Box<dyn Fn() -> bool + Send + Sync>;
+pub type LacksMemory = Box<dyn Fn() -> bool + Send + Sync>;
 
 const PAUSE: Duration = Duration::from_millis(5);
 /// The pauses are bounded, because something else may hold the memory for good. This still allows about 10 MB per second.
