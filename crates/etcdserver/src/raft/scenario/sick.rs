@@ -173,7 +173,7 @@ fn from_connection(connection: u32, stream: u32, bytes: usize) -> Proposal {
 #[test]
 fn pending_writes_follow_a_changed_memory_limit() {
     let (mut sim, leader, _) = three();
-    for (connection, memory, accepted) in [(7, 64 << 20, 8), (8, 1 << 30, 12)] {
+    for (connection, memory, accepted) in [(7, 32 << 20, 8), (8, 1 << 30, 12)] {
         let before = sim.node(leader).unwrap().committed();
         sim.step(leader, RaftInput::Resize(crate::limits::Buffers::within(memory, 1 << 20)));
         let burst = (0..12).map(|stream| from_connection(connection, stream, 1_000_000));
