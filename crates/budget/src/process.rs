@@ -117,8 +117,8 @@ impl Budget {
         burst.max((WRITE_COPIES - 1) * bytes)
     }
 
-    /// The same. If so, the copies count as used until the next measurement, or the retries of disconnected clients would
-    /// take the memory again.
+    /// Like [`Budget::crowds_out_entries`]. If they do, the copies count as used until the next measurement, or the retries
+    /// of disconnected clients would take the memory again.
     pub fn claim_for_entries(&self, bytes: usize) -> bool {
         let is_short = self.crowds_out_entries(bytes);
         if is_short {
