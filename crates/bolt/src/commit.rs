@@ -79,7 +79,7 @@ impl Db {
         self.release_pending();
         let state = self.state.clone();
         let free = std::mem::take(&mut self.free);
-        let buffer = std::mem::take(&mut self.buffer);
+        let buffer = self.take_buffer_for(batch);
         let mut new = NewPages::new(free, buffer, state.meta.high_water, state.pages.page_size);
         if long_runs {
             new.seek_long_runs();
@@ -98,6 +98,14 @@ impl Db {
                 Err(error)
             }
         }
+    }
+
+    /// A buffer that grows while it is filled exists twice during each move. Unused capacity takes no memory.
+    fn take_buffer_for(&mut self, batch: &Batch) -> Vec<u8> {
+        let changes = batch.buckets.values().flat_map(|bucket| &bucket.changes);
+        let bytes: usize = changes.map(|(_, op)| if let Op::Put(value) = op { value.len() } else { 0 }).sum();
+        let buffer = std::mem::take(&mut self.buffer);
+        if buffer.capacity() >= bytes + bytes / 2 { buffer } else { Vec::with_capacity(2 * bytes) }
     }
 
     /// Builds the pages of `batch`, to see where they would go. Nothing is written or changed.
