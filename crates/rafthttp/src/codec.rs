@@ -19,6 +19,11 @@ const FRAME_MAX: u64 = 512 << 20;
 /// Most entries in one short append. An append holds about a megabyte, and each entry takes some bytes.
 const ENTRIES_MAX: u64 = 1 << 20;
 
+/// A longer message gets a buffer of its own. A stream's buffer would be copied each time it grows, and then kept.
+const SHARED_BUFFER_MAX: usize = 2 << 20;
+/// Such a buffer is allocated once this fraction of the message has arrived.
+const ARRIVED_ONE_IN: usize = 16;
+
 /// Why the rest of a stream cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Malformed {
@@ -75,8 +80,17 @@ pub(crate) enum Encoder {
 }
 
 impl Encoder {
+    /// The frames of these messages. `shared` is the stream's buffer.
+    pub(crate) fn encode(&mut self, messages: &[Message], shared: &mut BytesMut) -> Bytes {
+        let bytes = messages.iter().map(weight).sum();
+        let out = if bytes > SHARED_BUFFER_MAX { &mut BytesMut::new() } else { shared };
+        out.reserve(bytes);
+        messages.iter().for_each(|message| self.put(message, out));
+        out.split().freeze()
+    }
+
     /// Appends one frame.
-    pub(crate) fn put(&mut self, message: &Message, out: &mut BytesMut) {
+    fn put(&mut self, message: &Message, out: &mut BytesMut) {
         let Encoder::Append { term, index } = self else { return put_message(message, out) };
         if is_link_heartbeat(message) {
             out.put_u8(0);
@@ -240,11 +254,20 @@ fn length(bytes: &[u8], max: u64) -> Result<Option<u64>, Malformed> {
 fn piece(buffer: &mut BytesMut) -> Result<Option<Bytes>, Malformed> {
     let Some(len) = length(buffer, FRAME_MAX)? else { return Ok(None) };
     let len = len as usize;
-    if buffer.len() - 8 < len {
+    let (arrived, is_large) = (buffer.len() - 8, len > SHARED_BUFFER_MAX);
+    if arrived < len {
+        if is_large && arrived >= len / ARRIVED_ONE_IN {
+            // The last read also brings the beginning of the next frame.
+            buffer.reserve(len - arrived + SHARED_BUFFER_MAX / 2);
+        }
         return Ok(None);
     }
     buffer.advance(8);
-    Ok(Some(buffer.split_to(len).freeze()))
+    let piece = buffer.split_to(len).freeze();
+    if is_large {
+        *buffer = BytesMut::from(&buffer[..]);
+    }
+    Ok(Some(piece))
 }
 
 /// The head of a snapshot: a length and a message. `None` while bytes are missing. What follows the head

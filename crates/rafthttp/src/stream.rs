@@ -20,7 +20,7 @@ use http_body_util::BodyExt;
 use hyper::body::{Frame, Incoming};
 use tokio::time::{Instant, Sleep};
 
-use super::codec::{Decoder, Encoder, is_link_heartbeat, link_heartbeat, weight};
+use super::codec::{Decoder, Encoder, is_link_heartbeat, link_heartbeat};
 use super::peer::{Kind, Peer, Taken};
 use super::transport::Inner;
 use super::{gone, throttle};
@@ -77,10 +77,8 @@ impl Carrier {
     }
 
     fn encode(&mut self) -> Bytes {
-        for message in self.batch.drain(..) {
-            self.encoder.put(&message, &mut self.buffer);
-        }
-        let bytes = self.buffer.split().freeze();
+        let bytes = self.encoder.encode(&self.batch, &mut self.buffer);
+        self.batch.clear();
         self.peer.counts.sent_bytes.add(bytes.len() as u64);
         bytes
     }
@@ -256,8 +254,7 @@ async fn receive(inner: &Arc<Inner>, peer: &Arc<Peer>, kind: Kind, mut body: Inc
                 Err(malformed) => break Some(malformed),
             }
         };
-        let bytes = batch.iter().map(weight).sum();
-        inner.deliver(Some(peer), &mut batch);
+        let bytes = inner.deliver(Some(peer), &mut batch);
         if let Some(malformed) = malformed {
             peer.counts.received_failures.add(1);
             return malformed.to_string();

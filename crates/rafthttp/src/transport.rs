@@ -462,10 +462,12 @@ impl Inner {
     }
 
     /// Hands messages to the member thread. Those that may not go there, or find no room, are dropped. `from`
-    /// is the peer whose stream they came over.
-    pub(super) fn deliver(&self, from: Option<&Peer>, batch: &mut Vec<Message>) {
-        let mut inputs = Vec::with_capacity(batch.len());
+    /// is the peer whose stream they came over. Returns the weight of the batch.
+    pub(super) fn deliver(&self, from: Option<&Peer>, batch: &mut Vec<Message>) -> usize {
+        let (mut inputs, mut total) = (Vec::with_capacity(batch.len()), 0);
         for message in batch.drain(..) {
+            let bytes = weight(&message);
+            total += bytes;
             let checked = match message.r#type() {
                 // Members send it together with the database, without which raft must not hear of it.
                 MessageType::MsgSnap => Err(Rejection::NoDatabase),
@@ -479,10 +481,11 @@ impl Inner {
                 self.say_overloaded(&message, from);
                 continue;
             }
-            self.inbound.fetch_add(weight(&message), Ordering::Relaxed);
+            self.inbound.fetch_add(bytes, Ordering::Relaxed);
             inputs.push(PeerEvent::Message(message));
         }
         self.member.push_all(inputs);
+        total
     }
 
     fn say_overloaded(&self, message: &Message, from: Option<&Peer>) {

@@ -201,6 +201,23 @@ fn lengths_are_checked_and_not_allocated_in_advance() {
     assert!(matches!(&decoder.state, State::Short { entries, .. } if entries.capacity() == 0));
 }
 
+/// Both ends of every stream kept a buffer of up to twice their largest message.
+#[test]
+fn a_stream_does_not_keep_the_buffer_of_a_large_message() {
+    let entry = Entry { data: Some(vec![7; 9 << 20].into()), ..Entry::default() };
+    let sent = [Message { entries: vec![entry], ..Message::default() }, link_heartbeat()];
+    let (mut shared, mut decoder, mut received) = (BytesMut::new(), Decoder::message(), Vec::new());
+    let frames = Encoder::Message.encode(&sent, &mut shared);
+    assert!(frames.is_unique());
+    for piece in frames.chunks(400_000) {
+        decoder.feed(piece);
+        assert!(decoder.buffer.capacity() < 11 << 20);
+        received.extend(drain(&mut decoder));
+    }
+    assert!(received == sent);
+    assert!(received[0].entries[0].data.as_ref().unwrap().is_unique());
+}
+
 #[test]
 fn messages_of_an_unknown_type_are_read() {
     let mut decoder = Decoder::message();

@@ -188,7 +188,7 @@ static FAMILIES: &[Family] = &[
     family("mainstay_limits_warnings_total", Kind::Counter, "Times that a request has exceeded a warn-only limit of --limits-file."),
     family("mainstay_memory_budget_bytes", Kind::Gauge, "Memory that requests, responses and watch events of clients may take."),
     family("mainstay_memory_limit_bytes", Kind::Gauge, "Memory limit of the cgroup, or memory of the host if that is less."),
-    family("mainstay_memory_shortages_total", Kind::Counter, "Times that a client was delayed, rejected or disconnected for lack of memory. A lasting delay counts repeatedly.").with(&["action"]),
+    family("mainstay_memory_shortages_total", Kind::Counter, "Times that a client was delayed, rejected or disconnected for lack of memory, or that entries from the leader were delayed. A lasting delay counts repeatedly.").with(&["action"]),
     family("mainstay_memory_used_bytes", Kind::Gauge, "Part of the memory budget that is in use.").with(&["use"]),
     family("mainstay_prefix_history_bytes", Kind::Gauge, "Bytes of keys and values under a prefix, in all revisions that are not compacted. Only with --usage-metrics.").with(&["prefix"]),
     family("mainstay_prefix_keys", Kind::Gauge, "Keys under a prefix. Only with --usage-metrics.").with(&["prefix"]),
