@@ -15,8 +15,8 @@ pub const APPLY_GAP_MAX: u64 = 5_000;
 /// Requests that may wait for their entry to be applied; beyond it "too many requests".
 pub const WAITING_MAX: usize = 1 << 16;
 /// Bytes of the entries of waiting requests, and of those that followers forwarded and the next leader is to
-/// have; beyond it "too many requests".
-pub const WAITING_BYTES_MAX: u64 = 256 << 20;
+/// have; beyond it "too many requests". More would time out, or exceed the default quota.
+pub const WAITING_BYTES_MAX: u64 = 2 << 30;
 /// Cost of the client requests that a member admits to raft at a time: a few milliseconds of work. Further ones wait
 /// for their turn.
 pub const PROPOSAL_WINDOW_BYTES: u64 = 2 << 20;
@@ -122,6 +122,8 @@ pub const FLUSH_BYTES: usize = 2 << 20;
 /// Bytes of applied changes that are not in the database file yet. Beyond it, requests of this member's
 /// clients wait. Commits are much faster than changes arrive, so only a stalled disk leads there.
 pub const UNFLUSHED_BYTES_MAX: usize = 256 << 20;
+/// The least to which a small memory lowers that limit.
+const UNFLUSHED_BYTES_MIN: u64 = 5 << 20;
 /// Default number of learners that a cluster may have at one time.
 pub const MAX_LEARNERS_DEFAULT: usize = 1;
 
@@ -173,7 +175,8 @@ impl Buffers {
             waiting: part(4, full.waiting),
             // A request of any size passes a window that is not full.
             window: (memory / 64).clamp(PROPOSAL_WINDOW_BYTES, full.window),
-            unflushed: part(32, full.unflushed as u64) as usize,
+            // Apply takes an entry of any size before it pauses, and a commit copies all changes once more.
+            unflushed: (memory / 32).clamp(UNFLUSHED_BYTES_MIN, full.unflushed as u64) as usize,
             log: part(16, full.log),
             log_hard: part(4, full.log_hard).max(2 * few).min(full.log_hard),
             snapshot_interval: part(8, full.snapshot_interval),
@@ -188,8 +191,8 @@ const _: () = assert!(RAFT_MESSAGE_BYTES_MAX + (REQUEST_BYTES_DEFAULT as u64) < 
 // Entries handed to apply stay in the log until applied: the credit must not exceed what the log may hold.
 const _: () = assert!(APPLY_CREDIT_BYTES <= LOG_BYTES_HARD_MAX);
 const _: () = assert!(LOG_BYTES_MAX < LOG_BYTES_HARD_MAX);
-// Entries of waiting requests are in the log, too.
-const _: () = assert!(WAITING_BYTES_MAX < LOG_BYTES_HARD_MAX);
+// The admitted requests of all members are in the leader's log.
+const _: () = assert!(16 * PROPOSAL_WINDOW_BYTES_MAX <= LOG_BYTES_HARD_MAX);
 // Catch-up entries are what remains after a cut: the cut step must be smaller, or nothing would ever remain.
 const _: () =
     assert!(LOG_CUT_STEP < CATCH_UP_ENTRIES_DEFAULT && CATCH_UP_ENTRIES_DEFAULT < SNAPSHOT_COUNT_DEFAULT);
@@ -210,14 +213,16 @@ mod tests {
             for memory in [64 << 20, 512 << 20, 4 << 30, u64::MAX] {
                 let buffers = Buffers::within(memory, request);
                 assert!(buffers.log <= buffers.log_hard && buffers.apply_credit <= buffers.log_hard);
-                assert!(buffers.waiting <= buffers.log_hard);
+                assert!(8 * buffers.window <= buffers.log_hard);
             }
         }
         let small = Buffers::within(512 << 20, REQUEST_BYTES_DEFAULT);
         assert_eq!((small.waiting, small.unflushed, small.log), (128 << 20, 16 << 20, 32 << 20));
         assert_eq!((small.snapshot_interval, small.window), (64 << 20, 8 << 20));
         assert_eq!(Buffers::within(u64::MAX, REQUEST_BYTES_DEFAULT).log_hard, LOG_BYTES_HARD_MAX);
-        assert_eq!(Buffers::within(256 << 20, 10 << 20).window, 4 << 20);
+        let large_requests = Buffers::within(256 << 20, 10 << 20);
+        assert_eq!((large_requests.window, large_requests.unflushed), (4 << 20, 8 << 20));
+        assert_eq!(Buffers::within(4 << 30, REQUEST_BYTES_DEFAULT).waiting, 1 << 30);
         // One request of the largest size always fits.
         assert!(Buffers::within(64 << 20, 100 << 20).waiting >= 100 << 20);
     }

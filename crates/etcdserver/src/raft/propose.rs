@@ -36,7 +36,9 @@ use super::waiting::{Fence, Waiting, cost};
 use super::window::{Backlog, Window};
 use crate::effect::{Asker, Identity, Proposal, ReplyTo};
 use crate::fair::FairQueue;
-use crate::limits::{APPLY_GAP_MAX, CONF_QUEUE_MAX, PROPOSAL_QUANTUM_BYTES, RAFT_MESSAGE_BYTES_MAX};
+use crate::limits::{
+    APPLY_GAP_MAX, CONF_QUEUE_MAX, PROPOSAL_QUANTUM_BYTES, PROPOSAL_WINDOW_BYTES, RAFT_MESSAGE_BYTES_MAX,
+};
 use planted::Fault;
 
 /// Where a proposal comes from.
@@ -172,13 +174,14 @@ impl Proposals {
         !self.is_held_back && self.window.admits(self.waiting.in_flight())
     }
 
+    fn is_overrun(&self) -> bool {
+        self.window.is_overrun(self.waiting.unapplied_bytes())
+    }
+
     /// A small request of a connection without a backlog need not wait for the window of those that have one.
     fn may_pass(&mut self, flow: Flow, request: &Parked) -> bool {
         let backlog = Backlog { cost: self.held.cost(), flows: self.held.flows() };
-        !self.is_held_back
-            && !flow.is_large
-            && !self.held.contains(flow)
-            && self.window.lets_pass(request.cost().into(), backlog)
+        !flow.is_large && !self.held.contains(flow) && self.window.lets_pass(request.cost().into(), backlog)
     }
 
     fn admit(&mut self, request: Parked) {
@@ -193,18 +196,31 @@ impl Proposals {
 
     /// Takes a client's request.
     fn enqueue(&mut self, flow: Flow, request: Parked) {
-        if self.held.is_empty() && self.may_admit() {
+        if self.held.is_empty() && self.may_admit() && !(flow.is_large && self.is_overrun()) {
             self.admit_in_turn(request);
-        } else if !self.held.is_empty() && self.may_pass(flow, &request) {
-            self.admit(request);
-        } else {
+        } else if !(self.has_backlog() && self.may_pass(flow, &request)) {
             self.held.push(flow, request.cost(), request);
+        } else if self.is_held_back {
+            self.held.push_first(flow, request.cost(), request);
+        } else {
+            self.admit(request);
+        }
+    }
+
+    /// Whether a new request would have to wait for others.
+    fn has_backlog(&self) -> bool {
+        if self.is_held_back {
+            // A whole window is admitted as soon as the database has caught up.
+            self.held.cost() >= PROPOSAL_WINDOW_BYTES
+        } else {
+            !self.held.is_empty() || self.is_overrun()
         }
     }
 
     fn fill_window(&mut self) {
         while !self.held.is_empty()
             && self.may_admit()
+            && !self.is_overrun()
             && let Some(request) = self.held.pop()
         {
             self.admit_in_turn(request);

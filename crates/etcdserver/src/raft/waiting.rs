@@ -5,7 +5,8 @@
 //! be applied later, as in etcd.
 //!
 //! The table also adds up the cost of the requests that have been admitted to raft and are not answered yet. A request
-//! counts for two ticks at most, so that lost ones and a slow disk do not hold up the rest.
+//! counts for two ticks at most, so that lost ones and a slow disk do not hold up the rest. Its bytes count for longer,
+//! because they occupy the memory of every member until they are applied.
 
 use std::collections::BTreeSet;
 
@@ -41,6 +42,35 @@ pub(crate) fn cost(bytes: usize) -> u32 {
     u32::try_from(bytes).unwrap_or(u32::MAX).saturating_add(PROPOSAL_OVERHEAD_BYTES)
 }
 
+/// With the default timeouts, a lost request counts as unapplied for one or two election timeouts.
+const UNAPPLIED_PERIOD_TICKS: u64 = 10;
+
+/// A sum over the requests that were admitted in the current period of so many ticks, and in the one before.
+#[derive(Debug, Default)]
+struct RecentSum<const TICKS: u64>([u64; 2]);
+
+impl<const TICKS: u64> RecentSum<TICKS> {
+    fn add(&mut self, amount: u32) {
+        self.0[0] += u64::from(amount);
+    }
+
+    fn subtract(&mut self, amount: u32, admitted_tick: u64, tick: u64) {
+        if let Some(sum) = self.0.get_mut((tick / TICKS - admitted_tick / TICKS) as usize) {
+            *sum -= u64::from(amount);
+        }
+    }
+
+    fn advance(&mut self, tick: u64) {
+        if tick.is_multiple_of(TICKS) {
+            self.0 = [0, self.0[0]];
+        }
+    }
+
+    fn total(&self) -> u64 {
+        self.0[0] + self.0[1]
+    }
+}
+
 /// The table of waiting requests.
 #[derive(Debug)]
 pub(crate) struct Waiting {
@@ -52,8 +82,8 @@ pub(crate) struct Waiting {
     /// No slot is older than this. It lets a search for late requests end before it begins.
     oldest_ns: u64,
     tick: u64,
-    /// Cost of the requests that were admitted in this tick, and in the one before.
-    admitted: [u64; 2],
+    in_flight: RecentSum<1>,
+    unapplied_bytes: RecentSum<UNAPPLIED_PERIOD_TICKS>,
 }
 
 impl Waiting {
@@ -65,8 +95,10 @@ impl Waiting {
             bytes_max,
             gone: BTreeSet::new(),
             oldest_ns: 0,
-            tick: 2,
-            admitted: [0; 2],
+            // Tick 0 marks requests that are not admitted, so it must be too old for both sums.
+            tick: 2 * UNAPPLIED_PERIOD_TICKS,
+            in_flight: RecentSum::default(),
+            unapplied_bytes: RecentSum::default(),
         }
     }
 
@@ -89,20 +121,27 @@ impl Waiting {
     pub(crate) fn admit(&mut self, id: u64) {
         if let Some(slot) = self.slots.get_mut(&id) {
             slot.admitted = self.tick;
-            self.admitted[0] += u64::from(cost(slot.bytes as usize));
+            self.in_flight.add(cost(slot.bytes as usize));
+            self.unapplied_bytes.add(slot.bytes);
         }
     }
 
     /// Cost of the requests that were admitted lately and are not answered yet.
     pub(crate) fn in_flight(&self) -> u64 {
-        self.admitted[0] + self.admitted[1]
+        self.in_flight.total()
+    }
+
+    /// Bytes of the admitted requests that are not applied yet, except those that are presumably lost.
+    pub(crate) fn unapplied_bytes(&self) -> u64 {
+        self.unapplied_bytes.total()
     }
 
     /// Begins the next tick.
     pub(crate) fn tick(&mut self) {
         self.mark_abandoned();
         self.tick += 1;
-        self.admitted = [0, self.admitted[0]];
+        self.in_flight.advance(self.tick);
+        self.unapplied_bytes.advance(self.tick);
     }
 
     /// Notes who waits for the entry with this request id.
@@ -129,9 +168,8 @@ impl Waiting {
     fn remove(&mut self, id: u64) -> Option<Slot> {
         let slot = self.slots.remove(&id)?;
         self.bytes -= u64::from(slot.bytes);
-        if let Some(admitted) = self.admitted.get_mut((self.tick - slot.admitted) as usize) {
-            *admitted -= u64::from(cost(slot.bytes as usize));
-        }
+        self.in_flight.subtract(cost(slot.bytes as usize), slot.admitted, self.tick);
+        self.unapplied_bytes.subtract(slot.bytes, slot.admitted, self.tick);
         Some(slot)
     }
 

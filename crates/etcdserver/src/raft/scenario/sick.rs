@@ -183,6 +183,68 @@ fn pending_writes_follow_a_changed_memory_limit() {
     }
 }
 
+/// Like [`three`], with the buffers of 128 MiB of memory.
+fn three_small() -> (Sim, u64, [u64; 2]) {
+    let (mut sim, leader, others) = three();
+    for id in ALL {
+        sim.step(*id, RaftInput::Resize(crate::limits::Buffers::within(128 << 20, 1 << 20)));
+    }
+    sim.tick(ALL, 1);
+    (sim, leader, others)
+}
+
+fn send_megabytes(sim: &mut Sim, id: u64, count: u32) {
+    let burst = (0..count).map(|stream| from_connection(id as u32, stream, 1_000_000));
+    sim.step(id, RaftInput::Propose(burst.collect()));
+    sim.settle();
+}
+
+/// Each member admitted another window every two ticks. That filled the leader's log, so it dropped forwarded writes.
+#[test]
+fn large_writes_wait_at_their_member_while_the_cluster_is_slow() {
+    let (mut sim, leader, _) = three_small();
+    ALL.iter().for_each(|id| stall(&mut sim, *id, true));
+    ALL.iter().for_each(|id| send_megabytes(&mut sim, *id, 16));
+    sim.tick(ALL, 10);
+    assert_eq!(sim.node(leader).unwrap().raft.store().bytes() / 1_000_000, 9);
+    ALL.iter().for_each(|id| stall(&mut sim, *id, false));
+    sim.tick(ALL, 5);
+    for to in ALL.iter().flat_map(|id| (0..16).map(|stream| reply_to(*id, stream))) {
+        assert!(matches!(reply(&sim, to), Some(Ok(_))), "{to:?}");
+    }
+}
+
+#[test]
+fn lost_large_writes_delay_only_large_ones_and_not_until_their_timeout() {
+    let (mut sim, leader, [follower, _]) = three_small();
+    sim.cut = [(follower, leader)].into();
+    send_megabytes(&mut sim, follower, 3);
+    sim.cut.clear();
+    assert!(writes_at_once(&mut sim, follower, 10));
+    sim.step(follower, RaftInput::Propose(vec![from_connection(7, 0, 1_000_000)]));
+    sim.tick(ALL, 5);
+    assert!(writes_at_once(&mut sim, follower, 11));
+    assert_eq!(reply(&sim, reply_to(7, 0)), None);
+    sim.tick(ALL, 15);
+    assert!(matches!(reply(&sim, reply_to(7, 0)), Some(Ok(_))));
+}
+
+/// It waited for one large request of every other connection, which could take until its timeout.
+#[test]
+fn a_small_write_that_arrives_while_the_database_is_behind_goes_before_the_backlog() {
+    let (mut sim, leader, _) = three();
+    let before = sim.node(leader).unwrap().committed();
+    sim.step(leader, RaftInput::HoldBack(true));
+    let large = (10..20).map(|connection| from_connection(connection, 0, 1_000_000));
+    sim.step(leader, RaftInput::Propose(large.chain([from_connection(7, 0, 10)]).collect()));
+    sim.settle();
+    assert_eq!(sim.node(leader).unwrap().committed(), before);
+    sim.step(leader, RaftInput::HoldBack(false));
+    sim.settle();
+    assert_eq!(reply(&sim, reply_to(7, 0)), Some(Ok(before + 1)));
+    assert_eq!(sim.node(leader).unwrap().committed(), before + 11);
+}
+
 #[test]
 fn a_flood_delays_neither_other_connections_nor_small_requests_beside_large_ones() {
     for (count, bytes, connection, most) in [(10_000, 10, 8, 1_200), (40, 500_000, 7, 8)] {
