@@ -46,6 +46,7 @@ pub(crate) async fn follow_memory(shared: Arc<Shared>) {
         let before = budget.limit() as u64;
         let limit = files.read().unwrap_or(before);
         budget.refresh(limit);
+        shared.transport.set_memory_limit(budget.limit());
         if budget.limit() as u64 != before {
             shared.member.push(MemberInput::Resize(Buffers::within(limit, shared.core.max_request_bytes)));
             shared.logger.info(

@@ -10,16 +10,23 @@
 //! Decoders take bytes in pieces of any size. What they hold is bounded by what has arrived, never by what a
 //! length claims. A length beyond the limit ends the stream.
 
+use std::collections::VecDeque;
+
 use api::raftpb::{Entry, Message, MessageType};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message as _;
+use prost::encoding::{WireType, encode_key, encode_varint};
 
 /// Longest message or entry on a stream, as in etcd.
 const FRAME_MAX: u64 = 512 << 20;
 /// Most entries in one short append. An append holds about a megabyte, and each entry takes some bytes.
 const ENTRIES_MAX: u64 = 1 << 20;
 
-/// A longer message gets a buffer of its own. A stream's buffer would be copied each time it grows, and then kept.
+/// Longer data of an entry is sent by reference.
+const COPIED_BYTES_MAX: usize = 256 << 10;
+const MESSAGE_ENTRIES_FIELD: u32 = 7;
+const ENTRY_DATA_FIELD: u32 = 4;
+/// A longer message is received in a buffer of its own. A stream's buffer would be copied each time it grows, and then kept.
 const SHARED_BUFFER_MAX: usize = 2 << 20;
 /// Such a buffer is allocated once this fraction of the message has arrived.
 const ARRIVED_ONE_IN: usize = 16;
@@ -80,34 +87,73 @@ pub(crate) enum Encoder {
 }
 
 impl Encoder {
-    /// The frames of these messages. `shared` is the stream's buffer.
-    pub(crate) fn encode(&mut self, messages: &[Message], shared: &mut BytesMut) -> Bytes {
-        let bytes = messages.iter().map(weight).sum();
-        let out = if bytes > SHARED_BUFFER_MAX { &mut BytesMut::new() } else { shared };
-        out.reserve(bytes);
-        messages.iter().for_each(|message| self.put(message, out));
-        out.split().freeze()
-    }
-
     /// Appends one frame.
-    fn put(&mut self, message: &Message, out: &mut BytesMut) {
-        let Encoder::Append { term, index } = self else { return put_message(message, out) };
+    pub(crate) fn put(&mut self, message: &Message, out: &mut Output) {
+        let Encoder::Append { term, index } = self else { return out.put_message(message) };
         if is_link_heartbeat(message) {
-            out.put_u8(0);
+            out.buffer.put_u8(0);
         } else if *index == message.index() && *term == message.log_term() && *term == message.term() {
-            out.put_u8(1);
-            out.put_u64(message.entries.len() as u64);
+            out.buffer.put_u8(1);
+            out.buffer.put_u64(message.entries.len() as u64);
             for entry in &message.entries {
-                out.put_u64(entry.encoded_len() as u64);
-                entry.encode(out).expect("a buffer grows");
+                out.buffer.put_u64(entry.encoded_len() as u64);
+                out.put_entry(entry);
             }
-            out.put_u64(message.commit());
+            out.buffer.put_u64(message.commit());
             *index += message.entries.len() as u64;
         } else {
-            out.put_u8(2);
-            put_message(message, out);
+            out.buffer.put_u8(2);
+            out.put_message(message);
             (*term, *index) = position(message);
         }
+    }
+}
+
+/// The encoded bytes of a stream. The data of large entries is shared with the raft log, and not copied for each peer.
+#[derive(Debug, Default)]
+pub(crate) struct Output {
+    pieces: VecDeque<Bytes>,
+    /// What follows the pieces.
+    buffer: BytesMut,
+}
+
+fn large_data(entry: &Entry) -> Option<&Bytes> {
+    entry.data.as_ref().filter(|data| data.len() > COPIED_BYTES_MAX)
+}
+
+impl Output {
+    /// Removes the next bytes to write, if there are any.
+    pub(crate) fn pop(&mut self) -> Option<Bytes> {
+        self.pieces.pop_front().or_else(|| (!self.buffer.is_empty()).then(|| self.buffer.split().freeze()))
+    }
+
+    fn put_message(&mut self, message: &Message) {
+        if message.entries.iter().all(|entry| large_data(entry).is_none()) {
+            return put_message(message, &mut self.buffer);
+        }
+        self.buffer.put_u64(message.encoded_len() as u64);
+        // Protobuf allows fields in any order.
+        Message { entries: Vec::new(), ..message.clone() }.encode(&mut self.buffer).expect("a buffer grows");
+        for entry in &message.entries {
+            self.begin_field(MESSAGE_ENTRIES_FIELD, entry.encoded_len());
+            self.put_entry(entry);
+        }
+    }
+
+    fn put_entry(&mut self, entry: &Entry) {
+        let Some(data) = large_data(entry) else {
+            return entry.encode(&mut self.buffer).expect("a buffer grows");
+        };
+        Entry { data: None, ..*entry }.encode(&mut self.buffer).expect("a buffer grows");
+        self.begin_field(ENTRY_DATA_FIELD, data.len());
+        self.pieces.push_back(self.buffer.split().freeze());
+        // A connection without vectored writes copies each piece.
+        self.pieces.extend(data.chunks(COPIED_BYTES_MAX).map(|chunk| data.slice_ref(chunk)));
+    }
+
+    fn begin_field(&mut self, number: u32, len: usize) {
+        encode_key(number, WireType::LengthDelimited, &mut self.buffer);
+        encode_varint(len as u64, &mut self.buffer);
     }
 }
 

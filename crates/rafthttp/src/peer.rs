@@ -43,6 +43,12 @@ const DRAIN_BYTES: usize = 4 << 20;
 /// Most messages that wait to be sent as requests of their own, as in etcd.
 const PIPELINE_QUEUE: usize = 64;
 
+/// The most bytes of appends that wait for one peer, in a process with so much memory. They keep entries in memory that the
+/// raft log has dropped.
+pub(crate) fn append_queue_bytes(memory: usize) -> usize {
+    (memory / 8).min(STREAM_QUEUE_BYTES)
+}
+
 /// One of the two streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -96,11 +102,11 @@ fn replaces(message: &Message, before: &Message) -> bool {
 impl Queue {
     /// Takes a message, or gives it back if there is no room. A single message always fits.
     #[must_use]
-    fn push(&mut self, message: Message, most: usize) -> Option<Message> {
+    fn push(&mut self, message: Message, most: usize, bytes_max: usize) -> Option<Message> {
         if let Some(before) = self.messages.pop_back_if(|before| replaces(&message, before)) {
             self.bytes -= weight(&before);
         }
-        if self.messages.len() >= most || self.bytes >= STREAM_QUEUE_BYTES {
+        if self.messages.len() >= most || self.bytes >= bytes_max {
             return Some(message);
         }
         self.bytes += weight(&message);
@@ -253,8 +259,9 @@ impl Peer {
 
     /// Queues a message. If there is no room, gives it back.
     #[must_use]
-    pub(crate) fn send(&self, message: Message) -> Option<Dropped> {
+    pub(crate) fn send(&self, message: Message, append_bytes_max: usize) -> Option<Dropped> {
         let append = message.r#type.unwrap_or(0) == MessageType::MsgApp as i32;
+        let bytes_max = if append { append_bytes_max } else { STREAM_QUEUE_BYTES };
         let kinds = if append { &Kind::BOTH[..] } else { &Kind::BOTH[1..] };
         for kind in kinds.iter().filter(|_| !self.is_remote) {
             let mut outgoing = self.outgoing(*kind).lock();
@@ -270,7 +277,7 @@ impl Peer {
                 return None;
             }
             let queue = if is_told_later { "streamMsgAppV2" } else { "streamMsg" };
-            let refused = outgoing.queue.push(message, STREAM_QUEUE);
+            let refused = outgoing.queue.push(message, STREAM_QUEUE, bytes_max);
             outgoing.queue.has_gap = is_told_later && refused.is_some();
             let waker = outgoing.waker.take();
             drop(outgoing);
@@ -279,7 +286,7 @@ impl Peer {
             }
             return refused.map(|message| Dropped { message, queue, is_told_later });
         }
-        let refused = self.pipeline.lock().push(message, PIPELINE_QUEUE);
+        let refused = self.pipeline.lock().push(message, PIPELINE_QUEUE, bytes_max);
         self.pipeline_ready.notify_one();
         refused.map(|message| Dropped { message, queue: "pipeline", is_told_later: false })
     }
@@ -457,6 +464,10 @@ mod tests {
         )
     }
 
+    fn send(peer: &Peer, message: Message) -> Option<Dropped> {
+        peer.send(message, STREAM_QUEUE_BYTES)
+    }
+
     fn message(kind: MessageType, bytes: usize) -> Message {
         let entry = api::raftpb::Entry { data: Some(vec![0; bytes].into()), ..Default::default() };
         Message { r#type: Some(kind as i32), entries: vec![entry], ..Message::default() }
@@ -480,13 +491,13 @@ mod tests {
     fn appends_prefer_their_stream_and_fall_back() {
         let peer = peer();
         let count = |kind: Kind| peer.outgoing(kind).lock().queue.messages.len();
-        assert!(peer.send(message(MessageType::MsgApp, 1)).is_none());
+        assert!(send(&peer, message(MessageType::MsgApp, 1)).is_none());
         assert!(peer.next_post().is_some(), "no stream stands");
         peer.attach(Kind::Message, 1);
-        assert!(peer.send(message(MessageType::MsgApp, 1)).is_none());
+        assert!(send(&peer, message(MessageType::MsgApp, 1)).is_none());
         peer.attach(Kind::Append, 2);
-        assert!(peer.send(message(MessageType::MsgApp, 1)).is_none());
-        assert!(peer.send(message(MessageType::MsgHeartbeat, 1)).is_none());
+        assert!(send(&peer, message(MessageType::MsgApp, 1)).is_none());
+        assert!(send(&peer, message(MessageType::MsgHeartbeat, 1)).is_none());
         assert_eq!((count(Kind::Append), count(Kind::Message)), (1, 2));
         assert_eq!(peer.attach(Kind::Append, 3), Some(true), "a newer connection replaces the older");
         let mut taken = Vec::new();
@@ -509,16 +520,16 @@ mod tests {
     fn raft_begins_anew_only_when_a_full_queue_has_left() {
         let peer = peer();
         peer.attach(Kind::Append, 1);
-        let fits = (0..1000).take_while(|index| peer.send(append(*index)).is_none()).count();
+        let fits = (0..1000).take_while(|index| send(&peer, append(*index)).is_none()).count();
         let mut taken = Vec::new();
         for left in (1..fits).rev() {
             assert_eq!(peer.take(Kind::Append, 1, 1, &mut taken, Waker::noop()), Taken::Messages, "{left}");
-            assert!(peer.send(append(1)).is_none(), "nobody is told now");
+            assert!(send(&peer, append(1)).is_none(), "nobody is told now");
         }
         assert_eq!(peer.take(Kind::Append, 1, 1, &mut taken, Waker::noop()), Taken::UpToGap);
         assert!(taken.iter().map(Message::index).eq(0..fits as u64));
         assert!(!peer.leaves_gap(), "nothing waits");
-        assert!(peer.send(append(1)).is_none() && peer.leaves_gap());
+        assert!(send(&peer, append(1)).is_none() && peer.leaves_gap());
         assert_eq!(peer.detach(Kind::Append, 1), Some(1));
         assert!(!peer.leaves_gap());
     }
@@ -534,7 +545,7 @@ mod tests {
             message
         };
         for message in [append(7), append(7), longer(append(7)), append(7), append(8)] {
-            assert!(peer.send(message).is_none());
+            assert!(send(&peer, message).is_none());
         }
         let mut taken = Vec::new();
         peer.take(Kind::Append, 1, usize::MAX, &mut taken, Waker::noop());
@@ -550,27 +561,37 @@ mod tests {
         let peer = peer();
         peer.attach(Kind::Append, 1);
         for index in 0..100 {
-            let _dropped = peer.send(append(index));
+            let _dropped = send(&peer, append(index));
         }
         let next = Message { term: Some(1), ..append(9) };
-        assert!(peer.send(next.clone()).is_none());
+        assert!(send(&peer, next.clone()).is_none());
         let mut taken = Vec::new();
         assert_eq!(peer.take(Kind::Append, 1, usize::MAX, &mut taken, Waker::noop()), Taken::Messages);
         assert!(taken == [next]);
+    }
+
+    /// A paused follower held a quarter of a small leader's memory.
+    #[test]
+    fn only_the_queue_of_appends_follows_the_memory() {
+        let peer = peer();
+        assert_eq!(Kind::BOTH.map(|kind| peer.attach(kind, 1)), [Some(false); 2]);
+        let fits = |message| peer.send(message, append_queue_bytes(256 << 20)).is_none();
+        assert_eq!((0..100).take_while(|index| fits(append(*index))).count(), 32);
+        assert_eq!((0..100).take_while(|_| fits(message(MessageType::MsgProp, 1 << 20))).count(), 64);
     }
 
     #[test]
     fn a_slow_peer_costs_bounded_memory() {
         let peer = peer();
         peer.attach(Kind::Append, 1);
-        let taken = (0..1000).take_while(|index| peer.send(append(*index)).is_none()).count();
+        let taken = (0..1000).take_while(|index| send(&peer, append(*index)).is_none()).count();
         assert!((60..=64).contains(&taken), "{taken} messages of a megabyte");
         peer.attach(Kind::Message, 1);
         let small = message(MessageType::MsgHeartbeat, 1);
-        let taken = (0..10_000).take_while(|_| peer.send(small.clone()).is_none()).count();
+        let taken = (0..10_000).take_while(|_| send(&peer, small.clone()).is_none()).count();
         assert_eq!(taken, STREAM_QUEUE);
         assert_eq!(peer.detach(Kind::Message, 1), Some(STREAM_QUEUE));
-        let taken = (0..10_000).take_while(|_| peer.send(small.clone()).is_none()).count();
+        let taken = (0..10_000).take_while(|_| send(&peer, small.clone()).is_none()).count();
         assert_eq!(taken, PIPELINE_QUEUE);
     }
 }

@@ -15,12 +15,12 @@ use ::transport::http::response::field;
 use api::raftpb::Message;
 use axum::body::Body;
 use axum::http::{Method, StatusCode};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::{Frame, Incoming};
 use tokio::time::{Instant, Sleep};
 
-use super::codec::{Decoder, Encoder, is_link_heartbeat, link_heartbeat};
+use super::codec::{Decoder, Encoder, Output, is_link_heartbeat, link_heartbeat};
 use super::peer::{Kind, Peer, Taken};
 use super::transport::Inner;
 use super::{gone, throttle};
@@ -42,7 +42,7 @@ pub(crate) struct Carrier {
     number: u64,
     encoder: Encoder,
     batch: Vec<Message>,
-    buffer: BytesMut,
+    output: Output,
     heartbeat: Pin<Box<Sleep>>,
 }
 
@@ -71,16 +71,15 @@ impl Carrier {
             number,
             encoder,
             batch: Vec::new(),
-            buffer: BytesMut::new(),
+            output: Output::default(),
             heartbeat: Box::pin(tokio::time::sleep(HEARTBEAT)),
         })
     }
 
-    fn encode(&mut self) -> Bytes {
-        let bytes = self.encoder.encode(&self.batch, &mut self.buffer);
-        self.batch.clear();
+    fn next_frame(&mut self) -> Option<Frame<Bytes>> {
+        let bytes = self.output.pop()?;
         self.peer.counts.sent_bytes.add(bytes.len() as u64);
-        bytes
+        Some(Frame::data(bytes))
     }
 }
 
@@ -93,6 +92,9 @@ impl hyper::body::Body for Carrier {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, std::convert::Infallible>>> {
         let this = &mut *self;
+        if let Some(frame) = this.next_frame() {
+            return Poll::Ready(Some(Ok(frame)));
+        }
         match this.peer.take(this.kind, this.number, PIECE, &mut this.batch, cx.waker()) {
             Taken::Replaced => return Poll::Ready(None),
             Taken::Messages => {}
@@ -103,7 +105,10 @@ impl hyper::body::Body for Carrier {
             this.heartbeat.as_mut().reset(Instant::now() + HEARTBEAT);
             this.batch.push(link_heartbeat());
         }
-        Poll::Ready(Some(Ok(Frame::data(this.encode()))))
+        for message in this.batch.drain(..) {
+            this.encoder.put(&message, &mut this.output);
+        }
+        Poll::Ready(this.next_frame().map(Ok))
     }
 }
 

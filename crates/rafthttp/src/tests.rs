@@ -715,7 +715,7 @@ fn a_stopped_peer_retains_no_backlog() {
     assert_eq!(peer.attach(Kind::Append, 1), Some(false));
     let mut append = one.message(&one, MessageType::MsgApp, 1);
     append.entries[0].data = Some(vec![0; 8 << 20].into());
-    assert!(peer.send(append).is_none());
+    assert!(peer.send(append, usize::MAX).is_none());
     peer.stop(inner);
     let taken = peer.take(Kind::Append, 1, 1, &mut Vec::new(), std::task::Waker::noop());
     assert_eq!(taken, peer::Taken::Replaced);

@@ -25,7 +25,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use super::codec::weight;
 use super::drive::Drive;
 use super::event::{Inbox, PeerEvent, Rejection};
-use super::peer::{Dropped, Kind, Peer};
+use super::peer::{Dropped, Kind, Peer, append_queue_bytes};
 use super::received::Received;
 use super::stream::Carrier;
 use super::throttle::LacksMemory;
@@ -78,6 +78,7 @@ pub struct Inner {
     /// Notified when there are messages to send, or when it is another thread's turn to run the connections.
     pub(super) outgoing_ready: Notify,
     inbound: AtomicUsize,
+    memory_limit: AtomicUsize,
     carriers: AtomicU64,
     is_expelled: AtomicBool,
     expelled: Notify,
@@ -125,6 +126,7 @@ impl Transport {
             routing: Mutex::default(),
             outgoing_ready: Notify::new(),
             inbound: AtomicUsize::new(0),
+            memory_limit: AtomicUsize::new(usize::MAX),
             carriers: AtomicU64::new(0),
             is_expelled: AtomicBool::new(false),
             expelled: Notify::new(),
@@ -139,6 +141,11 @@ impl Transport {
             .spawn(move || for_thread.run())
             .expect("failed to start a thread");
         Transport { inner, runtime: handle, thread: Mutex::new(Some(thread)) }
+    }
+
+    /// Fits the queues to the memory that the process may use.
+    pub fn set_memory_limit(&self, bytes: usize) {
+        self.inner.memory_limit.store(bytes, Ordering::Relaxed);
     }
 
     /// Runs a task together with the connections, for as long as the transport runs.
@@ -392,7 +399,8 @@ impl Inner {
     fn route(&self, message: Message, dropped: &mut BTreeSet<u64>) {
         let to = message.to();
         let Some(peer) = self.known(to) else { return };
-        if let Some(Dropped { message, queue, is_told_later }) = peer.send(message) {
+        let append_bytes_max = append_queue_bytes(self.memory_limit.load(Ordering::Relaxed));
+        if let Some(Dropped { message, queue, is_told_later }) = peer.send(message, append_bytes_max) {
             peer.counts.sent_failures.add(1);
             if !is_told_later {
                 dropped.insert(to);

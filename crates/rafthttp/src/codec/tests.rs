@@ -60,7 +60,7 @@ fn captured_streams_are_read_and_written_byte_for_byte() {
         let messages = drain(&mut decoder);
         assert!(decoder.is_between(), "{}", capture.name);
         assert!(messages.len() > 10, "{}: {} messages", capture.name, messages.len());
-        let (mut encoder, mut out) = (capture.encoder(), BytesMut::new());
+        let (mut encoder, mut out) = (capture.encoder(), Output::default());
         for message in &messages {
             if !is_link_heartbeat(message) {
                 assert_eq!(
@@ -72,7 +72,11 @@ fn captured_streams_are_read_and_written_byte_for_byte() {
             }
             encoder.put(message, &mut out);
         }
-        assert!(out[..] == capture.bytes[..], "{} is written otherwise than it was read", capture.name);
+        assert!(
+            out.buffer[..] == capture.bytes[..],
+            "{} is written otherwise than it was read",
+            capture.name
+        );
     }
 }
 
@@ -147,10 +151,10 @@ fn contexts_and_order_are_preserved() {
 
 #[test]
 fn link_heartbeats_of_all_releases_are_recognized() {
-    let mut out = BytesMut::new();
+    let mut out = Output::default();
     Encoder::Append { term: 7, index: 7 }.put(&link_heartbeat(), &mut out);
     Encoder::Message.put(&link_heartbeat(), &mut out);
-    assert_eq!(&out[..], [0, 0, 0, 0, 0, 0, 0, 0, 2, 8, 8]);
+    assert_eq!(&out.buffer[..], [0, 0, 0, 0, 0, 0, 0, 0, 2, 8, 8]);
     let of_3_5 = [
         8, 8, 16, 0, 24, 0, 32, 0, 40, 0, 48, 0, 64, 0, 0x4a, 0x0a, 0x12, 8, 0x0a, 2, 0x28, 0, 0x10, 0, 0x18,
         0, 0x50, 0, 0x58, 0,
@@ -203,19 +207,30 @@ fn lengths_are_checked_and_not_allocated_in_advance() {
 
 /// Both ends of every stream kept a buffer of up to twice their largest message.
 #[test]
-fn a_stream_does_not_keep_the_buffer_of_a_large_message() {
-    let entry = Entry { data: Some(vec![7; 9 << 20].into()), ..Entry::default() };
-    let sent = [Message { entries: vec![entry], ..Message::default() }, link_heartbeat()];
-    let (mut shared, mut decoder, mut received) = (BytesMut::new(), Decoder::message(), Vec::new());
-    let frames = Encoder::Message.encode(&sent, &mut shared);
-    assert!(frames.is_unique());
-    for piece in frames.chunks(400_000) {
-        decoder.feed(piece);
-        assert!(decoder.buffer.capacity() < 11 << 20);
-        received.extend(drain(&mut decoder));
+fn a_large_entry_is_sent_without_a_copy_and_its_receive_buffer_is_not_kept() {
+    let large = Bytes::from(vec![7; 9 << 20]);
+    let mut position = Append { local: 1, remote: 2, term: 1, index: 4 };
+    let sent = [5, 7].map(|first| {
+        let entry = |index, data| Entry { term: Some(1), index: Some(index), data: Some(data), r#type: None };
+        position.complete(vec![entry(first, large.clone()), entry(first + 1, "small".into())], 3)
+    });
+    let streams = [
+        (Encoder::Message, Decoder::message()),
+        (Encoder::Append { term: 0, index: 0 }, Decoder::append(1, 2)),
+    ];
+    for (mut encoder, mut decoder) in streams {
+        let (mut out, mut received) = (Output::default(), Vec::new());
+        sent.iter().for_each(|message| encoder.put(message, &mut out));
+        while let Some(piece) = out.pop() {
+            assert!(piece.len() < 200 || large.as_ptr_range().contains(&piece.as_ptr()));
+            decoder.feed(&piece);
+            assert!(decoder.buffer.capacity() < 11 << 20);
+            received.extend(drain(&mut decoder));
+        }
+        assert!(received == sent);
+        let data = received.remove(1).entries.remove(0).data.unwrap();
+        assert!(data.is_unique());
     }
-    assert!(received == sent);
-    assert!(received[0].entries[0].data.as_ref().unwrap().is_unique());
 }
 
 #[test]
@@ -289,7 +304,7 @@ proptest::proptest! {
 
     #[test]
     fn what_is_written_is_read(appends in proptest::collection::vec((0u64..3, 0u64..4, 0usize..4), 1..30)) {
-        let (mut encoder, mut out, mut index) = (Encoder::Append { term: 0, index: 0 }, BytesMut::new(), 0);
+        let (mut encoder, mut out, mut index) = (Encoder::Append { term: 0, index: 0 }, Output::default(), 0);
         let mut sent = Vec::new();
         for (term, skip, entries) in appends {
             index += skip / 3;
@@ -305,7 +320,7 @@ proptest::proptest! {
             sent.push(message);
         }
         let mut decoder = Decoder::append(1, 2);
-        decoder.feed(&out);
+        decoder.feed(&out.buffer);
         proptest::prop_assert_eq!(drain(&mut decoder), sent);
     }
 }
