@@ -85,19 +85,26 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
 
     /// Removes the next item of the flow whose turn it is.
     pub fn pop(&mut self) -> Option<T> {
+        self.pop_among(|_| true)
+    }
+
+    /// The same among some of the flows. The others keep their places.
+    pub fn pop_among(&mut self, is_eligible: impl Fn(&K) -> bool) -> Option<T> {
         loop {
-            let key = *self.round.front()?;
+            let place = self.round.iter().position(&is_eligible)?;
+            let key = self.round[place];
             let flow = self.flows.get_mut(&key).expect("every flow of the round has items");
             if flow.credit <= 0 {
                 flow.credit += self.quantum;
-                self.round.rotate_left(1);
+                self.round.remove(place);
+                self.round.push_back(key);
                 continue;
             }
             let (cost, item) = flow.items.pop_front().expect("a flow is never empty");
             flow.credit -= i64::from(cost);
             if flow.items.is_empty() {
                 self.flows.remove(&key);
-                self.round.pop_front();
+                self.round.remove(place);
             }
             self.len -= 1;
             self.cost -= u64::from(cost);

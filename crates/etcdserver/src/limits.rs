@@ -184,6 +184,14 @@ impl Buffers {
             ..full
         }
     }
+
+    /// The bytes of large requests in replication at which a member admits no further one. The shares of all members must
+    /// fit into the leader's log, or it drops forwarded requests, whose clients then wait for their timeout.
+    pub(crate) fn unapplied(&self, members: usize, request_bytes: usize) -> u64 {
+        // Two more shares are for small requests, and for those that are repeated after an election.
+        let share = self.log_hard / (members as u64 + 2);
+        share.saturating_sub(request_bytes as u64).min(PROPOSAL_WINDOW_BYTES_MAX).max(self.window)
+    }
 }
 
 // One message of forwarded proposals, and one request of the default size, must fit in the credit of apply.
@@ -223,6 +231,8 @@ mod tests {
         let large_requests = Buffers::within(256 << 20, 10 << 20);
         assert_eq!((large_requests.window, large_requests.unflushed), (4 << 20, 8 << 20));
         assert_eq!(Buffers::within(4 << 30, REQUEST_BYTES_DEFAULT).waiting, 1 << 30);
+        assert_eq!([3, 5].map(|members| small.unapplied(members, 1 << 20) >> 20), [24, 17]);
+        assert_eq!(large_requests.unapplied(3, 10 << 20), 4 << 20);
         // One request of the largest size always fits.
         assert!(Buffers::within(64 << 20, 100 << 20).waiting >= 100 << 20);
     }

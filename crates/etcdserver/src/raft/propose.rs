@@ -32,7 +32,7 @@ use super::announce::v2_put;
 use super::batching::Pending;
 use super::convert;
 use super::node::Node;
-use super::waiting::{Fence, Waiting, cost};
+use super::waiting::{Fence, Waiting, cost, is_large};
 use super::window::{Backlog, Window};
 use crate::effect::{Asker, Identity, Proposal, ReplyTo};
 use crate::fair::FairQueue;
@@ -81,7 +81,7 @@ struct Flow {
 impl Flow {
     fn of(reply_to: ReplyTo, bytes: usize) -> Flow {
         let ReplyTo { asker, connection, .. } = reply_to;
-        Flow { asker, connection, is_large: cost(bytes) > PROPOSAL_QUANTUM_BYTES }
+        Flow { asker, connection, is_large: is_large(bytes) }
     }
 }
 
@@ -99,6 +99,8 @@ pub(crate) struct Proposals {
     /// Requests of clients that are not admitted yet.
     held: FairQueue<Flow, Parked>,
     window: Window,
+    /// See [`crate::limits::Buffers::unapplied`].
+    unapplied_bytes_max: u64,
     own_parked: OwnParked,
     conf_queue: VecDeque<Parked>,
 }
@@ -137,6 +139,7 @@ impl Proposals {
             is_held_back: false,
             held: FairQueue::new(PROPOSAL_QUANTUM_BYTES),
             window: Window::new(),
+            unapplied_bytes_max: PROPOSAL_WINDOW_BYTES,
             own_parked: OwnParked::default(),
             conf_queue: VecDeque::new(),
         }
@@ -174,8 +177,8 @@ impl Proposals {
         !self.is_held_back && self.window.admits(self.waiting.in_flight())
     }
 
-    fn is_overrun(&self) -> bool {
-        self.window.is_overrun(self.waiting.unapplied_bytes())
+    fn may_admit_large(&self) -> bool {
+        self.waiting.unapplied_bytes() < self.unapplied_bytes_max
     }
 
     /// A small request of a connection without a backlog need not wait for the window of those that have one.
@@ -196,7 +199,7 @@ impl Proposals {
 
     /// Takes a client's request.
     fn enqueue(&mut self, flow: Flow, request: Parked) {
-        if self.held.is_empty() && self.may_admit() && !(flow.is_large && self.is_overrun()) {
+        if self.held.is_empty() && self.may_admit() && (!flow.is_large || self.may_admit_large()) {
             self.admit_in_turn(request);
         } else if !(self.has_backlog() && self.may_pass(flow, &request)) {
             self.held.push(flow, request.cost(), request);
@@ -213,15 +216,15 @@ impl Proposals {
             // A whole window is admitted as soon as the database has caught up.
             self.held.cost() >= PROPOSAL_WINDOW_BYTES
         } else {
-            !self.held.is_empty() || self.is_overrun()
+            !self.held.is_empty()
         }
     }
 
     fn fill_window(&mut self) {
         while !self.held.is_empty()
             && self.may_admit()
-            && !self.is_overrun()
-            && let Some(request) = self.held.pop()
+            && let may_be_large = self.may_admit_large()
+            && let Some(request) = self.held.pop_among(|flow| may_be_large || !flow.is_large)
         {
             self.admit_in_turn(request);
         }
@@ -307,6 +310,9 @@ impl Node {
     /// Adjusts the admission window. Called with every tick.
     pub(super) fn resize_window(&mut self) {
         self.proposals.window.tick(self.leader_rtt_ns(), self.buffers.window);
+        let members = self.raft.raft.prs().iter().len();
+        self.proposals.unapplied_bytes_max =
+            self.buffers.unapplied(members, self.proposals.max_request_bytes);
         self.proposals.waiting.tick();
     }
 

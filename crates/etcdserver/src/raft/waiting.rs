@@ -5,8 +5,8 @@
 //! be applied later, as in etcd.
 //!
 //! The table also adds up the cost of the requests that have been admitted to raft and are not answered yet. A request
-//! counts for two ticks at most, so that lost ones and a slow disk do not hold up the rest. Its bytes count for longer,
-//! because they occupy the memory of every member until they are applied.
+//! counts for two ticks at most, so that lost ones and a slow disk do not hold up the rest. The bytes of a large one count
+//! for longer, because they occupy the memory of every member until they are applied.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
 use crate::effect::ReplyTo;
-use crate::limits::{PROPOSAL_OVERHEAD_BYTES, WAITING_MAX};
+use crate::limits::{PROPOSAL_OVERHEAD_BYTES, PROPOSAL_QUANTUM_BYTES, WAITING_MAX};
 
 #[derive(Debug)]
 struct Slot {
@@ -40,6 +40,17 @@ pub(crate) struct Fence {
 /// The share of the admission window that a request of this size takes.
 pub(crate) fn cost(bytes: usize) -> u32 {
     u32::try_from(bytes).unwrap_or(u32::MAX).saturating_add(PROPOSAL_OVERHEAD_BYTES)
+}
+
+/// Whether a request of this size takes more than one turn of its connection.
+pub(crate) fn is_large(bytes: usize) -> bool {
+    cost(bytes) > PROPOSAL_QUANTUM_BYTES
+}
+
+impl Slot {
+    fn large_bytes(&self) -> u32 {
+        if is_large(self.bytes as usize) { self.bytes } else { 0 }
+    }
 }
 
 /// With the default timeouts, a lost request counts as unapplied for one or two election timeouts.
@@ -122,7 +133,7 @@ impl Waiting {
         if let Some(slot) = self.slots.get_mut(&id) {
             slot.admitted = self.tick;
             self.in_flight.add(cost(slot.bytes as usize));
-            self.unapplied_bytes.add(slot.bytes);
+            self.unapplied_bytes.add(slot.large_bytes());
         }
     }
 
@@ -131,7 +142,7 @@ impl Waiting {
         self.in_flight.total()
     }
 
-    /// Bytes of the admitted requests that are not applied yet, except those that are presumably lost.
+    /// Bytes of the large requests that are admitted and not applied yet, except those that are presumably lost.
     pub(crate) fn unapplied_bytes(&self) -> u64 {
         self.unapplied_bytes.total()
     }
@@ -169,7 +180,7 @@ impl Waiting {
         let slot = self.slots.remove(&id)?;
         self.bytes -= u64::from(slot.bytes);
         self.in_flight.subtract(cost(slot.bytes as usize), slot.admitted, self.tick);
-        self.unapplied_bytes.subtract(slot.bytes, slot.admitted, self.tick);
+        self.unapplied_bytes.subtract(slot.large_bytes(), slot.admitted, self.tick);
         Some(slot)
     }
 

@@ -25,7 +25,6 @@ pub(super) struct Backlog {
 #[derive(Debug)]
 pub(super) struct Window {
     wide: u64,
-    widest: u64,
     narrow_ticks_left: u32,
     /// A leaky bucket of the window's size: requests that pass fill it, and admissions in turn drain it.
     passed: u64,
@@ -33,14 +32,13 @@ pub(super) struct Window {
 
 impl Window {
     pub(super) fn new() -> Window {
-        Window { wide: PROPOSAL_WINDOW_BYTES, widest: PROPOSAL_WINDOW_BYTES, narrow_ticks_left: 0, passed: 0 }
+        Window { wide: PROPOSAL_WINDOW_BYTES, narrow_ticks_left: 0, passed: 0 }
     }
 
     /// Widens the window with the distance between the members, which requests spend waiting and not working.
     pub(super) fn tick(&mut self, quorum_rtt_ns: Option<u64>, widest: u64) {
         let distance = (quorum_rtt_ns.unwrap_or(0) / FAR_RTT_NS).max(1);
         self.wide = PROPOSAL_WINDOW_BYTES.saturating_mul(distance).min(widest);
-        self.widest = widest;
         self.narrow_ticks_left = self.narrow_ticks_left.saturating_sub(1);
     }
 
@@ -53,13 +51,7 @@ impl Window {
         in_flight < self.size()
     }
 
-    /// Whether a slow cluster has yet to apply more than the widest window holds. Further requests would fill the leader's
-    /// memory, and it would drop those of followers, whose clients then wait for their timeout.
-    pub(super) fn is_overrun(&self, unapplied_bytes: u64) -> bool {
-        unapplied_bytes >= self.widest
-    }
-
-    /// Notes that a request has been admitted in its turn.
+    /// Notes that such a request has been admitted.
     pub(super) fn admitted(&mut self, cost: u64) {
         self.passed = self.passed.saturating_sub(cost / PASSING_DIVISOR);
     }

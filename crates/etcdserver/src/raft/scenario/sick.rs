@@ -206,7 +206,7 @@ fn large_writes_wait_at_their_member_while_the_cluster_is_slow() {
     ALL.iter().for_each(|id| stall(&mut sim, *id, true));
     ALL.iter().for_each(|id| send_megabytes(&mut sim, *id, 16));
     sim.tick(ALL, 10);
-    assert_eq!(sim.node(leader).unwrap().raft.store().bytes() / 1_000_000, 9);
+    assert_eq!(sim.node(leader).unwrap().raft.store().bytes() / 1_000_000, 18);
     ALL.iter().for_each(|id| stall(&mut sim, *id, false));
     sim.tick(ALL, 5);
     for to in ALL.iter().flat_map(|id| (0..16).map(|stream| reply_to(*id, stream))) {
@@ -218,12 +218,18 @@ fn large_writes_wait_at_their_member_while_the_cluster_is_slow() {
 fn lost_large_writes_delay_only_large_ones_and_not_until_their_timeout() {
     let (mut sim, leader, [follower, _]) = three_small();
     sim.cut = [(follower, leader)].into();
-    send_megabytes(&mut sim, follower, 3);
+    send_megabytes(&mut sim, follower, 6);
+    sim.tick(ALL, 4);
     sim.cut.clear();
     assert!(writes_at_once(&mut sim, follower, 10));
     sim.step(follower, RaftInput::Propose(vec![from_connection(7, 0, 1_000_000)]));
-    sim.tick(ALL, 5);
-    assert!(writes_at_once(&mut sim, follower, 11));
+    // More than may pass a backlog.
+    sim.step(
+        follower,
+        RaftInput::Propose((0..300).map(|stream| from_connection(8, stream, 20_000)).collect()),
+    );
+    sim.tick(ALL, 2);
+    assert!(matches!(reply(&sim, reply_to(8, 299)), Some(Ok(_))));
     assert_eq!(reply(&sim, reply_to(7, 0)), None);
     sim.tick(ALL, 15);
     assert!(matches!(reply(&sim, reply_to(7, 0)), Some(Ok(_))));
