@@ -76,13 +76,6 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
         self.cost += u64::from(cost);
     }
 
-    /// Starts a flow that has the next turn.
-    pub fn push_first(&mut self, key: K, cost: u32, item: T) {
-        assert!(!self.contains(key), "a flow with items has its place in the round");
-        self.push(key, cost, item);
-        self.round.rotate_right(1);
-    }
-
     /// Removes the next item of the flow whose turn it is.
     pub fn pop(&mut self) -> Option<T> {
         self.pop_among(|_| true)

@@ -101,6 +101,9 @@ pub(crate) struct Proposals {
     window: Window,
     /// See [`crate::limits::Buffers::unapplied`].
     unapplied_bytes_max: u64,
+    /// The cost of the small requests that go before the next large one. A large request overdraws its turn, and a flow
+    /// that has no further one never pays that back.
+    owed_to_small: u32,
     own_parked: OwnParked,
     conf_queue: VecDeque<Parked>,
 }
@@ -140,6 +143,7 @@ impl Proposals {
             held: FairQueue::new(PROPOSAL_QUANTUM_BYTES),
             window: Window::new(),
             unapplied_bytes_max: PROPOSAL_WINDOW_BYTES,
+            owed_to_small: 0,
             own_parked: OwnParked::default(),
             conf_queue: VecDeque::new(),
         }
@@ -184,7 +188,10 @@ impl Proposals {
     /// A small request of a connection without a backlog need not wait for the window of those that have one.
     fn may_pass(&mut self, flow: Flow, request: &Parked) -> bool {
         let backlog = Backlog { cost: self.held.cost(), flows: self.held.flows() };
-        !flow.is_large && !self.held.contains(flow) && self.window.lets_pass(request.cost().into(), backlog)
+        !self.is_held_back
+            && !flow.is_large
+            && !self.held.contains(flow)
+            && self.window.lets_pass(request.cost().into(), backlog)
     }
 
     fn admit(&mut self, request: Parked) {
@@ -194,6 +201,11 @@ impl Proposals {
 
     fn admit_in_turn(&mut self, request: Parked) {
         self.window.admitted(request.cost().into());
+        self.owed_to_small = if is_large(request.entry.data.len()) {
+            request.cost() - PROPOSAL_QUANTUM_BYTES
+        } else {
+            self.owed_to_small.saturating_sub(request.cost())
+        };
         self.admit(request);
     }
 
@@ -201,30 +213,25 @@ impl Proposals {
     fn enqueue(&mut self, flow: Flow, request: Parked) {
         if self.held.is_empty() && self.may_admit() && (!flow.is_large || self.may_admit_large()) {
             self.admit_in_turn(request);
-        } else if !(self.has_backlog() && self.may_pass(flow, &request)) {
-            self.held.push(flow, request.cost(), request);
-        } else if self.is_held_back {
-            self.held.push_first(flow, request.cost(), request);
-        } else {
+        } else if !self.held.is_empty() && self.may_pass(flow, &request) {
             self.admit(request);
+        } else {
+            self.held.push(flow, request.cost(), request);
         }
     }
 
-    /// Whether a new request would have to wait for others.
-    fn has_backlog(&self) -> bool {
-        if self.is_held_back {
-            // A whole window is admitted as soon as the database has caught up.
-            self.held.cost() >= PROPOSAL_WINDOW_BYTES
-        } else {
-            !self.held.is_empty()
+    fn next_in_turn(&mut self) -> Option<Parked> {
+        let may_be_large = self.may_admit_large();
+        if may_be_large && self.owed_to_small == 0 {
+            return self.held.pop();
         }
+        self.held.pop_among(|flow| !flow.is_large).or_else(|| may_be_large.then(|| self.held.pop())?)
     }
 
     fn fill_window(&mut self) {
         while !self.held.is_empty()
             && self.may_admit()
-            && let may_be_large = self.may_admit_large()
-            && let Some(request) = self.held.pop_among(|flow| may_be_large || !flow.is_large)
+            && let Some(request) = self.next_in_turn()
         {
             self.admit_in_turn(request);
         }

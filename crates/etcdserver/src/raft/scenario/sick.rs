@@ -235,20 +235,20 @@ fn lost_large_writes_delay_only_large_ones_and_not_until_their_timeout() {
     assert!(matches!(reply(&sim, reply_to(7, 0)), Some(Ok(_))));
 }
 
-/// It waited for one large request of every other connection, which could take until its timeout.
+/// Every few small requests waited for a large one of each other connection, which could take until their timeout.
 #[test]
-fn a_small_write_that_arrives_while_the_database_is_behind_goes_before_the_backlog() {
+fn small_writes_get_as_many_bytes_as_large_ones() {
     let (mut sim, leader, _) = three();
     let before = sim.node(leader).unwrap().committed();
     sim.step(leader, RaftInput::HoldBack(true));
     let large = (10..20).map(|connection| from_connection(connection, 0, 1_000_000));
-    sim.step(leader, RaftInput::Propose(large.chain([from_connection(7, 0, 10)]).collect()));
-    sim.settle();
-    assert_eq!(sim.node(leader).unwrap().committed(), before);
+    let small = (0..100).map(|stream| from_connection(7, stream, 23_000));
+    sim.step(leader, RaftInput::Propose(large.chain(small).collect()));
     sim.step(leader, RaftInput::HoldBack(false));
     sim.settle();
-    assert_eq!(reply(&sim, reply_to(7, 0)), Some(Ok(before + 1)));
-    assert_eq!(sim.node(leader).unwrap().committed(), before + 11);
+    assert_eq!(reply(&sim, reply_to(7, 0)), Some(Ok(before + 2)));
+    assert_eq!(reply(&sim, reply_to(7, 99)), Some(Ok(before + 103)));
+    assert_eq!(sim.node(leader).unwrap().committed(), before + 110);
 }
 
 #[test]
