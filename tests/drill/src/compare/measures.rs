@@ -53,6 +53,9 @@ pub(super) struct Reading {
     pub(super) value: u64,
     pub(super) example: String,
     pub(super) exemption: Option<Exemption>,
+    /// For the event delay on a slow link, the duration of the bulk writes that the client has followed.
+    #[serde(default)]
+    pub(super) write_ms: u64,
 }
 
 /// The readings of each client. One that is absent is 0.
@@ -84,8 +87,12 @@ impl Experience {
         self.0.values().flat_map(BTreeMap::values).filter_map(|reading| reading.exemption).collect()
     }
 
+    fn reading(&self, client: &str, measure: Measure) -> Option<&Reading> {
+        self.0.get(client)?.get(&measure)
+    }
+
     fn value(&self, client: &str, measure: Measure) -> u64 {
-        self.0.get(client).and_then(|readings| readings.get(&measure)).map_or(0, |reading| reading.value)
+        self.reading(client, measure).map_or(0, |reading| reading.value)
     }
 
     pub(super) fn worse_than(&self, upstream: &Experience) -> Vec<Finding> {
@@ -97,7 +104,12 @@ impl Experience {
                 let has_more_events = measure == Measure::EventDelay
                     && self.value(client, Measure::MissedEvents)
                         < upstream.value(client, Measure::MissedEvents);
-                if ours.value > FACTOR * theirs + measure.margin() && !has_more_events {
+                // A full link delivers an event no sooner because its write was acknowledged sooner.
+                let head_start = upstream
+                    .reading(client, measure)
+                    .map_or(0, |it| it.write_ms.saturating_sub(ours.write_ms));
+                let tolerated = theirs + head_start.max((FACTOR - 1) * theirs) + measure.margin();
+                if ours.value > tolerated && !has_more_events {
                     let (client, example) = (client.clone(), ours.example.clone());
                     findings.push(Finding {
                         client,
@@ -139,7 +151,7 @@ mod tests {
     fn experience(measure: Measure, values: &[u64], exemption: Option<Exemption>) -> Experience {
         let mut experience = Experience::default();
         for &value in values {
-            experience.add("json", measure, Reading { value, example: "put".into(), exemption });
+            experience.add("json", measure, Reading { value, example: "put".into(), exemption, write_ms: 0 });
         }
         experience
     }
@@ -166,6 +178,20 @@ mod tests {
         assert_eq!(missed.worse_than(&late).len(), 1);
         late.add("json", Measure::MissedEvents, Reading { value: 2, ..Reading::default() });
         assert_eq!(late.worse_than(&missed).len(), 1);
+    }
+
+    #[test]
+    fn faster_writes_excuse_only_as_much_delay_as_they_have_gained() {
+        let mirror = |write_ms, value| {
+            let mut experience = Experience::default();
+            experience.add("mirror", Measure::EventDelay, Reading { value, write_ms, ..Reading::default() });
+            experience
+        };
+        let upstream = mirror(3000, 400);
+        for (write_ms, tolerated) in [(600, 3500), (3000, 1500), (5000, 1500)] {
+            assert!(mirror(write_ms, tolerated).worse_than(&upstream).is_empty());
+            assert_eq!(mirror(write_ms, tolerated + 1).worse_than(&upstream).len(), 1);
+        }
     }
 
     #[test]

@@ -15,7 +15,7 @@ use super::measures::{Experience, Measure, Reading};
 use crate::exemption::Exemption;
 use crate::machine::{Harm, Machine};
 use crate::plan::Action::{self, *};
-use crate::plan::{Setting, Step};
+use crate::plan::{Setting, Step, name};
 use crate::verdict::Checked;
 use crate::world::World;
 
@@ -39,6 +39,8 @@ struct Side<'a, 'b> {
     leader_exemption: Option<Exemption>,
     /// Whether a brief outage has left no quorum without the members whose disk is full.
     has_needed_full_member: bool,
+    /// The duration of the bulk writes since the first `mirror` step, if there was one.
+    mirrored_write_ms: Option<u64>,
 }
 
 pub(crate) fn run(world: &mut World<'_>, program: &Path) -> Checked<Experience> {
@@ -66,6 +68,7 @@ pub(crate) fn run(world: &mut World<'_>, program: &Path) -> Checked<Experience> 
         faulted: BTreeMap::new(),
         leader_exemption: None,
         has_needed_full_member: false,
+        mirrored_write_ms: None,
     }
     .run()
 }
@@ -96,7 +99,7 @@ impl Side<'_, '_> {
             serde_json::from_str(&self.await_clients()?).map_err(std::io::Error::from)?;
         if let (Some(first), Some(last)) = (first_term, last_term) {
             let (value, example) = (last.saturating_sub(first), format!("from term {first} to {last}"));
-            report.add("cluster", Measure::Elections, Reading { value, example, exemption: None });
+            report.add("cluster", Measure::Elections, Reading { value, example, ..Reading::default() });
         }
         let experience = self.summarize(report);
         std::fs::write("measures.json", format!("{:#}\n", serde_json::json!(experience)))?;
@@ -127,7 +130,9 @@ impl Side<'_, '_> {
                     Measure::Elections | Measure::LeaseOverrun => self.leader_exemption,
                     _ => fault.and_then(exemption_of),
                 };
-                experience.add(client, measure, Reading { exemption, ..reading });
+                let is_on_slow_link = measure == Measure::EventDelay && client.starts_with(&name(&Mirror));
+                let write_ms = self.mirrored_write_ms.filter(|_| is_on_slow_link).unwrap_or(0);
+                experience.add(client, measure, Reading { exemption, write_ms, ..reading });
             }
         }
         experience
@@ -207,11 +212,20 @@ impl Side<'_, '_> {
                 self.world.machines.iter().for_each(|machine| machine.volume.delay_syncs(Duration::ZERO));
                 self.world.heal()?;
             }
-            action if WORKLOADS.contains(&action) => {
-                self.clients.start_workload(step)?;
-                self.await_clients()?;
-            }
+            action if WORKLOADS.contains(&action) => self.run_workload(step)?,
             _ => self.world.perform(&Step { members: targets, ..step.clone() })?,
+        }
+        Ok(())
+    }
+
+    fn run_workload(&mut self, step: &Step) -> Checked {
+        let started = Instant::now();
+        self.clients.start_workload(step)?;
+        self.await_clients()?;
+        match (step.action, &mut self.mirrored_write_ms) {
+            (Mirror, total @ None) => *total = Some(0),
+            (LargePuts | BulkLoad, Some(total)) => *total += started.elapsed().as_millis() as u64,
+            _ => {}
         }
         Ok(())
     }
