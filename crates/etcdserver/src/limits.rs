@@ -166,7 +166,7 @@ impl Default for Buffers {
 
 impl Buffers {
     /// The limits for a process that may use `memory` bytes and takes requests of up to `request` bytes.
-    /// Together the buffers hold about two thirds of the memory at most, but always have capacity for a few requests.
+    /// Together the buffers hold about two thirds of the memory at most, but the queue and the log always hold a few requests.
     pub fn within(memory: u64, request: u32) -> Buffers {
         let few = 2 * (u64::from(request) + RAFT_MESSAGE_BYTES_MAX);
         let part = |of: u64, full: u64| full.min((memory / of).max(few));
