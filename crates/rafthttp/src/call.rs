@@ -21,6 +21,8 @@ use prost::Message as _;
 use serde_json::Value;
 use telemetry::logging::Logger;
 
+use crate::link::MEMBER_HEADER;
+
 /// Longest wait for the member list of a running cluster, for each address.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Most bytes of an answer, as in etcd for answers about leases.
@@ -202,6 +204,9 @@ pub async fn get_standing(dialer: &Dialer, url: &str, timeout: Duration) -> Opti
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaseError {
     NotFound,
+    /// The same from a leader that may not have applied the grant yet. Upstream waits only for the entries that raft has
+    /// handed to it, about 1 MiB at a time (`updateCommittedIndex` in raft.go), and a follower can be far ahead of that.
+    NotFoundUnconfirmed,
     /// The member does not lead, is not up to date, or cannot be reached.
     Other(String),
 }
@@ -215,7 +220,10 @@ async fn about_lease(
 ) -> Result<Bytes, LeaseError> {
     let mut last = LeaseError::Other("no address".into());
     for url in urls {
-        let headers = [(header::CONTENT_TYPE, "application/protobuf")];
+        let headers = [
+            (header::CONTENT_TYPE, "application/protobuf"),
+            (header::HeaderName::from_static(MEMBER_HEADER), "?"),
+        ];
         let ask =
             Ask { headers: &headers, body: body.to_vec(), most: ANSWER_MAX, ..Ask::post(url, path, timeout) };
         last = match ask.send(dialer).await.map_err(LeaseError::Other).and_then(|answer| of_lease(&answer)) {
@@ -231,7 +239,10 @@ async fn about_lease(
 fn of_lease(answer: &Answer) -> Result<Bytes, LeaseError> {
     match answer.status {
         StatusCode::OK => Ok(answer.body.clone()),
-        StatusCode::NOT_FOUND if answer.text() == "lease not found" => Err(LeaseError::NotFound),
+        StatusCode::NOT_FOUND if answer.text() == "lease not found" => {
+            let is_mainstay = answer.headers.contains_key(MEMBER_HEADER);
+            Err(if is_mainstay { LeaseError::NotFound } else { LeaseError::NotFoundUnconfirmed })
+        }
         StatusCode::REQUEST_TIMEOUT => Err(LeaseError::Other(answer.text())),
         _ => Err(LeaseError::Other(format!("lease: unknown error({})", answer.text()))),
     }
@@ -410,8 +421,15 @@ mod tests {
         let told = |text: &'static str| {
             of_lease(&Answer { status: StatusCode::NOT_FOUND, headers: HeaderMap::new(), body: text.into() })
         };
-        assert_eq!(told("lease not found\n"), Err(LeaseError::NotFound));
+        assert_eq!(told("lease not found\n"), Err(LeaseError::NotFoundUnconfirmed));
         assert!(matches!(told("404 page not found\n"), Err(LeaseError::Other(_))));
+    }
+
+    #[test]
+    fn a_missing_lease_needs_no_confirmation_if_the_leader_runs_mainstay() {
+        let headers = HeaderMap::from_iter([(MEMBER_HEADER.parse().unwrap(), HeaderValue::from(1))]);
+        let answer = Answer { status: StatusCode::NOT_FOUND, headers, body: "lease not found\n".into() };
+        assert_eq!(of_lease(&answer), Err(LeaseError::NotFound));
     }
 
     #[test]

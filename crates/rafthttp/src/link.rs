@@ -35,7 +35,7 @@ const URLS_MAX: usize = 16;
 const PADDING_HEADERS: [&str; 2] = ["x-mainstay-padding-1", "x-mainstay-padding-2"];
 const PADDING_BYTES: usize = 4600;
 /// In a request, it asks who responds. In the response, it is that member's id. Upstream etcd ignores it.
-const MEMBER_HEADER: &str = "x-mainstay-member";
+pub(crate) const MEMBER_HEADER: &str = "x-mainstay-member";
 
 /// Why a new connection to a peer does not work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,7 +132,7 @@ impl Link {
     }
 }
 
-/// Names this member in the response to a probe that asks for it.
+/// Names this member in the response to a request that asks for it.
 pub fn identify(member_id: u64, request: &HeaderMap, response: &mut HeaderMap) {
     if request.contains_key(MEMBER_HEADER) {
         put(response, MEMBER_HEADER, &api::ids::hex(member_id).to_string());

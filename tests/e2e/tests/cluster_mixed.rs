@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use api::etcdserverpb::RangeRequest;
+use api::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, RangeRequest};
 use e2e::raw::Raw;
 use e2e::rpc::{Link, runtime};
 use harness::{Beside, Binaries, Cluster, Options, PATIENCE, go_release, ours, run};
@@ -334,4 +334,50 @@ fn a_small_snapshot_count_forces_a_snapshot_as_upstream() {
         });
         assert!(cluster.member(follower).log().contains("applied snapshot"), "{}", binaries.label);
     }
+}
+
+/// An upstream leader that lagged behind large writes reported half of the leases that a follower had just granted as expired.
+#[test]
+fn a_new_lease_exists_although_an_upstream_leader_has_not_applied_it() {
+    let Some(go) = go_release("3.7") else { return };
+    let scratch = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(&[&go, &ours(), &ours()], scratch.path(), &[]);
+    cluster.retry(&["move-leader", &format!("{:x}", cluster.id(0))]);
+    runtime().block_on(async {
+        let link = Link::new(&cluster.member(1).client_url());
+        let seconds_left = async |id| {
+            let (renewed, asked) =
+                tokio::join!(link.renew(id), link.call(LeaseTimeToLiveRequest { id, keys: false }));
+            Some((renewed.ok()?, asked.ok()?.ttl))
+        };
+        let grant = async || link.call(LeaseGrantRequest { id: 0, ttl: 600 }).await.map(|granted| granted.id);
+        let id = grant().await.unwrap();
+        link.call(LeaseRevokeRequest { id }).await.unwrap();
+        assert_eq!(seconds_left(id).await, Some((0, -1)));
+        let mut writes = tokio::task::JoinSet::new();
+        for link in (0..15).map(|i| Link::new(&cluster.member(i % 3).client_url())) {
+            writes.spawn(async move {
+                for _ in 0..12 {
+                    let _only_load = link.call(crate::serving::put("large", 1_400_000)).await;
+                }
+            });
+        }
+        let (deadline, mut checked) = (Instant::now() + 2 * PATIENCE, 0);
+        while checked < 40 {
+            assert!(Instant::now() < deadline, "only {checked} leases were checked");
+            let Ok(id) = grant().await else { continue };
+            let started = Instant::now();
+            // A follower that lags by a second trusts the leader, so slower results prove nothing.
+            if let Some((renewed, left)) = seconds_left(id).await
+                && started.elapsed() < Duration::from_secs(1)
+            {
+                assert!(renewed == 600 && left > 0, "{renewed} {left}");
+                checked += 1;
+            } else {
+                // Without large writes, the leader itself is right.
+                while writes.join_next().await.is_some() {}
+                cluster.agree();
+            }
+        }
+    });
 }

@@ -27,19 +27,22 @@ pub(super) async fn answer(shared: &Arc<Shared>, request: Request) -> Response {
         return text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     }
     let is_internal = request.uri().path() == "/leases/internal";
-    let Some(body) = whole(request.into_body(), BODY_MAX).await else {
+    let (head, body) = request.into_parts();
+    let Some(body) = whole(body, BODY_MAX).await else {
         let mut refused = text(StatusCode::PAYLOAD_TOO_LARGE, "request body too large\n");
         set(&mut refused, "connection", "close");
         return refused;
     };
     let answer =
         if is_internal { time_to_live(shared, &body).await } else { keep_alive(shared, &body).await };
-    match answer {
+    let mut response = match answer {
         // The two paths have different status codes for the same error.
         Err((_, why)) if is_internal && why == NOT_LEADING.1 => text(StatusCode::INTERNAL_SERVER_ERROR, why),
         Ok(bytes) => typed(StatusCode::OK, "application/protobuf", bytes),
         Err((status, why)) => text(status, why),
-    }
+    };
+    rafthttp::link::identify(shared.member_id, &head.headers, response.headers_mut());
+    response
 }
 
 /// Status and text of a refusal.

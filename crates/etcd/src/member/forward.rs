@@ -5,6 +5,7 @@
 //! with the usual request timeout. While no leader answers, they are tried again, as in etcd: a newly elected
 //! leader refuses them only for a short time.
 
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +25,10 @@ const UNDER_WAY_MAX: usize = 256;
 const WAITING_MAX: usize = 1 << 14;
 /// Pause before the leader is looked up and asked again.
 const RETRY: Duration = Duration::from_millis(50);
+/// Longest wait for a read index when the leader does not know a lease that this member has.
+const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+/// After such a wait in vain, the leader is trusted for this many times as long.
+const BACKOFF_FACTOR: u32 = 10;
 
 /// A request for the leader.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +50,7 @@ impl Forward {
 pub(crate) async fn run(shared: Arc<Shared>) {
     let places = Arc::new(Semaphore::new(UNDER_WAY_MAX));
     let waiting = Arc::new(Semaphore::new(WAITING_MAX));
+    let catch_up = Rc::new(CatchUp::default());
     let mut batch = Vec::new();
     loop {
         shared.forwards.waker().0.notified().await;
@@ -59,12 +65,12 @@ pub(crate) async fn run(shared: Arc<Shared>) {
                 refuse(&shared, forward, ErrorCode::TooManyRequests);
                 continue;
             };
-            let (shared, places) = (shared.clone(), places.clone());
+            let (shared, places, catch_up) = (shared.clone(), places.clone(), catch_up.clone());
             tokio::task::spawn_local(async move {
                 let deadline = Instant::now() + shared.request_timeout();
                 let place = tokio::time::timeout_at(deadline, places.acquire_owned()).await;
                 let leader = || shared.published.load().role.leader;
-                if let Err(why) = in_time(deadline, leader, pass_on(&shared, forward)).await {
+                if let Err(why) = in_time(deadline, leader, pass_on(&shared, &catch_up, forward)).await {
                     refuse(&shared, forward, why);
                 }
                 drop((place, ticket));
@@ -96,7 +102,7 @@ fn refuse(shared: &Shared, forward: Forward, why: ErrorCode) {
 
 /// Asks the current leader until there is an answer. If this member has become the leader in the meantime,
 /// the request goes back to the member thread.
-async fn pass_on(shared: &Shared, forward: Forward) {
+async fn pass_on(shared: &Arc<Shared>, catch_up: &CatchUp, forward: Forward) {
     loop {
         let state = shared.published.load_full();
         if state.role.is_leader {
@@ -110,7 +116,9 @@ async fn pass_on(shared: &Shared, forward: Forward) {
         let leader = state.store.cluster.member(state.role.leader).map(|member| member.peer_urls.clone());
         if let Some(urls) = leader {
             let present = || shared.published.load().role.leader;
-            if let Some(mail) = while_leading(state.role.leader, present, ask(shared, &urls, forward)).await {
+            if let Some(mail) =
+                while_leading(state.role.leader, present, ask(shared, catch_up, &urls, forward)).await
+            {
                 return shared.tell_call(forward.reply_to(), mail);
             }
         }
@@ -137,25 +145,64 @@ async fn while_leading<T>(
 }
 
 /// The answer of the member at these URLs, if it has one.
-async fn ask(shared: &Shared, urls: &[String], forward: Forward) -> Option<Mail> {
+async fn ask(shared: &Arc<Shared>, catch_up: &CatchUp, urls: &[String], forward: Forward) -> Option<Mail> {
     let by = (shared.transport.dialer(), shared.request_timeout());
-    match forward {
+    let (lease, error, not_found) = match forward {
         Forward::Renew(renewal) => match call::renew_lease(by, urls, renewal.lease).await {
-            Ok(ttl) => Some(Mail::Renewed(vec![(renewal, ttl)])),
-            Err(LeaseError::NotFound) => Some(Mail::Renewed(vec![(renewal, 0)])),
-            Err(LeaseError::Other(_)) => None,
+            Ok(ttl) => return Some(Mail::Renewed(vec![(renewal, ttl)])),
+            Err(error) => (renewal.lease, error, Mail::Renewed(vec![(renewal, 0)])),
         },
         Forward::Times(question) => {
             let lease = question.lease?;
             match call::lease_times(by, urls, lease).await {
                 Ok(answer) => {
                     let times = LeaseTimes::One { granted: answer.granted_ttl, left: answer.ttl };
-                    Some(Mail::LeaseTimes(vec![(question, times)]))
+                    return Some(Mail::LeaseTimes(vec![(question, times)]));
                 }
-                Err(LeaseError::NotFound) => Some(Mail::LeaseTimes(vec![(question, LeaseTimes::None)])),
-                Err(LeaseError::Other(_)) => None,
+                Err(error) => (lease, error, Mail::LeaseTimes(vec![(question, LeaseTimes::None)])),
             }
         }
+    };
+    let exists = move |shared: &Shared| shared.published.load().store.leases.get(lease).is_some();
+    match error {
+        LeaseError::NotFoundUnconfirmed if exists(shared) && !catch_up.is_lagging() => {
+            // Either the leader has not applied the grant, or this member has not applied the revocation.
+            let own = shared.clone();
+            catch_up.wait(CATCH_UP_MAX, async move { own.read_index().await.is_ok() && exists(&own) }).await;
+            (!exists(shared)).then_some(not_found)
+        }
+        LeaseError::NotFound | LeaseError::NotFoundUnconfirmed => Some(not_found),
+        LeaseError::Other(_) => None,
+    }
+}
+
+/// Tells whether this member lags, and must therefore not contradict the leader. Keepalives are answered in order, so
+/// waiting for each revoked lease would let the live ones on its stream expire.
+#[derive(Default)]
+struct CatchUp {
+    /// Has one more reference for each check that is late or has recently failed.
+    lagging: Rc<()>,
+}
+
+impl CatchUp {
+    fn is_lagging(&self) -> bool {
+        Rc::strong_count(&self.lagging) > 1
+    }
+
+    /// Waits up to `limit` for a check of whether this member is ahead of the leader.
+    async fn wait(&self, limit: Duration, is_ahead: impl Future<Output = bool> + 'static) {
+        let (started, mut is_ahead) = (Instant::now(), Box::pin(is_ahead));
+        let verdict = tokio::time::timeout(limit, &mut is_ahead).await.ok();
+        if verdict == Some(true) {
+            return;
+        }
+        let (lagging, backoff) = (self.lagging.clone(), limit.max(BACKOFF_FACTOR * started.elapsed()));
+        tokio::task::spawn_local(async move {
+            if verdict == Some(false) || !is_ahead.await {
+                tokio::time::sleep(backoff).await;
+            }
+            drop(lagging);
+        });
     }
 }
 
@@ -175,6 +222,25 @@ mod tests {
         assert_eq!(while_leading(1, present, pending::<Option<()>>()).await, None);
         assert_eq!(looks.get(), 3, "an election alone replaces nobody");
         assert_eq!(while_leading(1, || 1, ready(Some(7))).await, Some(7));
+    }
+
+    #[tokio::test]
+    async fn a_member_lags_while_a_check_is_late_and_after_one_has_failed() {
+        let test = async {
+            let (catch_up, (finish, finished)) = (CatchUp::default(), tokio::sync::oneshot::channel());
+            catch_up.wait(Duration::ZERO, ready(true)).await;
+            assert!(!catch_up.is_lagging());
+            catch_up.wait(Duration::ZERO, async { finished.await.unwrap() }).await;
+            tokio::task::yield_now().await;
+            assert!(catch_up.is_lagging());
+            finish.send(true).unwrap();
+            tokio::task::yield_now().await;
+            assert!(!catch_up.is_lagging());
+            catch_up.wait(Duration::from_hours(1), ready(false)).await;
+            tokio::task::yield_now().await;
+            assert!(catch_up.is_lagging());
+        };
+        tokio::task::LocalSet::new().run_until(test).await;
     }
 
     /// A keepalive that was on its way to a leader when the quorum was lost got `request timed out`, where etcd says
