@@ -239,6 +239,31 @@ fn a_missing_database_that_the_wal_rebuilds_is_counted() {
 }
 
 #[test]
+fn a_member_that_has_restarted_for_a_repair_responds_while_it_opens_its_files() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(&[&ours()], scratch.path(), &FLAGS);
+    let flags = cluster.flags(0);
+    let member = cluster.member_mut(0);
+    write_round(member, 0);
+    member.stop();
+    flip_stored_value(member, &value(0, 7));
+    // The lock stands for a database that takes long to open.
+    let lock = std::fs::File::open(database(member)).unwrap();
+    lock.lock().unwrap();
+    let environment = vec![("MAINSTAY_REPAIR_FINDING".to_owned(), "checksum mismatch".to_owned())];
+    member.swap(&ours(), Options { flags, environment });
+    member.launch();
+    cluster.until("it opens the database", |it| it.member(0).log().contains("db file is flocked"));
+    let codes = ["/livez", "/readyz", "/v3/watch"].map(|path| cluster.member(0).http(path).map(|it| it.0));
+    assert_eq!(codes, [200, 503, 503].map(Some));
+
+    lock.unlock().unwrap();
+    cluster.member_mut(0).wait_until_ready();
+    assert_has_round(&cluster, 0, 0, &[]);
+    assert!(metric(cluster.member(0), "rebuilt"));
+}
+
+#[test]
 fn doctor_names_what_is_wrong_with_tls_to_a_waiting_member() {
     let scratch = tempfile::tempdir().unwrap();
     let ca = Authority::new(scratch.path(), "ca");

@@ -172,7 +172,8 @@ impl Applicant<'_> {
             self.autopilot.record(Logged::Lost, &[]);
         }
         let progress = Rc::new(RefCell::new(Progress { admission, wait: None, errors: Vec::new() }));
-        let joining = waiting::run(self.listeners, self.server(&progress), self.run(core, &progress))??;
+        let joining = waiting::Ports::of(self.listeners)?
+            .serve_during(self.server(&progress), self.run(core, &progress))?;
         let others =
             joining.iter().flat_map(|it| it.members.iter().filter(|member| member.id != it.local_id));
         let others = others.cloned().collect();

@@ -2,6 +2,7 @@
 //! and otherwise from a peer. `etcdserver::repair` decides what is safe.
 
 mod fetch;
+mod server;
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -11,14 +12,13 @@ use etcdserver::bootstrap::{self, Recovered, StorageOptions};
 use etcdserver::repair::decision::{Action, Database, Evidence, Wal, decide};
 use etcdserver::repair::diagnosis::Symptom;
 use etcdserver::repair::{self, Refusal, Repair};
-use futures_util::FutureExt;
 use parking_lot::Mutex;
 use telemetry::logging::Logger;
-use telemetry::metrics::Page;
+use telemetry::runtime;
+use tokio::task::LocalSet;
 
-use self::fetch::{Expected, respond};
-use super::{Listeners, directory, waiting};
-use crate::http::waiting::{Pages, Server};
+use self::server::{Progress, RepairServer};
+use super::{Listeners, directory};
 use crate::member::handle::now_since;
 use crate::member::repair::{FINDING_VARIABLE, Repairs, Step};
 
@@ -56,6 +56,8 @@ impl Opening<'_> {
     pub(super) fn recover(&self, options: &StorageOptions) -> Result<Recovered, Unopened> {
         let open = || directory::recover(self.disk, self.core, options, self.logger);
         self.repairs.forget_refusal();
+        // Opening a large database takes long enough for probes and clients to time out, so the server covers that too.
+        let server = self.is_quarantined().then(|| RepairServer::start(self));
         let mut opened = open();
         if opened.as_ref().is_ok_and(|recovered| recovered.report.is_rebuilt) {
             [Step::Detected, Step::Rebuilt].into_iter().for_each(|step| self.repairs.count(step));
@@ -66,7 +68,9 @@ impl Opening<'_> {
         let mut details = None;
         if !matches!(decide(&evidence), Action::Rejoin(_) | Action::Refuse(_)) {
             drop(opened);
-            match self.replace(options, &mut evidence) {
+            let server = server.unwrap_or_else(|| RepairServer::start(self));
+            let started = server.as_ref().map_err(|error| Failure::Other(error.clone()));
+            match started.and_then(|server| self.replace(options, &mut evidence, &server.progress)) {
                 Ok(()) => evidence = Evidence::default(),
                 Err(Failure::Repair(error)) => {
                     evidence.add_failure(&error);
@@ -88,10 +92,15 @@ impl Opening<'_> {
         opened.map_err(|error| Unopened { error: error.into(), action: Some(action) })
     }
 
+    /// Whether the previous process has restarted in place for a repair.
+    fn is_quarantined(&self) -> bool {
+        self.repairs.refusal().is_none() && std::env::var_os(FINDING_VARIABLE).is_some()
+    }
+
     /// The evidence, if there is anything to decide.
     fn diagnose(&self, opened: &Result<Recovered, bootstrap::Error>) -> Option<Evidence> {
         let is_enabled = self.repairs.refusal().is_none();
-        let is_quarantined = is_enabled && std::env::var_os(FINDING_VARIABLE).is_some();
+        let is_quarantined = self.is_quarantined();
         if is_quarantined {
             self.repairs.count(Step::Quarantined);
         }
@@ -111,64 +120,31 @@ impl Opening<'_> {
         Some(evidence)
     }
 
-    fn replace(&self, options: &StorageOptions, evidence: &mut Evidence) -> Result<(), Failure> {
+    fn replace(
+        &self,
+        options: &StorageOptions,
+        evidence: &mut Evidence,
+        progress: &Progress,
+    ) -> Result<(), Failure> {
         let began = Instant::now();
-        let repair = Repair::begin(self.disk, self.core, options, now_since(began))?;
-        let expected = Expected::default();
-        let server = self.server(&repair, expected.clone());
-        let repair = Arc::new(Mutex::new(repair));
-        let work = async {
-            if decide(evidence) == Action::Rebuild
-                && let Some(repaired) =
-                    on_worker(&repair, move |repair| repair.rebuild(now_since(began))).await??
-            {
-                return Ok((Step::Rebuilt, repaired));
-            }
+        let mut repair = Repair::begin(self.disk, self.core, options, now_since(began))?;
+        progress.identify(&repair);
+        let (step, repaired) = if decide(evidence) == Action::Rebuild
+            && let Some(repaired) = repair.rebuild(now_since(began))?
+        {
+            (Step::Rebuilt, repaired)
+        } else {
             evidence.wal = Wal::Partial;
-            self.fetch(&repair, &expected, evidence).await.map(|repaired| (Step::Installed, repaired))
+            let runtime = runtime::of_one_thread().map_err(|error| Failure::Other(error.to_string()))?;
+            let repair = Arc::new(Mutex::new(repair));
+            let fetched =
+                LocalSet::new().block_on(&runtime, self.fetch(&repair, &progress.expected, evidence));
+            runtime.shutdown_background();
+            (Step::Installed, fetched?)
         };
-        let work = telemetry::notify::extending_start_timeout(self.logger, work);
-        let (step, repaired) = waiting::run(self.listeners, server, work).map_err(Failure::Other)??;
         let kept = ("old-database-dir", repaired.archived.display().to_string().into());
         self.repairs
             .record(step, &[("index", repaired.index.into()), kept, ("took", began.elapsed().into())]);
         Ok(())
     }
-
-    fn server(&self, repair: &Repair, expected: Expected) -> Server {
-        let (repairs, cluster_id, member_id) =
-            (self.repairs.clone(), repair.cluster_id(), repair.member_id());
-        let pages = move || {
-            let mut page = Page::default();
-            repairs.put_metrics(&mut page, true);
-            page.value("etcd_server_has_leader", 0.0);
-            let state = repairs.delay().map_or_else(
-                || "it is being replaced".to_owned(),
-                |delay| format!("the repair waits: {delay}"),
-            );
-            let ids = [("cluster_id", cluster_id), ("member_id", member_id)];
-            Pages {
-                reason: "repair",
-                message: format!("the database is corrupt or missing, and {state}"),
-                status: ids.into_iter().map(|(name, id)| (name.to_owned(), id.into())).collect(),
-                metrics: page.render(),
-            }
-        };
-        Server {
-            config: self.config.clone(),
-            logger: self.logger.clone(),
-            pages: Box::new(pages),
-            peer: Box::new(move |request| respond(request, cluster_id, expected.clone()).boxed_local()),
-        }
-    }
-}
-
-/// Runs a step that blocks on the disk, so that probes still get their responses.
-async fn on_worker<T: Send + 'static>(
-    repair: &Arc<Mutex<Repair>>,
-    step: impl FnOnce(&mut Repair) -> T + Send + 'static,
-) -> Result<T, Failure> {
-    let repair = repair.clone();
-    let worker = tokio::task::spawn_blocking(move || step(&mut repair.lock()));
-    worker.await.map_err(|error| Failure::Other(error.to_string()))
 }

@@ -1,8 +1,6 @@
 //! Gets a database from a peer, for a member that cannot rebuild its own.
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -23,7 +21,7 @@ use tokio::sync::oneshot;
 use transport::http::response::{set, text};
 use wal::snap::ReceivedDb;
 
-use super::{Failure, Opening, on_worker};
+use super::{Failure, Opening};
 use crate::member::handle::now_since;
 use crate::member::lines::data_remedy;
 use crate::member::repair::Step;
@@ -48,7 +46,7 @@ pub(super) struct Push {
 }
 
 /// The request whose database is expected, and where that goes.
-pub(super) type Expected = Rc<Cell<Option<(Ticket, oneshot::Sender<Push>)>>>;
+pub(super) type Expected = Mutex<Option<(Ticket, oneshot::Sender<Push>)>>;
 
 /// What the requests for a database have shown so far.
 #[derive(Default)]
@@ -178,28 +176,28 @@ impl Opening<'_> {
             Ticket { cluster_id: repair.cluster_id(), member_id: repair.member_id(), token }
         };
         let (sender, push) = oneshot::channel();
-        expected.set(Some((ticket, sender)));
+        *expected.lock() = Some((ticket, sender));
         let timeout = Duration::from_nanos(self.core.request_timeout_ns()) + ROUND_INTERVAL;
         if let Err(declined) = rafthttp::repair::request(&self.listeners.dialer, url, ticket, timeout).await {
-            expected.set(None);
+            *expected.lock() = None;
             return Ok(Attempt::Declined(declined));
         }
         self.repairs.resume();
         self.repairs.record(Step::Requested, &[("remote-peer-url", url.into())]);
         let Ok(Ok(Push { body, term, arrived })) = tokio::time::timeout(PUSH_TIMEOUT, push).await else {
-            expected.set(None);
+            *expected.lock() = None;
             return Ok(Attempt::Broken(
                 "the database did not arrive; check this member's peer URL".to_owned(),
             ));
         };
         let (download, feed) = Download::new(body);
-        let (disk, dir) = (self.disk.clone(), self.core.snap_dir());
-        let installed = on_worker(repair, move |repair| {
-            install(repair, ReceivedDb::create(&*disk, &dir)?, download, Sender { term, origin })
+        let (repair, disk, dir) = (repair.clone(), self.disk.clone(), self.core.snap_dir());
+        let installed = tokio::task::spawn_blocking(move || {
+            install(&mut repair.lock(), ReceivedDb::create(&*disk, &dir)?, download, Sender { term, origin })
         });
         // The peer may have closed the connection.
         let (installed, _told) = tokio::join!(installed, feed.map(|is_complete| arrived.send(is_complete)));
-        installed?
+        installed.map_err(|error| Failure::Other(error.to_string()))?
     }
 }
 
@@ -226,7 +224,7 @@ fn install(
 }
 
 /// The peer port during a repair.
-pub(super) async fn respond(request: Request, cluster_id: u64, expected: Expected) -> Option<Response> {
+pub(super) async fn respond(request: Request, cluster_id: u64, expected: &Expected) -> Option<Response> {
     if (request.method(), request.uri().path()) == (&Method::GET, PATH) {
         let mut response = text(StatusCode::OK, format!("{}\n", Health::Repairing.name()));
         set(&mut response, "x-etcd-cluster-id", &hex(cluster_id).to_string());
@@ -236,12 +234,9 @@ pub(super) async fn respond(request: Request, cluster_id: u64, expected: Expecte
         return None;
     }
     let (ticket, term) = (Ticket::of(request.headers()), sender_term(request.headers()));
-    let (sender, term) = match (expected.take(), term) {
-        (Some((wanted, sender)), Some(term)) if ticket == Some(wanted) => (sender, term),
-        (waiting, _) => {
-            expected.set(waiting);
-            return Some(text(StatusCode::FORBIDDEN, "this member has not requested that database\n"));
-        }
+    let requested = expected.lock().take_if(|(wanted, _)| ticket == Some(*wanted) && term.is_some());
+    let (Some((_, sender)), Some(term)) = (requested, term) else {
+        return Some(text(StatusCode::FORBIDDEN, "this member has not requested that database\n"));
     };
     let (arrived, is_complete) = oneshot::channel();
     sender.send(Push { body: request.into_body(), term, arrived }).ok()?;
