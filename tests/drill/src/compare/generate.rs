@@ -132,7 +132,13 @@ impl Generator {
         let kind = self.push_one_of(kinds);
         self.push_one_of(&[Compact, Compact, Defrag]);
         // Members first compare their hashes a minute after they start.
-        self.idle(if kind == ChangeUnchecked { 70_000..75_000 } else { 3000..5000 });
+        let millis = if kind == ChangeUnchecked { 70_000..75_000 } else { 3000..5000 };
+        self.idle(millis.clone());
+        // Upstream's member cannot restart without DNS, so its wrong answers only begin when that returns.
+        if kind == ChangeUnchecked && self.plan.steps[0].action == StopDns {
+            self.plan.steps.push(Step::new(Heal, Vec::new()));
+            self.idle(millis);
+        }
     }
 
     fn heavy_use(&mut self) {
@@ -198,6 +204,12 @@ impl Generator {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_changed_value_is_also_observed_after_a_dns_outage() {
+        let actions = Vec::from_iter(plan(28005).steps.iter().map(|step| step.action));
+        assert_eq!(actions, [StopDns, ChangeUnchecked, Compact, Idle, Heal, Idle]);
+    }
 
     #[test]
     fn each_mode_accepts_its_own_sequences_only() {

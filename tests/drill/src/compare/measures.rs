@@ -27,6 +27,9 @@ pub(super) enum Measure {
 
 /// A value is clearly worse if it exceeds this many times upstream's by more than the measure's margin.
 const FACTOR: u64 = 2;
+/// The client whose writes all steady clients watch, and the deadline of its calls.
+const WATCHED_CLIENT: &str = "go-all";
+const DEADLINE_MS: u64 = 2500;
 
 impl Measure {
     /// Chosen with `--calibrate`.
@@ -95,6 +98,20 @@ impl Experience {
         self.reading(client, measure).map_or(0, |reading| reading.value)
     }
 
+    /// A lower bound for the longest time without a watched write. A wait up to the deadline may be a single slow call.
+    fn outage_ms(&self) -> u64 {
+        self.value(WATCHED_CLIENT, Measure::LongestWait).saturating_sub(DEADLINE_MS)
+    }
+
+    /// How much sooner than on upstream a client's events can have been written. Such an event may take that much
+    /// longer, and still arrive no later.
+    fn head_start_ms(&self, upstream: &Experience, client: &str) -> u64 {
+        let write_ms =
+            |side: &Experience| side.reading(client, Measure::EventDelay).map_or(0, |it| it.write_ms);
+        let by_speed = write_ms(upstream).saturating_sub(write_ms(self));
+        by_speed.max(upstream.outage_ms().saturating_sub(self.outage_ms()))
+    }
+
     pub(super) fn worse_than(&self, upstream: &Experience) -> Vec<Finding> {
         let mut findings = Vec::new();
         for (client, readings) in &self.0 {
@@ -104,10 +121,8 @@ impl Experience {
                 let has_more_events = measure == Measure::EventDelay
                     && self.value(client, Measure::MissedEvents)
                         < upstream.value(client, Measure::MissedEvents);
-                // A full link delivers an event no sooner because its write was acknowledged sooner.
-                let head_start = upstream
-                    .reading(client, measure)
-                    .map_or(0, |it| it.write_ms.saturating_sub(ours.write_ms));
+                let head_start =
+                    if measure == Measure::EventDelay { self.head_start_ms(upstream, client) } else { 0 };
                 let tolerated = theirs + head_start.max((FACTOR - 1) * theirs) + measure.margin();
                 if ours.value > tolerated && !has_more_events {
                     let (client, example) = (client.clone(), ours.example.clone());
@@ -191,6 +206,29 @@ mod tests {
         for (write_ms, tolerated) in [(600, 3500), (3000, 1500), (5000, 1500)] {
             assert!(mirror(write_ms, tolerated).worse_than(&upstream).is_empty());
             assert_eq!(mirror(write_ms, tolerated + 1).worse_than(&upstream).len(), 1);
+        }
+    }
+
+    #[test]
+    fn a_shorter_outage_excuses_only_as_much_event_delay_as_it_has_gained() {
+        let side = |measure, value, wait| {
+            let mut experience = experience(measure, &[value], None);
+            experience.add(
+                WATCHED_CLIENT,
+                Measure::LongestWait,
+                Reading { value: wait, ..Reading::default() },
+            );
+            experience
+        };
+        for (measure, our_wait, their_wait, tolerated) in [
+            (Measure::EventDelay, 3000, 17_000, 14_800),
+            (Measure::EventDelay, 17_000, 17_000, 900),
+            (Measure::EventDelay, 10, DEADLINE_MS, 900),
+            (Measure::LongestWait, 3000, 17_000, 900),
+        ] {
+            let upstream = side(measure, 100, their_wait);
+            assert!(side(measure, tolerated, our_wait).worse_than(&upstream).is_empty());
+            assert_eq!(side(measure, tolerated + 1, our_wait).worse_than(&upstream).len(), 1);
         }
     }
 
