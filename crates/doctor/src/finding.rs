@@ -82,6 +82,7 @@ kinds! {
     Quota = "quota", "A database is close to its quota";
     History = "history", "Old revisions are not being compacted";
     Limit = "limit", "A limit is nearly reached or rejects requests, or the limits file is invalid";
+    Memory = "memory", "Client traffic has filled a member's memory budget";
     WatcherLag = "watcher-lag", "A watcher is far behind and not catching up";
     AuditDropped = "audit-dropped", "The audit log has dropped records";
     Downgrade = "downgrade", "A downgrade was enabled and not finished";

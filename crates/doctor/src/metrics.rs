@@ -43,6 +43,32 @@ pub(crate) struct Metrics {
     pub(crate) put_bytes: Option<f64>,
     /// Includes the first leader after the start.
     pub(crate) leader_changes: Option<f64>,
+    pub(crate) memory: MemoryBudget,
+}
+
+/// The memory for client traffic, in bytes. All values are zero for upstream etcd.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct MemoryBudget {
+    pub(crate) capacity: u64,
+    pub(crate) requests: u64,
+    pub(crate) responses: u64,
+    pub(crate) watches: u64,
+    /// Whether any client has lacked memory since the start.
+    pub(crate) has_shortages: bool,
+}
+
+impl MemoryBudget {
+    fn read(text: &str) -> MemoryBudget {
+        let bytes = |series: &str| page::value(text, series).unwrap_or_default() as u64;
+        let used = |purpose: &str| bytes(&format!("mainstay_memory_used_bytes{{use=\"{purpose}\"}}"));
+        MemoryBudget {
+            capacity: bytes("mainstay_memory_budget_bytes"),
+            requests: used("requests"),
+            responses: used("responses"),
+            watches: used("watches"),
+            has_shortages: !active_labels(text, "mainstay_memory_shortages_total", "action").is_empty(),
+        }
+    }
 }
 
 impl Metrics {
@@ -104,6 +130,7 @@ impl Metrics {
             puts: integer("etcd_mvcc_put_total"),
             put_bytes: value("etcd_debugging_mvcc_total_put_size_in_bytes"),
             leader_changes: value("etcd_server_leader_changes_seen_total"),
+            memory: MemoryBudget::read(text),
         }
     }
 }

@@ -112,6 +112,11 @@ pub struct Raw {
 }
 
 impl Raw {
+    /// The address by which the server knows this client.
+    pub fn local_address(&self) -> std::net::SocketAddr {
+        self.socket.local_addr().expect("the socket is connected")
+    }
+
     /// A TCP connection and nothing else.
     pub fn connect(endpoint: &str) -> Raw {
         let socket = TcpStream::connect(endpoint).expect("the server listens");

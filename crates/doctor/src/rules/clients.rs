@@ -1,4 +1,4 @@
-//! What clients do to the cluster: lagging watchers and exceeded limits. Also gaps in the audit log.
+//! What clients do to the cluster: lagging watchers, memory pressure and exceeded limits. Also gaps in the audit log.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +8,7 @@ use usage::report::{Limit, Watcher};
 use crate::activity::{Activity, WATCHER_LAG_MIN};
 use crate::facts::{Cluster, Responder};
 use crate::finding::{Finding, Kind, Severity, Step};
+use crate::metrics::MemoryBudget;
 use crate::report::count;
 
 /// A limit that is used to this share is nearly reached.
@@ -18,8 +19,12 @@ const RELOADED: &str =
     "in the file that --limits-file names, on every member. It is reloaded without a restart.";
 
 pub(super) fn check_member(responder: Responder<'_>) -> Vec<Finding> {
-    let findings =
-        [watchers(&responder.seen.activity), audit(responder), limits_file(&responder.seen.activity)];
+    let findings = [
+        watchers(&responder.seen.activity),
+        memory(responder.seen.pages.metrics.memory),
+        audit(responder),
+        limits_file(&responder.seen.activity),
+    ];
     findings.into_iter().flatten().map(|finding| finding.about(responder.member)).collect()
 }
 
@@ -49,6 +54,31 @@ fn watchers(activity: &Activity) -> Option<Finding> {
     );
     let details = stuck.iter().take(WATCHERS_NAMED).map(describe).collect();
     Some(Finding { details, ..Finding::new(Severity::Warning, Kind::WatcherLag, what) }.advice(advice))
+}
+
+fn memory(budget: MemoryBudget) -> Option<Finding> {
+    let uses = [
+        (budget.requests, "requests", "keep fewer large writes in flight"),
+        (budget.responses, "responses", "read large ranges in pages"),
+        (budget.watches, "watch events", "read their events faster, or watch without prev_kv"),
+    ];
+    let used = uses.iter().map(|(bytes, ..)| *bytes).fold(0, u64::saturating_add);
+    // The member's own threshold for pressure.
+    if !budget.has_shortages || used <= budget.capacity / 4 * 3 {
+        return None;
+    }
+    let (_, purpose, change) = uses.into_iter().max()?;
+    let what = format!(
+        "its clients hold {}, mostly in {purpose}, and its memory budget is {}; large requests may wait or fail",
+        quantity::bytes(used),
+        quantity::bytes(budget.capacity)
+    );
+    let advice = format!(
+        "Find the clients in the member's log message \"a client holds memory that others need\", and make them {change}."
+    );
+    let raise = Step::manual("Raise the memory limit of the member. No restart is needed.");
+    let finding = Finding::new(Severity::Warning, Kind::Memory, what).advice(advice);
+    Some(finding.remedy_if("Or, if this usage is legitimate:", [raise]))
 }
 
 fn audit(Responder { member, seen }: Responder<'_>) -> Option<Finding> {

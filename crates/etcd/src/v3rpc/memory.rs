@@ -36,6 +36,7 @@ const EVICTION_PAUSE: Duration = Duration::from_millis(10);
 const EVICTED: &str = "disconnecting a client that holds memory which replicated writes need";
 /// A thread logs at most one delay and one rejection in this time.
 const LOG_INTERVAL_MS: u64 = 1_000;
+const HOLDER_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Clients do not retry this code. On another member the request would fail in the same way.
 pub(super) const RESPONSE_TOO_LARGE: Status = Status::fixed(
@@ -313,6 +314,30 @@ impl Thread {
             let all = || holders(&mut self.connections.borrow_mut().clients);
             for holder in detector.check(&shared.budget, shared.now_ms(), all) {
                 self.free_memory(|services, clients| services.reclaim(holder, clients)).await;
+            }
+        }
+    }
+
+    /// Names the largest holder after shortages. Their own messages name the clients that wait, which are often others.
+    pub(super) async fn holder_reporter(self: Rc<Thread>) {
+        let shared = self.connections.borrow().services.shared.clone();
+        let (budget, mut reported) = (&shared.budget, [0; Action::ALL.len()]);
+        loop {
+            tokio::time::sleep(HOLDER_LOG_INTERVAL).await;
+            let shortages = Action::ALL.map(|action| budget.count(action));
+            if std::mem::replace(&mut reported, shortages) == shortages {
+                continue;
+            }
+            let clients = &mut self.connections.borrow_mut().clients;
+            let is_cause = |it: &Holder<HolderId>| it.held > SMALL_BYTES && budget.is_major(it.purpose);
+            if let Some(largest) = holders(clients).into_iter().filter(is_cause).max_by_key(|it| it.held) {
+                let remote: &str = &clients[&largest.id.connection].attribution.source.remote;
+                let fields = [
+                    ("remote-addr", remote.into()),
+                    ("use", largest.purpose.label().into()),
+                    ("held-bytes", largest.held.into()),
+                ];
+                shared.logger.warn("a client holds memory that others need", &fields);
             }
         }
     }

@@ -146,6 +146,7 @@ impl Thread {
                 tokio::task::spawn_local(self.clone().offload_worker());
                 tokio::task::spawn_local(self.clone().reclaimer());
                 tokio::task::spawn_local(self.clone().evictor());
+                tokio::task::spawn_local(self.clone().holder_reporter());
                 self.clone().mail().await;
                 self.stopping.set(true);
                 accepting.iter().for_each(tokio::task::JoinHandle::abort);

@@ -69,6 +69,7 @@ const SCENARIOS: &[(&str, fn())] = scenarios![
     usage::limits,
     usage::limits_on_some_members,
     usage::lagging_watcher,
+    usage::memory_pressure,
     usage::dropped_audit_records,
     host::slow_disk,
     host::slow_network,

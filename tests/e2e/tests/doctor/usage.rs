@@ -1,4 +1,4 @@
-//! Lagging watchers, limits and the audit log.
+//! Lagging watchers, memory pressure, limits and the audit log.
 
 use std::process::{Command, Stdio};
 use std::sync::atomic::Ordering;
@@ -7,9 +7,11 @@ use api::etcdserverpb as pb;
 use e2e::rpc::{Link, runtime};
 use e2e::small_disk::{FileSystem, Small};
 use harness::{Beside, Killed, ours};
+use prost::Message;
 
 use super::fixture::{Fixture, eventually};
 use super::skip;
+use crate::serving::{pipeline, with_memory};
 
 pub(crate) fn lagging_watcher() {
     let mut fixture = Fixture::start(1, &[]);
@@ -27,6 +29,28 @@ pub(crate) fn lagging_watcher() {
     assert!(fixture.fill(0, [0; 1000], 1));
     let finding = fixture.finding("watcher-lag").about("m0").explains("on \"bulk/\" is");
     fixture.resolve_with(&finding, 0, |_| drop(client.take()));
+}
+
+pub(crate) fn memory_pressure() {
+    let scratch = tempfile::tempdir().unwrap();
+    let Some(binaries) = with_memory(256, scratch.path()) else { return skip(&["memory"]) };
+    let mut fixture = Fixture::place(&binaries, 1, None).launch_all(&[]);
+    assert!(fixture.fill(0, [0], 1_000_000));
+    let list = pb::RangeRequest { key: "bulk/".into(), range_end: "bulk0".into(), ..Default::default() };
+    let (endpoint, list) = (fixture.members[0].endpoint(), e2e::raw::message(&list.encode_to_vec()));
+    let leave_unread = |calls| pipeline(&endpoint, "KV/Range", calls, &list);
+    for remedy in 0..2 {
+        let _modest = [10; 6].map(leave_unread);
+        let greedy = leave_unread(100);
+        let named = format!(r#"that others need","remote-addr":"{}""#, greedy.local_address());
+        crate::limits::until("the largest holder", || fixture.members[0].log().contains(&named));
+        let finding = fixture.finding("memory").about("m0").says("mostly in responses");
+        let mut greedy = Some(greedy);
+        fixture.resolve_with(&finding, remedy, |_| match remedy {
+            0 => drop(greedy.take()),
+            _ => std::fs::write(scratch.path().join("etcd.meminfo"), "MemTotal: 1048576 kB\n").unwrap(),
+        });
+    }
 }
 
 pub(crate) fn limits() {
