@@ -303,6 +303,11 @@ impl Member {
     /// two members that fill up at the same time do not both leave.
     pub(super) fn others_stand(&mut self, now: Now, others: &BTreeMap<u64, Standing>) -> Result<(), Error> {
         let Some(lack) = &mut self.room.lack else { return Ok(()) };
+        // A member that reaches nobody completes no quorum. Its alarm would be committed when the network returns, and
+        // stop the writes of a cluster that has not needed it.
+        if lack.is_aside && others.is_empty() {
+            return Ok(());
+        }
         let others = lack.hear(others);
         let cluster = self.applier.cluster();
         let voters = cluster.members().filter(|member| !member.is_learner).map(|member| member.id);

@@ -386,13 +386,18 @@ fn a_member_without_space_for_the_leaders_database_raises_no_alarm() {
 /// One answer that was lost made a member that stood aside take itself for needed, and its alarm stopped the writes of
 /// all until the next answers came.
 #[test]
-fn a_member_that_is_silent_once_still_counts() {
+fn neither_isolation_nor_one_lost_response_raises_the_alarm() {
     let mut follower = Follower::start();
     follower.fill_disk();
     follower.others_are(Standing::Room);
-    follower.say(Input::Room(BTreeMap::new()));
+    let only_leader = BTreeMap::from([(follower.leader, Standing::Room)]);
+    for _ in 0..5 {
+        follower.say(Input::Room(BTreeMap::new()));
+        assert_eq!((follower.member.standing(), follower.proposed.len()), (Standing::Aside, 0));
+    }
+    follower.say(Input::Room(only_leader.clone()));
     assert_eq!((follower.member.standing(), follower.proposed.len()), (Standing::Aside, 0));
-    follower.say(Input::Room(BTreeMap::new()));
+    follower.say(Input::Room(only_leader));
     assert_eq!((follower.member.standing(), follower.proposed.len()), (Standing::Full, 1));
     follower.others_are(Standing::Room);
     follower.others_are(Standing::Aside);
