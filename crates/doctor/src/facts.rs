@@ -209,6 +209,10 @@ impl Observation {
         self.pages.mainstay.as_ref()?.repair.divergence
     }
 
+    pub(crate) fn copy_of(&self) -> Option<MemberId> {
+        self.pages.mainstay.as_ref()?.repair.copy_of
+    }
+
     /// Whether it has stopped serving keys, because its data differs from a majority's.
     pub(crate) fn is_outvoted(&self) -> bool {
         self.divergence().is_some_and(|divergence| !divergence.serving)

@@ -71,6 +71,7 @@ kinds! {
     Corrupt = "corrupt", "The CORRUPT alarm is active";
     DatabaseCorrupt = "database-corrupt", "A member has found corruption in its database";
     DataDiffers = "data-differs", "Members store different data, or have different histories";
+    DataReplaced = "data-replaced", "A snapshot from the leader has replaced a member's differing data";
     DiskHung = "disk-hung", "A member's disk does not complete writes";
     DiskFull = "disk-full", "A member's disk is full";
     NoSpace = "no-space", "The NOSPACE alarm is active";

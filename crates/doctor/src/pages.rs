@@ -80,8 +80,12 @@ pub(crate) struct RepairStatus {
     pub(crate) corrupt: bool,
     pub(crate) automatic: bool,
     pub(crate) divergence: Option<Divergence>,
+    /// The member whose database this is an unconfirmed copy of.
+    pub(crate) copy_of: Option<MemberId>,
     pub(crate) postponed: Option<String>,
     pub(crate) archived: Option<Vec<ArchivedFiles>>,
+    /// Databases that differed from those of other members when a snapshot from the leader replaced them.
+    pub(crate) divergent: Option<Vec<ArchivedFiles>>,
 }
 
 /// The files that one repair has replaced.

@@ -2,7 +2,7 @@
 
 use api::etcdserverpb::AlarmType;
 
-use super::divergence::{Verdict, compare, has_other_history};
+use super::divergence::{Verdict, compare, has_other_history, sole_origin};
 use super::names;
 use super::replace::{check_files, replace};
 use super::resolve::{
@@ -36,6 +36,11 @@ fn outlier(cluster: &Cluster, member: &Member) -> Finding {
     if seen.is_some_and(|seen| has_other_history(cluster, seen)) {
         what += ". It has a different history, as after a restore on only some members";
     }
+    let origin = sole_origin(cluster, member);
+    if let Some(origin) = origin {
+        what +=
+            &format!(". The others agree only because they have copied the database of {}", origin.label());
+    }
     what += ". The majority is not necessarily right, so decide which data to keep";
     let mut steps = keep_majority(cluster, member);
     let mut unblock = Vec::new();
@@ -58,8 +63,11 @@ fn outlier(cluster: &Cluster, member: &Member) -> Finding {
     let mut others = cluster.responders().filter(|one| one.member.id != member.id);
     let offer_majority =
         |finding: Finding| finding.remedy_if(IF_IT_BLOCKS_STARTS, unblock).remedy_if(KEEP_MAJORITY, steps);
-    // People tend to follow the first remedy, which should not be the one that leaves an empty cluster.
-    if seen.and_then(keys).is_some_and(|keys| keys > 0) && others.all(|one| keys(one.seen) == Some(0)) {
+    // People tend to follow the first remedy, which should not be the one that leaves an empty cluster. One version
+    // against another is ordered by the number of keys, as when there is no majority.
+    let own_keys = seen.and_then(keys).unwrap_or_default();
+    let yields = |theirs: i64| theirs < own_keys && (theirs == 0 || origin.is_some());
+    if own_keys > 0 && others.all(|one| keys(one.seen).is_some_and(yields)) {
         return offer_majority(offer_restore(finding, cluster, member, None));
     }
     offer_restore(offer_majority(finding), cluster, member, None)

@@ -82,6 +82,17 @@ fn differ(one: &Observation, other: &Observation) -> bool {
         || is_ahead(other, one)
 }
 
+/// The voter from which all others, except `outlier`, have received their databases. Their agreement is then no evidence.
+pub(super) fn sole_origin<'a>(cluster: &'a Cluster, outlier: &Member) -> Option<&'a Member> {
+    let majority: Vec<Responder<'a>> =
+        cluster.responders().filter(|one| one.member.is_voter() && one.member.id != outlier.id).collect();
+    let is_origin = |origin: &&Member| {
+        origin.id.is_some()
+            && majority.iter().all(|one| one.member.id == origin.id || one.seen.copy_of() == origin.id)
+    };
+    majority.iter().map(|one| one.member).find(is_origin).filter(|_| majority.len() > 1)
+}
+
 /// Whether the member's revision differs from another member's at the same raft index.
 pub(super) fn has_other_history(cluster: &Cluster, seen: &Observation) -> bool {
     seen.divergence().is_some_and(|divergence| divergence.kind == DivergenceKind::History)

@@ -1,4 +1,4 @@
-//! Members that know that their database is corrupt, and those that have repaired it.
+//! Members that know that their database is corrupt, and those that have repaired or replaced it.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,8 @@ use crate::report::count;
 
 pub(super) fn check(cluster: &Cluster, Responder { member, seen }: Responder<'_>) -> Vec<Finding> {
     let Some(status) = seen.pages.mainstay.as_ref().map(|own| &own.repair) else { return Vec::new() };
-    let findings = [status.corrupt.then(|| corrupt(cluster, member, status)), repaired(status)];
+    let findings =
+        [status.corrupt.then(|| corrupt(cluster, member, status)), replaced(status), repaired(status)];
     findings.into_iter().flatten().map(|finding| finding.about(member)).collect()
 }
 
@@ -40,6 +41,26 @@ fn corrupt(cluster: &Cluster, member: &Member, status: &RepairStatus) -> Finding
          the steps to rebuild the cluster from it.",
     );
     finding.remedy_if("Only if no intact member can start or catch up:", lacks_source.then_some(rebuild))
+}
+
+/// The members agree afterwards, so nothing else shows that the cluster may have lost the data that the operator wants.
+fn replaced(status: &RepairStatus) -> Option<Finding> {
+    let kept = status.divergent.iter().flatten().filter(|entry| entry.bytes > 0);
+    let paths: Vec<&str> = kept.map(|entry| entry.path.as_str()).collect();
+    if paths.is_empty() {
+        return None;
+    }
+    let what = format!(
+        "its data differed from that of other members, and a snapshot from the leader has replaced it; the old data is in {}",
+        paths.join(", ")
+    );
+    let restore = Step::manual(
+        "Save a snapshot of the cluster, because the old data lacks all later writes. Then copy the file db out of that \
+         directory, and restore it on every member like a snapshot, adding --skip-hash-check.",
+    );
+    let finding = Finding::new(Severity::Warning, Kind::DataReplaced, what)
+        .advice("Check that the cluster has the keys that you expect. If it does, move the old data out of the data directory.");
+    Some(finding.remedy_if("If you need the old data:", [restore]))
 }
 
 fn repaired(status: &RepairStatus) -> Option<Finding> {

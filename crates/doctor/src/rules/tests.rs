@@ -16,6 +16,8 @@ use crate::links::{Link, LinkFailure};
 use crate::pages::{Divergence, DivergenceKind, MainstayStatus, Pages};
 use crate::report;
 
+const OUTVOTED: Divergence = Divergence { kind: DivergenceKind::Hash, serving: false };
+
 /// Records the status, and the one a second and this many writes later.
 fn sample_twice(seen: &mut Observation, writes: u64) {
     let (mut status, now) = (seen.status.clone(), Instant::now());
@@ -273,6 +275,22 @@ fn the_text_report_has_each_command_on_a_line_of_its_own() {
 }
 
 #[test]
+fn a_majority_of_copies_is_not_preferred_to_a_member_with_more_keys() {
+    for (copy_of, own_keys, restores_first) in [(None, 80, false), (Some(3), 80, true), (Some(3), 9, false)] {
+        let mut cluster = healthy(3);
+        for (id, keys) in [(1, own_keys), (2, 56), (3, 56)] {
+            seen(&mut cluster, id).pages.metrics.keys = Some(keys);
+        }
+        own(seen(&mut cluster, 1)).repair.divergence = Some(OUTVOTED);
+        own(seen(&mut cluster, 2)).repair.copy_of = copy_of.map(MemberId);
+        let findings = diagnose(&cluster);
+        let position = |words: &str| commands(&findings).iter().position(|it| it.contains(words)).unwrap();
+        assert_eq!(position("snapshot restore") < position("member remove"), restores_first);
+        assert_eq!(report::text(&cluster, &findings).contains("copied"), copy_of.is_some());
+    }
+}
+
+#[test]
 fn history_that_autopilot_will_compact_is_not_reported() {
     let mut cluster = healthy(3);
     for id in 1..=3 {
@@ -325,7 +343,6 @@ fn a_limit_is_reported_once_and_only_while_it_matters() {
 
 #[test]
 fn a_member_that_responds_but_does_not_work_reduces_the_failure_tolerance() {
-    const OUTVOTED: Divergence = Divergence { kind: DivergenceKind::Hash, serving: false };
     let faults: [(Change, Kind); 8] = [
         (|seen| own(seen).disk.as_mut().unwrap().hung = true, Kind::DiskHung),
         (|seen| own(seen).repair.corrupt = true, Kind::DatabaseCorrupt),

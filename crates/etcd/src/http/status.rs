@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::response::Response;
-use etcdserver::repair::archive::Archive;
+use etcdserver::repair::archive::{Archive, Entry};
 use rafthttp::link::{Checked, Failure};
 use serde_json::{Map, Value, json};
 
@@ -89,7 +89,7 @@ async fn repair(shared: &Shared) -> Value {
         if let Some(wal_dir) = &core.wal_dir {
             entries.extend(Archive::in_wal_dir(&*disk, wal_dir).entries()?);
         }
-        Ok(entries)
+        Ok((entries, Archive::of_divergent(&*disk, &core).entries()?))
     };
     // Null if the disk is stalled or failing, which must not hide the rest of the status.
     let entries = if shared.disk_health.stalled_for() < ARCHIVE_TIMEOUT {
@@ -99,20 +99,21 @@ async fn repair(shared: &Shared) -> Value {
         // Each request would block one more worker.
         None
     };
-    let archived = entries.map(|entries| {
-        let describe = |entry: &etcdserver::repair::archive::Entry| {
-            json!({ "path": absolute(&entry.path), "unix_seconds": entry.unix_seconds, "bytes": entry.bytes })
-        };
+    let (archived, divergent) = entries.unzip();
+    let describe_all = |entries: Vec<Entry>| {
+        let describe = |entry: &Entry| json!({ "path": absolute(&entry.path), "unix_seconds": entry.unix_seconds, "bytes": entry.bytes });
         entries.iter().map(describe).collect::<Vec<_>>()
-    });
+    };
     let consistency = &shared.repairs.consistency;
     let divergence = consistency.provenance().divergence;
     json!({
         "divergence": divergence.map(|it| json!({ "kind": it.kind, "serving": !consistency.is_isolated() })),
+        "copy_of": consistency.provenance().copy_of,
         "corrupt": crate::member::repair::finding(shared).is_some(),
         "automatic": shared.repairs.refusal().is_none(),
         "postponed": shared.repairs.delay(),
-        "archived": archived,
+        "archived": archived.map(describe_all),
+        "divergent": divergent.map(describe_all),
     })
 }
 

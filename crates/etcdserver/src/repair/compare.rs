@@ -179,7 +179,9 @@ impl Comparison {
         let disputed = rivals()
             .filter(|(other, kind)| !other.is_outvoted() && !self.prevails(group, self.group(other), *kind));
         let matches_majority = self.is_majority(group.voters);
-        let is_proven = self.is_majority(group.witnesses) || group.is_trusted || group.voters == self.voters;
+        // Checksums show that a file is intact, but not which of two histories is wanted.
+        let is_verified = group.is_trusted && rivals().all(|(_, kind)| *kind != Difference::History);
+        let is_proven = self.is_majority(group.witnesses) || is_verified || group.voters == self.voters;
         let is_compared = self.samples.iter().filter(|other| other.matches(own)).count() > 1;
         let repairing =
             self.samples.iter().filter(|it| it.is_voter && it.health == Health::Repairing).count();
@@ -319,6 +321,8 @@ mod tests {
             ("a+ a a", Outvoted(History)),
             ("a! a+ a+2", Outvoted(History)),
             ("a+ a! -", Disputed(History)),
+            ("a2 a! a+", Unopposed),
+            ("a2 a! b", Confirmed),
             ("a+ a? a?", Confirmed),
         ] {
             let comparison = comparison(members);

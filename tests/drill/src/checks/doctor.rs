@@ -8,8 +8,9 @@ use crate::plan::Setting;
 use crate::verdict::{Check, Checked};
 use crate::world::World;
 
-/// Warnings that restarts, mixed releases or a busy machine cause in any drill. They explain no outage.
-const INCIDENTAL: [&str; 6] = ["elections", "slow", "slow-disk", "versions", "settings", "watcher-lag"];
+/// Warnings that restarts, past faults, mixed releases or a busy machine cause in any drill. They explain no outage.
+const INCIDENTAL: [&str; 7] =
+    ["data-replaced", "elections", "slow", "slow-disk", "versions", "settings", "watcher-lag"];
 
 #[derive(Deserialize)]
 struct Report {

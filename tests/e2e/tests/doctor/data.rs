@@ -94,6 +94,27 @@ pub(crate) fn partial_restore_is_completed() {
     fixture.assert_clean();
 }
 
+pub(crate) fn restored_data_is_replaced_by_a_snapshot() {
+    let flags = ["--hash-check-interval=1s", "--snapshot-count=50", "--snapshot-catchup-entries=50"];
+    let (mut fixture, _) = restore_on_one_member("", &flags);
+    let own_files = fixture.members[0].data_dir().join("member/mainstay");
+    fixture.report_where("the difference is recorded", |_| own_files.join("provenance").exists());
+    fixture.members[0].stop();
+    fixture.write(1, 120);
+    fixture.restart(0, &flags);
+    fixture.report_where("the members agree", |report| report.find("data-differs").is_none());
+    let finding = fixture.finding("data-replaced").about("m0").says("--skip-hash-check");
+    assert_eq!(restored_keys(&fixture, 1), 0);
+    fixture.resolve_with(&finding, 0, |fixture| {
+        std::fs::rename(own_files.join("divergent"), fixture.scratch().join("old"))
+            .expect("the data was kept");
+    });
+    fixture.assert_clean();
+    fixture.shell("etcdutl snapshot restore old/*/db --skip-hash-check --data-dir=again").ok();
+    let status = fixture.shell("etcdutl snapshot status again/member/snap/db -w json").ok();
+    assert!(status.contains(r#""totalKey":42"#), "{status}");
+}
+
 /// The restore merged the two members of the same name into one.
 pub(crate) fn differing_data_under_a_shared_name() {
     let mut fixture = Fixture::start(3, &[]);

@@ -44,6 +44,7 @@ const SCENARIOS: &[(&str, fn())] = scenarios![
     data::isolated_member_blocks_a_start,
     upstream::hung_disks_and_separate_http_port,
     data::partial_restore_is_undone,
+    data::restored_data_is_replaced_by_a_snapshot,
     data::partial_restore_is_completed,
     data::differing_settings,
     data::differing_data,
