@@ -58,6 +58,9 @@ impl Opening<'_> {
         self.repairs.forget_refusal();
         // Opening a large database takes long enough for probes and clients to time out, so the server covers that too.
         let server = self.is_quarantined().then(|| RepairServer::start(self));
+        if let Some(Err(error)) = &server {
+            self.logger.warn("failed to serve probes during the repair", &[("error", error.as_str().into())]);
+        }
         let mut opened = open();
         if opened.as_ref().is_ok_and(|recovered| recovered.report.is_rebuilt) {
             [Step::Detected, Step::Rebuilt].into_iter().for_each(|step| self.repairs.count(step));
