@@ -172,13 +172,15 @@ impl Side<'_, '_> {
         let numbers =
             (0..self.machines.len()).filter(|i| step.members.is_empty() || step.members.contains(i));
         let targets: Vec<usize> = numbers.map(|number| self.machines[number]).collect();
+        let is_outage = matches!(step.action, Kill | Pause | Isolate | HangDisk | FailSyncs | Restart);
         if exemption.is_some() {
             self.faulted.extend(targets.iter().map(|i| (*i, step.action)));
-        } else if matches!(step.action, Kill | Pause | Isolate | HangDisk | FailSyncs | Restart) {
+        } else if is_outage {
             for i in &targets {
                 self.faulted.entry(*i).or_insert(step.action);
             }
-        } else if HICCUPS.contains(&step.action) {
+        }
+        if is_outage || HICCUPS.contains(&step.action) {
             let full = self.faulted.iter().filter(|(i, action)| **action == FillDisk && !targets.contains(i));
             let (left, minority) = (self.machines.len() - targets.len(), self.machines.len() / 2);
             self.has_needed_full_member |= left > minority && left - full.count() <= minority;
