@@ -7,7 +7,7 @@ use api::etcdserverpb as pb;
 use e2e::corrupt::flip_stored_value;
 use e2e::rpc::{Link, runtime};
 use e2e::small_disk::{FileSystem, Small};
-use harness::{Cluster, PATIENCE, Process, free_port, go_release, ours, run};
+use harness::{Cluster, Fabric, PATIENCE, Process, free_port, go_release, ours, run};
 use tonic::Code;
 
 use crate::clients::{clients, made};
@@ -118,6 +118,37 @@ fn clients_leave_a_member_whose_disk_is_full() {
         cluster.ctl_on(DEGRADED, &["get", "big", "--keys-only", "--consistency=s"]).ok().trim(),
         "big"
     );
+}
+
+#[test]
+fn a_full_member_behind_a_broken_link_raises_no_alarm_and_holds_no_keepalive() {
+    Fabric::with(3, |fabric| {
+        let scratch = tempfile::tempdir().unwrap();
+        let Some(disk) = Small::mount(FileSystem::Tmpfs, scratch.path().join("m0"), 160) else { return };
+        // No election may move the leader to the other side of the broken link.
+        let mut cluster =
+            Cluster::place_on(fabric, &[&ours(); 3], scratch.path(), &["--election-timeout=3000"]);
+        cluster.launch();
+        let lease = cluster.retry(&["lease", "grant", "600"]).split(' ').nth(1).unwrap().to_owned();
+        cluster.ctl(&["move-leader", &format!("{:x}", cluster.id(1)), TIMEOUTS[1]]).ok();
+        fabric.cut(&[(DEGRADED, 2), (2, DEGRADED)]);
+        disk.fill_up();
+        cluster.until("the others continue", |it| {
+            it.ctl_on(1, &["put", "big", &"v".repeat(120_000), TIMEOUTS[1]]).ok();
+            is_unready(it, "disk_space")
+        });
+        let renew = |it: &Cluster| it.ctl_on(DEGRADED, &["lease", "keep-alive", "--once", &lease]);
+        renew(&cluster).ok();
+
+        fabric.cut(&[(DEGRADED, 1), (1, DEGRADED), (DEGRADED, 2), (2, DEGRADED)]);
+        let url = format!("{}/v3/lease/keepalive", cluster.member(DEGRADED).client_url());
+        cluster.until("keepalives are rejected", |_| {
+            run(Path::new("curl"), &["-s", "-m1", "-d", r#"{"ID": 1}"#, &url]).stdout.contains("is full")
+        });
+        fabric.heal();
+        cluster.until("keepalives are served", |it| renew(it).code == 0);
+        assert_eq!(cluster.ctl_on(1, &["alarm", "list"]).ok(), "");
+    });
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //! A member whose database is being replaced serves no calls at all, because it does not run (`http/waiting.rs`).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use api::Status;
@@ -26,7 +27,7 @@ pub(crate) enum Degradation {
     /// Its data differs from that of a majority.
     Isolated,
     /// Its disk is full, and a quorum continues without it. Its data is correct, but out of date.
-    DiskFull,
+    DiskFull { has_leader: bool },
     /// A page of its database is corrupt. Only executing a read shows whether it needs that page.
     CorruptPage,
 }
@@ -37,7 +38,8 @@ impl Degradation {
         if shared.repairs.consistency.is_isolated() {
             Some(Degradation::Isolated)
         } else if state.standing == Standing::Aside {
-            Some(Degradation::DiskFull)
+            let has_leader = state.role.leader != 0 || !shared.is_leaderless.load(Ordering::Relaxed);
+            Some(Degradation::DiskFull { has_leader })
         } else {
             state.store.view.file().corruption().map(|_| Degradation::CorruptPage)
         }
@@ -46,7 +48,7 @@ impl Degradation {
     pub(crate) fn status(self) -> Status {
         match self {
             Degradation::Isolated => ISOLATED,
-            Degradation::DiskFull => FULL,
+            Degradation::DiskFull { .. } => FULL,
             Degradation::CorruptPage => CORRUPT,
         }
     }
@@ -61,9 +63,15 @@ impl Degradation {
                         || method.service_and_name().0 == "etcdserverpb.Cluster"
                 }
                 // The leader responds to these.
-                Degradation::DiskFull => matches!(method, Method::LeaseKeepAlive | Method::LeaseTimeToLive),
+                Degradation::DiskFull { has_leader } => {
+                    has_leader && matches!(method, Method::LeaseKeepAlive | Method::LeaseTimeToLive)
+                }
                 Degradation::CorruptPage => true,
             }
+    }
+
+    pub(crate) fn is_disk_full(self) -> bool {
+        matches!(self, Degradation::DiskFull { .. })
     }
 
     pub(crate) fn serves_serializable_reads(self) -> bool {
@@ -93,9 +101,12 @@ impl Shared {
 
 /// Has the network threads end the calls that began before this member stopped serving them.
 pub(crate) async fn monitor(shared: Arc<Shared>) {
-    let mut was_sending_away = false;
+    let (mut was_sending_away, mut had_leader) = (false, true);
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
+        let has_leader = shared.published.load().role.leader != 0;
+        shared.is_leaderless.store(!has_leader && !had_leader, Ordering::Relaxed);
+        had_leader = has_leader;
         let rejects_calls = shared.degradation().is_some_and(|it| it != Degradation::CorruptPage);
         let is_sending_away = rejects_calls && shared.sends_clients_away();
         if is_sending_away && !was_sending_away {

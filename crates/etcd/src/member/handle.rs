@@ -125,6 +125,8 @@ pub(crate) struct Shared {
     /// `None` without `--audit-log-path`.
     pub(crate) audit: Option<Arc<audit::AuditLog>>,
     pub(crate) recorder: Recorder,
+    /// Whether the last two checks of `availability::monitor` found no leader. A leader transfer is shorter than that.
+    pub(super) is_leaderless: AtomicBool,
     /// Whether the process is stopping.
     pub(crate) is_stopping: AtomicBool,
     start: Instant,
@@ -204,6 +206,7 @@ impl Shared {
             limits: parts.limits,
             audit: parts.audit,
             recorder: Recorder::default(),
+            is_leaderless: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             start: parts.start,
         })

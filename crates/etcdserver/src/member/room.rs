@@ -32,6 +32,7 @@ use crate::apply::alarm::{self, AlarmAction, Origin, Proposer};
 use crate::effect::{Proposal, RaftInput};
 use crate::limits::ROOM_BYTES;
 use crate::now::{MILLISECOND, Now, SECOND};
+use crate::raft::Demand;
 use planted::Fault;
 
 /// How long to wait before the next batch is tried. The wait is also at least `RETRY_SHARE` times as long as
@@ -267,6 +268,7 @@ impl Member {
         lack.what = what;
         lack.copy = copy_bytes.map(|bytes| (now.mono_ns, bytes)).or(lack.copy);
         self.is_dirty |= is_new;
+        self.node.is_disk_full = true;
         // A batch that waits for a WAL without space would wait for an operator.
         if self.file.deferred.is_some() && self.node.wal_is_behind() && self.file.wanted.take().is_some() {
             self.effects.push(Effect::NotInFile);
@@ -303,15 +305,18 @@ impl Member {
     /// two members that fill up at the same time do not both leave.
     pub(super) fn others_stand(&mut self, now: Now, others: &BTreeMap<u64, Standing>) -> Result<(), Error> {
         let Some(lack) = &mut self.room.lack else { return Ok(()) };
-        // A member that reaches nobody completes no quorum. Its alarm would be committed when the network returns, and
-        // stop the writes of a cluster that has not needed it.
-        if lack.is_aside && others.is_empty() {
-            return Ok(());
-        }
-        let others = lack.hear(others);
         let cluster = self.applier.cluster();
         let voters = cluster.members().filter(|member| !member.is_learner).map(|member| member.id);
         let voters: Vec<u64> = voters.collect();
+        let silent = voters.iter().filter(|id| **id != self.id && !others.contains_key(id)).count();
+        let demand = (silent > 0).then(|| self.node.demand());
+        // Without a leader, silent voters may have a quorum of their own. An alarm would be committed when the network returns,
+        // and stop the writes of a cluster that has not needed this member.
+        let reaches_quorum = voters.len() - silent > voters.len() / 2;
+        if !reaches_quorum && matches!(demand, Some(Demand::Candidate | Demand::Nobody)) {
+            return Ok(());
+        }
+        let others = lack.hear(others);
         let stand = |wanted: &[Standing]| {
             let others = others.iter().filter(|(id, how)| **id != self.id && wanted.contains(how));
             others.map(|(id, _)| *id).filter(|id| voters.contains(id)).collect::<Vec<u64>>()
@@ -322,7 +327,12 @@ impl Member {
         // A new member knows no voters yet. It raises no alarm, which would stop the writes of all, but the others may
         // need it all the same: of two voters, each counts. So raft goes on taking the log, which tells.
         let is_new = voters.is_empty();
-        let is_aside = (is_new || taking_part > voters.len() / 2) && !Fault::FullDiskStopsAll.is_on();
+        let has_quorum = taking_part > voters.len() / 2 || demand == Some(Demand::Dispensable);
+        let is_aside = (is_new || has_quorum) && !Fault::FullDiskStopsAll.is_on();
+        // The voters in reach do not campaign, so they follow a leader that this member cannot hear.
+        if !is_aside && demand == Some(Demand::Nobody) {
+            return Ok(());
+        }
         let was_aside = std::mem::replace(&mut lack.is_aside, is_aside);
         let what = lack.what.clone();
         self.is_dirty |= is_aside != was_aside;
@@ -496,6 +506,7 @@ impl Member {
         });
         if is_over {
             self.room.lack = None;
+            self.node.is_disk_full = false;
             self.is_dirty = true;
             self.report(Report::Room);
             self.node.step(now, RaftInput::Aside(None))?;

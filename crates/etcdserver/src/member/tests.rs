@@ -220,6 +220,15 @@ impl Follower {
         self.run();
     }
 
+    fn miss_heartbeats(&mut self) {
+        for _ in 0..20 {
+            self.now = self.now.plus(100 * MILLISECOND);
+            self.member.tick(self.now).unwrap();
+            self.run();
+        }
+        assert_eq!(self.member.node().role().leader, 0);
+    }
+
     /// Lets time pass. Returns how many of these proposals the follower has made meanwhile; they are lost.
     fn pass(&mut self, seconds: u64) -> usize {
         self.proposed.clear();
@@ -391,10 +400,12 @@ fn neither_isolation_nor_one_lost_response_raises_the_alarm() {
     follower.fill_disk();
     follower.others_are(Standing::Room);
     let only_leader = BTreeMap::from([(follower.leader, Standing::Room)]);
+    follower.miss_heartbeats();
     for _ in 0..5 {
         follower.say(Input::Room(BTreeMap::new()));
         assert_eq!((follower.member.standing(), follower.proposed.len()), (Standing::Aside, 0));
     }
+    follower.tick();
     follower.say(Input::Room(only_leader.clone()));
     assert_eq!((follower.member.standing(), follower.proposed.len()), (Standing::Aside, 0));
     follower.say(Input::Room(only_leader));
@@ -402,6 +413,33 @@ fn neither_isolation_nor_one_lost_response_raises_the_alarm() {
     follower.others_are(Standing::Room);
     follower.others_are(Standing::Aside);
     assert_eq!(follower.member.standing(), Standing::Full, "what a member says counts at once");
+}
+
+#[test]
+fn a_member_that_is_cut_off_from_the_leader_raises_no_alarm_when_the_network_returns() {
+    for (was_aside, reached) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
+        let mut follower = Follower::start();
+        follower.fill_disk();
+        if was_aside {
+            follower.others_are(Standing::Room);
+        }
+        let ids = follower.member.applier().cluster().members().map(|member| member.id);
+        let third = ids.filter(|id| ![follower.member.id, follower.leader].contains(id));
+        let responses: BTreeMap<_, _> = third.take(reached).map(|id| (id, Standing::Room)).collect();
+        follower.miss_heartbeats();
+        (0..3).for_each(|_| follower.say(Input::Room(responses.clone())));
+        follower.tick();
+        assert_eq!((follower.member.is_aside(), follower.proposed.len()), (was_aside, 0));
+    }
+}
+
+#[test]
+fn a_member_whose_queries_all_fail_returns_if_the_leader_may_need_it() {
+    let mut follower = Follower::start();
+    follower.fill_disk();
+    follower.others_are(Standing::Room);
+    (0..2).for_each(|_| follower.say(Input::Room(BTreeMap::new())));
+    assert_eq!((follower.member.standing(), follower.proposed.len()), (Standing::Full, 1));
 }
 
 #[test]

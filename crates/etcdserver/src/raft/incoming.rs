@@ -363,7 +363,7 @@ impl Node {
             self.effects.push(RaftEffect::ConfChanged(applied));
             return;
         }
-        self.has_rejected_learner |= applied.change.r#type()
+        self.depends_on_learner_limit |= applied.change.r#type()
             == raftpb::ConfChangeType::ConfChangeAddLearnerNode
             && applied.change.node_id() == 0;
         let had_company = !self.is_alone();
@@ -429,8 +429,10 @@ impl Node {
     pub(super) fn stand_aside(&mut self, successors: Option<&[u64]>) {
         self.is_aside = successors.is_some();
         if self.raft.raft.state == StateRole::Leader
-            && let Some(successor) =
-                self.best_successor_among(|id| successors.is_some_and(|known| known.contains(&id)))
+            && let Some(known) = successors
+            && let Some(successor) = self
+                .best_successor_among(|id| known.contains(&id))
+                .or_else(|| self.best_successor_among(|id| self.has_space(id)))
         {
             self.transfer_leader(successor);
         }

@@ -14,6 +14,7 @@ mod alarms;
 mod announce;
 mod batching;
 mod convert;
+mod demand;
 mod early;
 mod fencing;
 mod handover;
@@ -36,6 +37,7 @@ mod waiting;
 mod window;
 
 pub use convert::{Dropped, encode_conf_change};
+pub(crate) use demand::Demand;
 pub use leases::LentLeases;
 pub use lines::{Line, LineLevel};
 pub use node::{Node, request_ids};

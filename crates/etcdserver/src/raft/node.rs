@@ -55,8 +55,8 @@ pub struct Node {
     pub(super) catch_up_entries: u64,
     /// The applied index at which `--snapshot-count` last triggered a compaction of the raft log.
     pub(super) log_compacted_at: u64,
-    /// An entry that adds a learner was rejected, perhaps because of `--max-learners`.
-    pub(super) has_rejected_learner: bool,
+    /// `--max-learners` may have decided the outcome of an applied entry.
+    pub(super) depends_on_learner_limit: bool,
     pub(super) fast_lease_keep_alive: bool,
     pub(super) ids: RequestIds,
     pub(super) timeouts: Timeouts,
@@ -105,6 +105,8 @@ pub struct Node {
     pub(super) connected: BTreeMap<u64, u64>,
     /// This member's disk is full, and the others carry on without it.
     pub(super) is_aside: bool,
+    /// This member's disk is full, whether or not the others need it.
+    pub(crate) is_disk_full: bool,
     /// This member's last answer to an append.
     pub(super) acknowledged: Option<Acknowledged>,
     /// How many messages were dropped, and why the last one was.
@@ -120,7 +122,7 @@ impl Node {
         let raft = RawNode::new(&raft_config(config, &start), log, &lines.logger())
             .map_err(|error| Error::Settings(error.to_string()))?;
         let mut leases = LeaseClock::new(config.lease_checkpoint, config.request_timeout_ns());
-        for (id, ttl, remaining) in start.leases {
+        for &(id, ttl, remaining) in &start.leases {
             leases.change(now.mono_ns, crate::effect::LeaseChange::Granted { id, ttl, remaining });
         }
         let mut node = Node {
@@ -134,7 +136,7 @@ impl Node {
             snapshot_count: config.snapshot_count,
             catch_up_entries: config.catch_up_entries,
             log_compacted_at: start.applied,
-            has_rejected_learner: false,
+            depends_on_learner_limit: start.has_added_several_learners(),
             buffers: config.buffers,
             fast_lease_keep_alive: config.fast_lease_keep_alive,
             ids: request_ids(start.id, now.wall_ns / MILLISECOND),
@@ -172,6 +174,7 @@ impl Node {
             failed_snapshots: Vec::new(),
             connected: BTreeMap::new(),
             is_aside: false,
+            is_disk_full: false,
             acknowledged: None,
             dropped: (0, None),
         };
@@ -408,7 +411,13 @@ impl Node {
         } else {
             // Time passes all the same. Otherwise this member would refuse its vote for the sake of a leader
             // that it has not heard from for long.
-            self.raft.raft.election_elapsed += 1;
+            let raft = &mut self.raft.raft;
+            raft.election_elapsed += 1;
+            // Other members forget a silent leader when they campaign. Clients leave a member only once it has none.
+            // If the leader has failed they had better stay, so the others get the longest timeout to elect the next one.
+            if self.is_aside && raft.election_elapsed >= 2 * self.election_ticks {
+                raft.leader_id = raft::INVALID_ID;
+            }
         }
     }
 

@@ -4,8 +4,8 @@
 //! ignore that field there, and it never reaches a log. The leader sends its status with the heartbeat of each tick, and
 //! a follower returns its own. A member that responds without one is taken for upstream etcd.
 //!
-//! A status is only a hint. It never commits an entry, and if it is lost or late, only speed and the choice
-//! of who compacts near the quota suffer.
+//! A status is only a hint. It never commits an entry, and if it is lost or late, only speed, the choice
+//! of who compacts near the quota and the timing of a full disk's alarm suffer.
 
 use std::collections::BTreeMap;
 
@@ -55,6 +55,12 @@ pub(super) struct PeerStatus {
     fences: bool,
     #[prost(message, optional, tag = "15")]
     silence: Option<SilenceStatus>,
+    /// Its disk is full. Older versions report only `is_unfit`.
+    #[prost(bool, optional, tag = "16")]
+    pub(super) is_disk_full: Option<bool>,
+    /// A leader's [`Node::has_quorum_without`] the receiver.
+    #[prost(bool, tag = "17")]
+    pub(super) is_receiver_dispensable: bool,
 }
 
 /// How far the log of a follower goes.
@@ -225,6 +231,7 @@ impl Node {
             quorum_rtt_ns: self.quorum_rtt_ns(),
             quota: Some(self.peers.own_quota),
             fences: true,
+            is_disk_full: Some(self.is_disk_full),
             silence: Some(self.silence_status()),
             largest_quota: self.role.is_leader.then(|| self.largest_quota()).flatten(),
             received: (takes_entries && self.wal_is_behind()).then(|| Received {
@@ -246,13 +253,23 @@ impl Node {
         let (ping_ns, wants_survey) = (Some(self.now.mono_ns), self.wants_survey());
         let status = PeerStatus { ping_ns, wants_survey, received: None, ..self.own_status() };
         let is_bare = |m: &&mut Message| m.msg_type == MessageType::MsgHeartbeat && m.entries.is_empty();
-        self.raft.raft.msgs.iter_mut().filter(is_bare).for_each(|message| status.attach(message));
+        let mut messages = std::mem::take(&mut self.raft.raft.msgs);
+        messages
+            .iter_mut()
+            .filter(is_bare)
+            .for_each(|message| self.address(status, message.to).attach(message));
+        self.raft.raft.msgs = messages;
+    }
+
+    /// Adds what a leader reports about the receiver.
+    fn address(&self, status: PeerStatus, to: u64) -> PeerStatus {
+        PeerStatus { is_receiver_dispensable: self.role.is_leader && self.has_quorum_without(to), ..status }
     }
 
     fn send_status(&mut self, to: u64, status: PeerStatus) {
         let (msg_type, term) = (MessageType::MsgHeartbeatResponse, self.raft.raft.term);
         let mut message = Message { msg_type, from: self.id, to, term, ..Message::default() };
-        PeerStatus { is_standalone: true, ..status }.attach(&mut message);
+        PeerStatus { is_standalone: true, ..self.address(status, to) }.attach(&mut message);
         self.raft.raft.msgs.push(message);
     }
 

@@ -255,7 +255,7 @@ impl Node {
         let log = self.raft.mut_store();
         // A new member that replayed this history with another `--max-learners` would arrive at other members. Without the
         // first entry it gets a snapshot, as from upstream, which drops that entry early.
-        if has_several_learners || self.has_rejected_learner {
+        if has_several_learners || self.depends_on_learner_limit {
             log.keep_last(0, needed_after.min(1));
         }
         // Upstream compacts the raft log with every snapshot (`snapshotIfNeededAndCompactRaftLog`), so a small

@@ -7,6 +7,7 @@
 mod answers;
 mod behind;
 mod bugs;
+mod demand;
 mod early;
 mod failover;
 mod full;

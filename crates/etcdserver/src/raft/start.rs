@@ -3,6 +3,7 @@
 use std::fmt;
 
 use api::raftpb;
+use prost::Message as _;
 
 use super::convert::{self, Dropped};
 use super::log::Log;
@@ -29,6 +30,19 @@ pub struct Start {
     /// Once this index is applied a snapshot on disk must cover it, however few entries there are; 0 for
     /// none.
     pub snapshot_wanted_at: u64,
+}
+
+impl Start {
+    /// Whether the applied part of the log adds more than one learner. Those entries are not applied again, and upstream etcd
+    /// leaves no record of whether the learners were accepted, or existed at the same time.
+    pub(super) fn has_added_several_learners(&self) -> bool {
+        let adds_learner = |entry: &&raftpb::Entry| {
+            entry.r#type() == raftpb::EntryType::EntryConfChange
+                && raftpb::ConfChange::decode(entry.data())
+                    .is_ok_and(|change| change.r#type() == raftpb::ConfChangeType::ConfChangeAddLearnerNode)
+        };
+        self.entries.iter().take_while(|entry| entry.index() <= self.applied).filter(adds_learner).count() > 1
+    }
 }
 
 /// An error after which a member cannot go on. The process must end.

@@ -15,7 +15,7 @@ const LEADER_FAILED: &str = "etcdserver: request timed out, possibly due to prev
 const CONNECTION_LOST: &str = "etcdserver: request timed out, possibly due to connection lost";
 
 /// A cluster of three, its leader, and the other two.
-fn three(config: Config) -> (Sim, u64, Vec<u64>) {
+pub(super) fn three(config: Config) -> (Sim, u64, Vec<u64>) {
     let mut sim = Sim::new(config, 3);
     sim.tick(&[1, 2, 3], 25);
     let leader = sim.leader().unwrap();
@@ -398,7 +398,7 @@ fn a_leader_whose_machine_was_suspended_promises_nothing() {
 /// With a higher `--max-learners`, a new member that replayed the log would accept the learner.
 #[test]
 fn a_new_member_gets_a_snapshot_instead_of_an_entry_whose_learner_was_rejected() {
-    for learners in [4..=4, 4..=5] {
+    for (learners, restarts) in [(4..=4, false), (4..=4, true), (4..=5, false), (4..=5, true)] {
         let (mut sim, leader, _) = three(Config::default());
         for id in learners.clone() {
             let context = Some(ConfContext { member: record(id), is_promote: false }.to_json());
@@ -406,6 +406,14 @@ fn a_new_member_gets_a_snapshot_instead_of_an_entry_whose_learner_was_rejected()
             let change = ConfChange { r#type, node_id: Some(id), context, id: None };
             sim.step(leader, RaftInput::ConfChange { reply_to: None, change });
             sim.settle();
+        }
+        if restarts {
+            for id in sim.ids() {
+                sim.commit_db(id);
+                sim.crash(id, 0);
+                sim.start(id);
+            }
+            sim.tick(&sim.ids(), 40);
         }
         sim.join(4);
         sim.tick(&sim.ids(), 5);
