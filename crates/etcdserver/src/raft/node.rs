@@ -121,10 +121,6 @@ impl Node {
         let lines = Lines::new(start.id);
         let raft = RawNode::new(&raft_config(config, &start), log, &lines.logger())
             .map_err(|error| Error::Settings(error.to_string()))?;
-        let mut leases = LeaseClock::new(config.lease_checkpoint, config.request_timeout_ns());
-        for &(id, ttl, remaining) in &start.leases {
-            leases.change(now.mono_ns, crate::effect::LeaseChange::Granted { id, ttl, remaining });
-        }
         let mut node = Node {
             id: start.id,
             raft,
@@ -156,7 +152,7 @@ impl Node {
             proposals: Proposals::new(config.max_request_bytes, config.buffers.waiting),
             batcher: Batcher::new(config.batching),
             reads: Reads::default(),
-            leases,
+            leases: lease_clock(config, start.leases, now),
             lease_waiters: VecDeque::new(),
             lease_sweep_ns: now.mono_ns,
             announce: Announce::new(config),
@@ -564,6 +560,15 @@ impl Node {
 /// shift the counter. The shift is the same at every start, which keeps ids unique across restarts.
 pub fn request_ids(member: u64, start_unix_ms: u64) -> RequestIds {
     RequestIds::new(member, start_unix_ms.wrapping_add(mix(member >> 16)))
+}
+
+/// A lease clock that tracks the leases of [`Start::leases`].
+fn lease_clock(config: &Config, leases: Vec<(i64, i64, i64)>, now: Now) -> LeaseClock {
+    let mut clock = LeaseClock::new(config.lease_checkpoint, config.request_timeout_ns());
+    for (id, ttl, remaining) in leases {
+        clock.change(now.mono_ns, crate::effect::LeaseChange::Granted { id, ttl, remaining });
+    }
+    clock
 }
 
 /// Raft with etcd's settings. Features that only the crate has stay off.
