@@ -353,3 +353,20 @@ fn an_isolated_leader_sends_no_snapshot() {
         assert_eq!(sim.told.iter().any(|told| matches!(told, Told::SnapshotSent(..))), !is_isolated);
     }
 }
+
+/// A pre-vote from a member that cannot persist its vote would depose the leader without electing another.
+#[test]
+fn a_member_whose_disk_hangs_helps_to_replace_the_leader_only_after_it_recovers() {
+    let (mut sim, leader, others) = three();
+    stall(&mut sim, others[0], true);
+    sim.step(leader, RaftInput::Propose(vec![put(leader, 1)]));
+    sim.settle();
+    let term = sim.node(leader).unwrap().status().term;
+    let terms = |sim: &mut Sim| others.map(|id| sim.node(id).unwrap().status().term);
+    sim.cut.extend(others.iter().flat_map(|id| [(leader, *id), (*id, leader)]));
+    sim.tick(&others, 40);
+    assert_eq!(terms(&mut sim), [term; 2]);
+    stall(&mut sim, others[0], false);
+    sim.settle();
+    assert_eq!(terms(&mut sim), [term + 1; 2]);
+}
