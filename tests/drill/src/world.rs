@@ -26,6 +26,8 @@ use crate::volume::{self, DiskFault, Volume};
 pub(crate) const MUST_HAPPEN: Duration = Duration::from_secs(40);
 /// How long to wait for something that earlier steps may have made impossible.
 pub(crate) const MAY_HAPPEN: Duration = Duration::from_secs(6);
+/// Kubernetes' default. While clients watch, upstream etcd needs 7 s before it even transfers leadership.
+const COMPARISON_GRACE_PERIOD: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(100);
 pub(crate) const RESTARTS: u32 = 2;
 /// A tmpfs that only this drill's mount namespace has. Its path needs no quoting.
@@ -349,7 +351,9 @@ impl<'a> World<'a> {
         {
             machine.process.signal(libc::SIGTERM);
             let sent = Instant::now();
-            while !machine.process.has_exited() && sent.elapsed() < MAY_HAPPEN / 2 {
+            let grace_period =
+                if self.job.clients.is_some() { COMPARISON_GRACE_PERIOD } else { MAY_HAPPEN / 2 };
+            while !machine.process.has_exited() && sent.elapsed() < grace_period {
                 std::thread::sleep(POLL / 5);
             }
         }

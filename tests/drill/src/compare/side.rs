@@ -41,6 +41,8 @@ struct Side<'a, 'b> {
     has_needed_full_member: bool,
     /// The duration of the bulk writes since the first `mirror` step, if there was one.
     mirrored_write_ms: Option<u64>,
+    /// Each of these requires an election. A side that has lost quorum has no leader to restart, and is no better for it.
+    leader_restarts: u64,
 }
 
 pub(crate) fn run(world: &mut World<'_>, program: &Path) -> Checked<Experience> {
@@ -69,6 +71,7 @@ pub(crate) fn run(world: &mut World<'_>, program: &Path) -> Checked<Experience> 
         leader_exemption: None,
         has_needed_full_member: false,
         mirrored_write_ms: None,
+        leader_restarts: 0,
     }
     .run()
 }
@@ -81,6 +84,10 @@ fn exemption_of(action: Action) -> Option<Exemption> {
         FillDisk => Some(Exemption::FullDisk),
         _ => None,
     }
+}
+
+fn leads(status: &pb::StatusResponse) -> bool {
+    status.header.is_some_and(|own| own.member_id == status.leader)
 }
 
 impl Side<'_, '_> {
@@ -98,7 +105,9 @@ impl Side<'_, '_> {
         let mut report: Experience =
             serde_json::from_str(&self.await_clients()?).map_err(std::io::Error::from)?;
         if let (Some(first), Some(last)) = (first_term, last_term) {
-            let (value, example) = (last.saturating_sub(first), format!("from term {first} to {last}"));
+            let value = last.saturating_sub(first + self.leader_restarts);
+            let example =
+                format!("from term {first} to {last}, with {} restarts of a leader", self.leader_restarts);
             report.add("cluster", Measure::Elections, Reading { value, example, ..Reading::default() });
         }
         let experience = self.summarize(report);
@@ -138,9 +147,16 @@ impl Side<'_, '_> {
         experience
     }
 
+    fn status(&self, i: usize) -> Option<pb::StatusResponse> {
+        let machine = &self.world.machines[i];
+        if !machine.is_up() || !machine.can_respond() {
+            return None;
+        }
+        self.world.call(i, pb::StatusRequest::default()).ok()
+    }
+
     fn statuses(&self) -> impl Iterator<Item = (usize, pb::StatusResponse)> {
-        let running = self.world.select(|machine| machine.is_up() && machine.can_respond()).into_iter();
-        running.filter_map(|i| Some((i, self.world.call(i, pb::StatusRequest::default()).ok()?)))
+        self.world.members().into_iter().filter_map(|i| Some((i, self.status(i)?)))
     }
 
     fn term(&self) -> Option<u64> {
@@ -148,8 +164,6 @@ impl Side<'_, '_> {
     }
 
     fn leader(&self) -> Option<usize> {
-        let leads =
-            |status: &pb::StatusResponse| status.header.is_some_and(|own| own.member_id == status.leader);
         self.statuses().find(|(_, status)| leads(status)).map(|(i, _)| i)
     }
 
@@ -198,6 +212,7 @@ impl Side<'_, '_> {
         match step.action {
             _ if targets.is_empty() => {}
             Idle => self.idle(time)?,
+            Restart => each.try_for_each(|i| self.restart(step, i))?,
             Stall => self.stall(&targets, time),
             Blip | Unplug => {
                 let from = if step.action == Blip { Unreachable::Peers } else { Unreachable::Everybody };
@@ -218,6 +233,12 @@ impl Side<'_, '_> {
             _ => self.world.perform(&Step { members: targets, ..step.clone() })?,
         }
         Ok(())
+    }
+
+    fn restart(&mut self, step: &Step, i: usize) -> Checked {
+        let is_leader = self.status(i).is_some_and(|status| leads(&status));
+        self.leader_restarts += u64::from(is_leader);
+        self.world.perform(&Step { members: vec![i], ..step.clone() })
     }
 
     fn run_workload(&mut self, step: &Step) -> Checked {
