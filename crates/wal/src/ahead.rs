@@ -167,7 +167,7 @@ impl Ahead {
     }
 
     /// Extends the reserved space of the current segment. It holds the lock, because an attempt to create the next segment
-    /// takes all free space for a moment before it fails, and the disk would then seem to be full.
+    /// can take all free space for a moment before it fails, and the disk would then seem to be full.
     pub(crate) fn grow(&self, tail: &dyn File, from: u64, to: u64) -> disk::Result<()> {
         let mut state = self.state.lock();
         tail.allocate(from, to - from)?;
@@ -196,6 +196,11 @@ impl Ahead {
 
     fn create(&self, sequence: u64) -> Result<Prepared> {
         let path = prepared_path(&self.dir, sequence);
+        // An allocation that does not fit takes all free space until it fails, and other writers then find the disk full.
+        // If the file system reports no free space, or cannot tell, only an attempt shows whether there is enough.
+        if self.disk.free_bytes(&self.dir).is_ok_and(|free| (1..self.segment_bytes).contains(&free)) {
+            return Err(Error::NoSpace(disk::Error::no_space("allocate", &path)));
+        }
         let file = segment::create(&*self.disk, &path, self.segment_bytes)?;
         let again = segment::open_again(&*self.disk, &path)?;
         Ok(Prepared { file, path, again, zeroed_to: 0 })
@@ -402,14 +407,39 @@ mod tests {
 
     use super::*;
 
+    fn with_one_segment() -> (Arc<MemDisk>, Arc<dyn File>, Arc<Ahead>) {
+        let disk = Arc::new(MemDisk::new());
+        let file = segment::create(&*disk, Path::new("/0.wal"), STEP).unwrap();
+        let tail = Tail { file: file.clone(), sequence: 0, offset: 0, limit: STEP };
+        (disk.clone(), file, Ahead::new(disk, "/".into(), STEP, tail))
+    }
+
+    /// The database could not grow during such an attempt, so NOSPACE was raised with 58 MiB free.
+    #[test]
+    fn a_segment_that_cannot_fit_is_not_attempted() {
+        let (disk, _, ahead) = with_one_segment();
+        for free in [STEP / 2, STEP - 1] {
+            disk.set_capacity(Some(disk.used_bytes() + free));
+            let before = disk.operations();
+            assert!(matches!(ahead.switch(0), Err(Error::NoSpace(error)) if error.is_no_space()));
+            assert_eq!(disk.operations() - before, 1, "only the free space is read");
+        }
+        disk.set_capacity(Some(disk.used_bytes() + STEP));
+        ahead.switch(0).unwrap();
+    }
+
+    #[test]
+    fn a_segment_is_attempted_if_the_free_space_is_unknown() {
+        let (disk, _, ahead) = with_one_segment();
+        disk.fail_after(0, std::io::ErrorKind::Unsupported);
+        ahead.switch(0).unwrap();
+    }
+
     /// The WAL found no space while an attempt to create the next segment held all of it, and NOSPACE was raised.
     #[test]
     #[allow(clippy::disallowed_methods, reason = "the race needs two threads")]
     fn growth_waits_for_an_attempt_to_create_the_next_segment() {
-        let disk = Arc::new(MemDisk::new());
-        let file = segment::create(&*disk, Path::new("/0.wal"), STEP).unwrap();
-        let tail = Tail { file: file.clone(), sequence: 0, offset: 0, limit: STEP };
-        let ahead = Ahead::new(disk.clone(), "/".into(), STEP, tail);
+        let (disk, file, ahead) = with_one_segment();
         let (attempt, started) = (ahead.state.lock(), std::sync::Barrier::new(2));
         disk.set_capacity(Some(disk.used_bytes()));
         std::thread::scope(|scope| {
