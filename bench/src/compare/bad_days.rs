@@ -24,6 +24,8 @@ const FAR: Duration = Duration::from_millis(30);
 const STALL: Duration = Duration::from_secs(86_400);
 /// A noisy client that finishes earlier would leave too few puts for a p99.
 const SHORTEST: Duration = Duration::from_secs(1);
+/// Fast failover is off for one election timeout after an election, and until the next heartbeat has announced it.
+const FAST_FAILOVER_WARM_UP: Duration = Duration::from_millis(1100);
 const POLL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy)]
@@ -63,13 +65,23 @@ pub(super) struct Scenario {
     /// Where the probe and the noisy client connect.
     client_of: Role,
     fault: Fault,
+    /// How long the cluster is left idle before the probe starts.
+    warm_up: Duration,
     /// Lasts twice as long, because the outcome depends on a timer of several seconds.
     pub(super) long: bool,
 }
 
 impl Scenario {
     fn new(name: &'static str, title: &str, setup: Setup, client_of: Role, fault: Fault) -> Scenario {
-        Scenario { name, title: title.to_owned(), setup, client_of, fault, long: false }
+        Scenario {
+            name,
+            title: title.to_owned(),
+            setup,
+            client_of,
+            fault,
+            warm_up: Duration::ZERO,
+            long: false,
+        }
     }
 
     fn long(self) -> Scenario {
@@ -79,7 +91,13 @@ impl Scenario {
     fn with_fast_failover(self, name: &'static str) -> Scenario {
         let flag = "--fast-failover=true";
         let setup = Setup { flag: Some(flag), ..self.setup };
-        Scenario { name, title: format!("the same with `{flag}`"), setup, ..self }
+        Scenario {
+            name,
+            title: format!("the same with `{flag}`"),
+            setup,
+            warm_up: FAST_FAILOVER_WARM_UP,
+            ..self
+        }
     }
 
     pub(super) fn is_noise(&self) -> bool {
@@ -317,6 +335,7 @@ fn run(scenario: &Scenario, binaries: &Binaries, options: &Options, meter: &mut 
     if let Fault::Noise(Noise { prepare: Some(prepare), .. }) = &scenario.fault {
         finish(target.begin(&format!("{prepare} --warmup 0"))?)?;
     }
+    std::thread::sleep(scenario.warm_up);
     meter.restart()?;
     let length = Duration::from_secs_f64(options.fault_seconds * if scenario.long { 2.0 } else { 1.0 });
     let mut probe = Probe::start(endpoint)?;

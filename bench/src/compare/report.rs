@@ -279,7 +279,8 @@ fn bad_days(text: &mut String, options: &Options, rows: &[(Scenario, Series<Outc
     let faults = "### A faulty member or link\n\nIn the disk scenarios, the client connects to the member with the \
          faulty disk. In the others, it connects to a follower. The cluster has three members unless the scenario says otherwise. \
          By default, a frozen, mute or deaf leader is replaced after the election timeout. Those scenarios are repeated with \
-         [`--fast-failover=true`](latency.md#fast-failover), which upstream etcd does not have.";
+         [`--fast-failover=true`](latency.md#fast-failover), which upstream etcd does not have. \
+         There, the fault begins about two seconds after the first election, when detection is active.";
     let noise = "### Noisy clients\n\nBoth clients connect to the leader. Noisy clients that only read, and stalled watchers, run against one \
          member, and the others against three. A scenario stops early when the noisy client has finished. *Noisy \
          client* shows its result in the round with the median p99.";
