@@ -163,6 +163,12 @@ impl Small {
     }
 
     fn sync(&self) {
+        if self.file_system == FileSystem::Tmpfs {
+            // A member that has just started may be allocating its next WAL segment, and releases that space if it
+            // fails. Changing the file's times waits for the allocation, which holds the inode lock.
+            let touch = ["-ignore_readdir_race", "-name", "[01].tmp", "-exec", "touch", "-c", "{}", "+"];
+            run(Command::new("find").arg(&self.path).args(touch)).expect("it is mounted");
+        }
         run(Command::new("sync").arg("--file-system").arg(&self.path)).expect("it is mounted");
     }
 

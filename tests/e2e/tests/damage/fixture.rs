@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use api::etcdserverpb as pb;
+use e2e::secured::until;
 use harness::{Binaries, Member, run};
 
 use super::image::{Contents, DB, Image, Located, entries};
@@ -13,6 +14,7 @@ use super::server::{Identity, Keys, PASSWORD, Session, Version, options};
 const LEASE_SECONDS: i64 = 100_000;
 /// Reading 64 MB of preallocated zeros would take most of the time, so the directories with many cases have fewer.
 pub(crate) const SHORT_SEGMENT_BYTES: u64 = 1 << 20;
+const SNAPSHOT_COUNT: u64 = 30;
 const WRITES_PER_ROUND: usize = 40;
 /// Written once, in the newest segment, and present in the newest database.
 pub(crate) const MARKED_KEY: &str = "marked";
@@ -119,6 +121,18 @@ fn start_segment(data_dir: &Path) {
     assert!(wal::Wal::open(&disk, &dir, &snapshot).unwrap().0.start_segment().unwrap());
 }
 
+/// Waits until no raft snapshot is due. A kill during its commit would leave the pages of that commit without checksums,
+/// and the marked key can be among them.
+fn wait_for_snapshots(data_dir: &Path, last_index: u64) {
+    let index_of = |name: &str| u64::from_str_radix(name.strip_suffix(".snap")?.split_once('-')?.1, 16).ok();
+    until("no snapshot is due", || {
+        std::fs::read_dir(data_dir.join("member/snap"))
+            .unwrap()
+            .filter_map(|entry| index_of(entry.unwrap().file_name().to_str()?))
+            .any(|index| index + SNAPSHOT_COUNT >= last_index)
+    });
+}
+
 fn save_snapshot(member: &Member, file: &Path) {
     let (endpoint, user) = (member.endpoint(), format!("root:{PASSWORD}"));
     let arguments = ["--endpoints", &endpoint, "--user", &user, "snapshot", "save", file.to_str().unwrap()];
@@ -144,7 +158,8 @@ impl Fixture {
         let scratch = tempfile::tempdir().unwrap();
         let (data_dir, backup) = (scratch.path().join("data"), scratch.path().join("backup.db"));
         let is_killed = matches!(origin, Origin::Killed | Origin::Purged);
-        let mut flags = if origin == Origin::Young { vec![] } else { vec!["--snapshot-count=30"] };
+        let snapshot_count = format!("--snapshot-count={SNAPSHOT_COUNT}");
+        let mut flags = if origin == Origin::Young { vec![] } else { vec![&*snapshot_count] };
         flags.extend(is_killed.then_some("--backend-batch-interval=1h"));
         let mut member = Member::place(release, &data_dir, options(&flags));
         let (mut history, mut older_databases, mut identity) = (History::default(), Vec::new(), None);
@@ -156,7 +171,8 @@ impl Fixture {
             }
             session.login("root");
             history.write_round(&session, round);
-            let header = session.call(pb::StatusRequest {}).unwrap().header.unwrap();
+            let status = session.call(pb::StatusRequest {}).unwrap();
+            let header = status.header.unwrap();
             identity = Some(Identity { cluster_id: header.cluster_id, member_id: header.member_id });
             match round {
                 0 if origin == Origin::Restored => save_snapshot(&member, &backup),
@@ -170,6 +186,7 @@ impl Fixture {
             }
             drop(session);
             if round == 3 && is_killed {
+                wait_for_snapshots(&data_dir, status.raft_index);
                 member.kill();
             } else {
                 member.stop();
