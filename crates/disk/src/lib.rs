@@ -99,11 +99,6 @@ impl Error {
         Error { operation, path: path.to_path_buf(), source }
     }
 
-    /// The error that the system would return for an operation that does not fit on the disk.
-    pub fn no_space(operation: &'static str, path: &Path) -> Error {
-        Error::new(operation, path, io::Error::from_raw_os_error(libc::ENOSPC))
-    }
-
     /// The kind of the system's reason.
     pub fn kind(&self) -> io::ErrorKind {
         self.source.kind()

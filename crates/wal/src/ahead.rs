@@ -194,13 +194,26 @@ impl Ahead {
         Ok(prepared)
     }
 
+    /// Whether the next segment is missing, and creating it should wait for more free space.
+    pub(crate) fn is_next_postponed(&self) -> bool {
+        let state = self.state.lock();
+        state.next.is_none() && self.should_postpone(&state)
+    }
+
+    /// An allocation that does not fit takes all free space until it fails, and other writers then find the disk full.
+    /// It is still attempted before a shortage is reported, and if the free space is unknown: `statfs` omits reserved
+    /// blocks, and on btrfs those that were freed recently.
+    fn should_postpone(&self, state: &State) -> bool {
+        let free = self.disk.free_bytes(&self.dir);
+        free.is_ok_and(|free| free < self.segment_bytes && !self.is_short_with(state, free))
+    }
+
+    fn retry_later(&self, state: &mut State) {
+        state.retry_at = self.offset.load(Ordering::Acquire) + RETRY.min(self.segment_bytes / 64);
+    }
+
     fn create(&self, sequence: u64) -> Result<Prepared> {
         let path = prepared_path(&self.dir, sequence);
-        // An allocation that does not fit takes all free space until it fails, and other writers then find the disk full.
-        // If the file system reports no free space, or cannot tell, only an attempt shows whether there is enough.
-        if self.disk.free_bytes(&self.dir).is_ok_and(|free| (1..self.segment_bytes).contains(&free)) {
-            return Err(Error::NoSpace(disk::Error::no_space("allocate", &path)));
-        }
         let file = segment::create(&*self.disk, &path, self.segment_bytes)?;
         let again = segment::open_again(&*self.disk, &path)?;
         Ok(Prepared { file, path, again, zeroed_to: 0 })
@@ -272,7 +285,7 @@ impl Ahead {
     /// Handles the lack of room for the next segment. It is an error only if little room is left without it.
     /// `freed` bytes are about to become free.
     fn without_next(&self, state: &mut State, error: disk::Error, freed: u64) -> Result<()> {
-        state.retry_at = self.offset.load(Ordering::Acquire) + RETRY.min(self.segment_bytes / 64);
+        self.retry_later(state);
         if self.is_short(state, freed)? { Err(Error::NoSpace(error)) } else { Ok(()) }
     }
 
@@ -282,11 +295,14 @@ impl Ahead {
         if state.next.is_some() {
             return Ok(false);
         }
-        let beside = self.disk.free_bytes(&self.dir)?.saturating_add(freed);
-        let left = state.limit.saturating_sub(self.offset.load(Ordering::Acquire)).saturating_add(beside);
+        Ok(self.is_short_with(state, self.disk.free_bytes(&self.dir)?.saturating_add(freed)))
+    }
+
+    fn is_short_with(&self, state: &State, free: u64) -> bool {
+        let left = state.limit.saturating_sub(self.offset.load(Ordering::Acquire)).saturating_add(free);
         let runs = RUNS_BEFORE_ALARM * self.largest_run.load(Ordering::Acquire);
         // On a disk that never has room for two segments, one burst must not make most of the first useless.
-        Ok(left < LOW.min(self.segment_bytes / 8) + runs.min(self.segment_bytes / 2))
+        left < LOW.min(self.segment_bytes / 8) + runs.min(self.segment_bytes / 2)
     }
 }
 
@@ -378,6 +394,10 @@ impl PrepareJob {
             if offset < state.retry_at {
                 return Ok(None);
             }
+            if ahead.should_postpone(&state) {
+                ahead.retry_later(&mut state);
+                return Ok(None);
+            }
             match ahead.create(state.next_sequence) {
                 Ok(next) => state.next = Some(next),
                 Err(Error::NoSpace(error)) => return ahead.without_next(&mut state, error, 0).map(|()| None),
@@ -416,23 +436,24 @@ mod tests {
 
     /// The database could not grow during such an attempt, so NOSPACE was raised with 58 MiB free.
     #[test]
-    fn a_segment_that_cannot_fit_is_not_attempted() {
-        let (disk, _, ahead) = with_one_segment();
-        for free in [STEP / 2, STEP - 1] {
+    fn a_segment_that_seems_not_to_fit_is_attempted_only_in_a_shortage() {
+        for (written, free, is_attempted) in [
+            (0, STEP, true),
+            (0, STEP - 1, false),
+            (0, 0, false),
+            (STEP, STEP / 8, false),
+            (STEP, STEP / 8 - 1, true),
+        ] {
+            let (disk, _, ahead) = with_one_segment();
+            let job = ahead.job().unwrap();
+            ahead.claim(STEP);
+            ahead.written(written);
             disk.set_capacity(Some(disk.used_bytes() + free));
+            assert_eq!(ahead.is_next_postponed(), !is_attempted, "{written} {free}");
             let before = disk.operations();
-            assert!(matches!(ahead.switch(0), Err(Error::NoSpace(error)) if error.is_no_space()));
-            assert_eq!(disk.operations() - before, 1, "only the free space is read");
+            assert_eq!(job.run().is_err(), is_attempted && free < STEP, "{written} {free}");
+            assert_eq!(disk.operations() - before > 1, is_attempted, "{written} {free}");
         }
-        disk.set_capacity(Some(disk.used_bytes() + STEP));
-        ahead.switch(0).unwrap();
-    }
-
-    #[test]
-    fn a_segment_is_attempted_if_the_free_space_is_unknown() {
-        let (disk, _, ahead) = with_one_segment();
-        disk.fail_after(0, std::io::ErrorKind::Unsupported);
-        ahead.switch(0).unwrap();
     }
 
     /// The WAL found no space while an attempt to create the next segment held all of it, and NOSPACE was raised.
