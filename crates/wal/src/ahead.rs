@@ -167,7 +167,7 @@ impl Ahead {
     }
 
     /// Extends the reserved space of the current segment. It holds the lock, because an attempt to create the next segment
-    /// can take all free space for a moment before it fails, and the disk would then seem to be full.
+    /// takes all free space for a moment before it fails, and the disk would then seem to be full.
     pub(crate) fn grow(&self, tail: &dyn File, from: u64, to: u64) -> disk::Result<()> {
         let mut state = self.state.lock();
         tail.allocate(from, to - from)?;
@@ -192,24 +192,6 @@ impl Ahead {
         self.offset.store(header, Ordering::Release);
         self.zeroed_to.store(prepared.zeroed_to.max(header), Ordering::Release);
         Ok(prepared)
-    }
-
-    /// Whether the next segment is missing, and creating it should wait for more free space.
-    pub(crate) fn is_next_postponed(&self) -> bool {
-        let state = self.state.lock();
-        state.next.is_none() && self.should_postpone(&state)
-    }
-
-    /// An allocation that does not fit takes all free space until it fails, and other writers then find the disk full.
-    /// It is still attempted before a shortage is reported, and if the free space is unknown: `statfs` omits reserved
-    /// blocks, and on btrfs those that were freed recently.
-    fn should_postpone(&self, state: &State) -> bool {
-        let free = self.disk.free_bytes(&self.dir);
-        free.is_ok_and(|free| free < self.segment_bytes && !self.is_short_with(state, free))
-    }
-
-    fn retry_later(&self, state: &mut State) {
-        state.retry_at = self.offset.load(Ordering::Acquire) + RETRY.min(self.segment_bytes / 64);
     }
 
     fn create(&self, sequence: u64) -> Result<Prepared> {
@@ -285,7 +267,7 @@ impl Ahead {
     /// Handles the lack of room for the next segment. It is an error only if little room is left without it.
     /// `freed` bytes are about to become free.
     fn without_next(&self, state: &mut State, error: disk::Error, freed: u64) -> Result<()> {
-        self.retry_later(state);
+        state.retry_at = self.offset.load(Ordering::Acquire) + RETRY.min(self.segment_bytes / 64);
         if self.is_short(state, freed)? { Err(Error::NoSpace(error)) } else { Ok(()) }
     }
 
@@ -295,14 +277,11 @@ impl Ahead {
         if state.next.is_some() {
             return Ok(false);
         }
-        Ok(self.is_short_with(state, self.disk.free_bytes(&self.dir)?.saturating_add(freed)))
-    }
-
-    fn is_short_with(&self, state: &State, free: u64) -> bool {
-        let left = state.limit.saturating_sub(self.offset.load(Ordering::Acquire)).saturating_add(free);
+        let beside = self.disk.free_bytes(&self.dir)?.saturating_add(freed);
+        let left = state.limit.saturating_sub(self.offset.load(Ordering::Acquire)).saturating_add(beside);
         let runs = RUNS_BEFORE_ALARM * self.largest_run.load(Ordering::Acquire);
         // On a disk that never has room for two segments, one burst must not make most of the first useless.
-        left < LOW.min(self.segment_bytes / 8) + runs.min(self.segment_bytes / 2)
+        Ok(left < LOW.min(self.segment_bytes / 8) + runs.min(self.segment_bytes / 2))
     }
 }
 
@@ -394,10 +373,6 @@ impl PrepareJob {
             if offset < state.retry_at {
                 return Ok(None);
             }
-            if ahead.should_postpone(&state) {
-                ahead.retry_later(&mut state);
-                return Ok(None);
-            }
             match ahead.create(state.next_sequence) {
                 Ok(next) => state.next = Some(next),
                 Err(Error::NoSpace(error)) => return ahead.without_next(&mut state, error, 0).map(|()| None),
@@ -427,40 +402,14 @@ mod tests {
 
     use super::*;
 
-    fn with_one_segment() -> (Arc<MemDisk>, Arc<dyn File>, Arc<Ahead>) {
-        let disk = Arc::new(MemDisk::new());
-        let file = segment::create(&*disk, Path::new("/0.wal"), STEP).unwrap();
-        let tail = Tail { file: file.clone(), sequence: 0, offset: 0, limit: STEP };
-        (disk.clone(), file, Ahead::new(disk, "/".into(), STEP, tail))
-    }
-
-    /// The database could not grow during such an attempt, so NOSPACE was raised with 58 MiB free.
-    #[test]
-    fn a_segment_that_seems_not_to_fit_is_attempted_only_in_a_shortage() {
-        for (written, free, is_attempted) in [
-            (0, STEP, true),
-            (0, STEP - 1, false),
-            (0, 0, false),
-            (STEP, STEP / 8, false),
-            (STEP, STEP / 8 - 1, true),
-        ] {
-            let (disk, _, ahead) = with_one_segment();
-            let job = ahead.job().unwrap();
-            ahead.claim(STEP);
-            ahead.written(written);
-            disk.set_capacity(Some(disk.used_bytes() + free));
-            assert_eq!(ahead.is_next_postponed(), !is_attempted, "{written} {free}");
-            let before = disk.operations();
-            assert_eq!(job.run().is_err(), is_attempted && free < STEP, "{written} {free}");
-            assert_eq!(disk.operations() - before > 1, is_attempted, "{written} {free}");
-        }
-    }
-
     /// The WAL found no space while an attempt to create the next segment held all of it, and NOSPACE was raised.
     #[test]
     #[allow(clippy::disallowed_methods, reason = "the race needs two threads")]
     fn growth_waits_for_an_attempt_to_create_the_next_segment() {
-        let (disk, file, ahead) = with_one_segment();
+        let disk = Arc::new(MemDisk::new());
+        let file = segment::create(&*disk, Path::new("/0.wal"), STEP).unwrap();
+        let tail = Tail { file: file.clone(), sequence: 0, offset: 0, limit: STEP };
+        let ahead = Ahead::new(disk.clone(), "/".into(), STEP, tail);
         let (attempt, started) = (ahead.state.lock(), std::sync::Barrier::new(2));
         disk.set_capacity(Some(disk.used_bytes()));
         std::thread::scope(|scope| {

@@ -494,7 +494,7 @@ fn a_write_finds_the_room_that_was_reserved_for_it() {
 /// and the log goes on without it.
 #[test]
 fn a_next_segment_whose_reserved_room_is_refused_is_given_up() {
-    let (mut given_up, mut prepared) = (0, 0);
+    let mut given_up = 0;
     for nth in 1.. {
         let disk = MemDisk::new();
         let mut wal = create(&disk);
@@ -506,7 +506,6 @@ fn a_next_segment_whose_reserved_room_is_refused_is_given_up() {
             break;
         }
         match done {
-            Ok(()) if wal.prepare_next().is_none() && disk.used_bytes() > before => prepared += 1,
             Ok(()) => {
                 assert_eq!(disk.used_bytes(), before, "operation {nth}");
                 given_up += 1;
@@ -522,7 +521,6 @@ fn a_next_segment_whose_reserved_room_is_refused_is_given_up() {
         open(&disk, &beginning()).unwrap();
     }
     assert!(given_up >= 3, "created, reserved, written: {given_up}");
-    assert_eq!(prepared, 1, "only reading the free space may fail without consequence");
 }
 
 #[test]
@@ -622,27 +620,21 @@ fn a_disk_error_in_the_prepare_job_stops_the_log() {
     assert!(matches!(wal.append(&[], Some(&state(1, 1, 0)), true), Err(Error::Failed)));
 
     // An error in the next segment does not stop the log: the segment is created again.
-    let mut tolerated = 0;
+    let disk = MemDisk::new();
+    let mut wal = create(&disk);
     for operation in 3.. {
-        let disk = MemDisk::new();
-        let mut wal = create(&disk);
         let job = wal.prepare_next().expect("the next segment is not ready");
         disk.fail_after(operation, ErrorKind::Other);
         let done = job.run();
-        if !disk.clear_fault() {
-            done.unwrap();
+        let struck = disk.clear_fault();
+        assert_eq!(done.is_err(), struck);
+        if !struck {
             break;
-        }
-        if done.is_ok() {
-            tolerated += 1;
-            continue;
         }
         if matches!(wal.append(&[], Some(&state(1, 1, 0)), true), Err(Error::Failed)) {
             wal = open(&disk.snapshot_after_kill(), &beginning()).unwrap().0;
         }
-        wal.prepare_next().expect("the next segment is not ready").run().unwrap();
     }
-    assert_eq!(tolerated, 1, "only reading the free space may fail without consequence");
 }
 
 /// Regression: the job and the log had one open file in common, and the kernel reports a failed write once to each.

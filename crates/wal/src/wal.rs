@@ -410,7 +410,7 @@ impl Wal {
     /// The log is unusable.
     pub fn cut_if_full(&mut self) -> Result<bool> {
         self.check_alive()?;
-        if self.is_full() && !self.ahead.is_next_postponed() { self.start_segment() } else { Ok(false) }
+        if self.is_full() { self.start_segment() } else { Ok(false) }
     }
 
     /// Starts the next segment, however full the current one is, and returns whether there was room for it. A start at
