@@ -67,7 +67,7 @@ struct Done {
     table: Option<Left>,
 }
 
-/// Runs all recordings in a folder, on a server with default flags.
+/// Runs all recordings in a folder, on a server with the default name and ports.
 fn perform(binaries: &Binaries, folder: &Path, tables: Option<&Binaries>) -> Vec<Done> {
     let place = Place::new(folder, binaries);
     let old = tables.map(|binaries| {
@@ -75,7 +75,8 @@ fn perform(binaries: &Binaries, folder: &Path, tables: Option<&Binaries>) -> Vec
         std::fs::create_dir(&folder).expect("scratch is writable");
         Place::new(&folder, binaries)
     });
-    let server = Server::start(&binaries.etcd, folder, &[], &[]);
+    // At the default cost, a login on a busy machine can exceed the dial timeout of the recorded commands.
+    let server = Server::start(&binaries.etcd, folder, &["--bcrypt-cost=4"], &[]);
     server.wait_for_versions();
     let workdir = folder.display().to_string();
     let mut lease = String::new();
