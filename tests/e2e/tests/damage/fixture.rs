@@ -124,11 +124,10 @@ fn start_segment(data_dir: &Path) {
 /// Waits until no raft snapshot is due. A kill during its commit would leave the pages of that commit without checksums,
 /// and the marked key can be among them.
 fn wait_for_snapshots(data_dir: &Path, last_index: u64) {
-    let index_of = |name: &str| u64::from_str_radix(name.strip_suffix(".snap")?.split_once('-')?.1, 16).ok();
     until("no snapshot is due", || {
         std::fs::read_dir(data_dir.join("member/snap"))
             .unwrap()
-            .filter_map(|entry| index_of(entry.unwrap().file_name().to_str()?))
+            .filter_map(|entry| wal::snap::index_of(entry.unwrap().file_name().to_str()?))
             .any(|index| index + SNAPSHOT_COUNT >= last_index)
     });
 }
