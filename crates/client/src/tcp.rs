@@ -405,6 +405,9 @@ mod tests {
 
     #[tokio::test]
     async fn the_other_family_starts_after_300_ms() {
+        if !harness::has_ipv6_loopback() {
+            return;
+        }
         let dead = Dead::on("[::1]:0".parse().unwrap());
         let (_listener, at) = alive("127.0.0.1");
         let (reached, ms) = dial(&[dead.at(), at], LONG, None).await;
@@ -419,6 +422,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_refusal_does_not_wait_for_the_head_start() {
+        if !harness::has_ipv6_loopback() {
+            return;
+        }
         let (_listener, at) = alive("127.0.0.1");
         for refused in [vec![refusing("::1")], vec![refusing("127.0.0.1"), refusing("127.0.0.2")]] {
             let found = [refused, vec![at]].concat();
@@ -452,6 +458,9 @@ mod tests {
 
     #[tokio::test]
     async fn the_first_family_says_why() {
+        if !harness::has_ipv6_loopback() {
+            return;
+        }
         let (first, other) = (refusing("127.0.0.1"), refusing("::1"));
         let (reached, _) = dial(&[first, other], LONG, None).await;
         assert_eq!(reached, Err(format!("dial tcp {first}: connect: connection refused")));
@@ -461,6 +470,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_source_is_used_and_leaves_its_own_family() {
+        if !harness::has_ipv6_loopback() {
+            return;
+        }
         let (listener, at) = alive("127.0.0.1");
         let (_other, elsewhere) = alive("::1");
         let (reached, _) = dial(&[elsewhere, at], LONG, Some("127.0.0.7")).await;

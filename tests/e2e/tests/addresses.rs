@@ -109,12 +109,16 @@ fn sockets(len: usize) -> Vec<Urls> {
 
 #[test]
 fn one_member_on_ipv6() {
-    both(&ipv6(1));
+    if harness::has_ipv6_loopback() {
+        both(&ipv6(1));
+    }
 }
 
 #[test]
 fn three_members_on_ipv6() {
-    both(&ipv6(3));
+    if harness::has_ipv6_loopback() {
+        both(&ipv6(3));
+    }
 }
 
 #[test]
