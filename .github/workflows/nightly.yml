@@ -113,6 +113,36 @@ jobs:
       - run: cargo xtask peers 3.7.5
       - run: cargo xtask test e2e/setup_hosts
 
+  # CI runs these tests only with development builds and upstream's newest patches.
+  repetitions:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --volume /dev:/dev
+    steps:
+      # The package version is derived from the history.
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: actions/setup-go@v5
+        with:
+          go-version: stable
+          cache: false
+      - run: git config --global --add safe.directory "$PWD"
+      - run: bash .ci/run --release-tools
+      - run: cargo xtask peers
+      - run: cargo xtask test e2e/packages e2e/tarball e2e/cluster_mixed::superseded
+
+  # The README's command with a desktop's limit on open files, and the network threads of a 16-core machine.
+  laptop:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup default 1.95
+      - run: ulimit -n 1024 && MAINSTAY_NETWORK_THREADS=8 cargo xtask test
+
   instructions:
     runs-on: ubuntu-24.04
     timeout-minutes: 90

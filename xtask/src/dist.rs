@@ -28,7 +28,7 @@ mod target;
 use std::path::{Path, PathBuf};
 
 use self::image::Archive;
-use self::release::{MAINSTAY, Release};
+use self::release::{MAINSTAY, Purpose, Release};
 pub(crate) use self::target::Target;
 use crate::shell::{Cmd, Doing, Result, root, target_dir};
 
@@ -51,7 +51,8 @@ pub(crate) fn run(target: Target) -> Result<()> {
     let host = Target::host()?;
     // A profile fits only the architecture on which it was recorded.
     let cross = if target == host { None } else { Some((target, build_with(target, Vec::new())?)) };
-    pack_all(&[(host, build()?)].into_iter().chain(cross).collect::<Vec<_>>())
+    let builds: Vec<_> = [(host, build()?)].into_iter().chain(cross).collect();
+    pack_all(&builds, Purpose::Distribution).map(drop)
 }
 
 /// Builds the programs of a release. Returns their folder.
@@ -73,12 +74,20 @@ fn build_with(target: Target, mut flags: Vec<String>) -> Result<PathBuf> {
 
 /// Makes the files of a release from a directory with the three binaries.
 pub(crate) fn pack(programs: &Path) -> Result<()> {
-    pack_all(&[(Target::host()?, programs.to_owned())])
+    pack_all(&[(Target::host()?, programs.to_owned())], Purpose::Distribution).map(drop)
 }
 
-/// The same for several targets, of which the first is this machine.
-fn pack_all(builds: &[(Target, PathBuf)]) -> Result<()> {
-    let built = target_dir().join("dist");
+/// Packs the binaries under test, in a directory where nobody takes them for a release. Returns that directory.
+pub(crate) fn pack_for_tests(programs: &Path) -> Result<PathBuf> {
+    pack_all(&[(Target::host()?, programs.to_owned())], Purpose::Tests)
+}
+
+/// Packs the binaries of several targets, of which the first is this machine. Returns the directory of the files.
+fn pack_all(builds: &[(Target, PathBuf)], purpose: Purpose) -> Result<PathBuf> {
+    let built = target_dir().join(match purpose {
+        Purpose::Distribution => "dist",
+        Purpose::Tests => "test-packages",
+    });
     // The binaries may be those of the previous run, in the directory that is about to be replaced.
     let staged = |target: Target| built.join(format!("staged-{}", target.architecture));
     let mut releases = Vec::new();
@@ -87,7 +96,10 @@ fn pack_all(builds: &[(Target, PathBuf)]) -> Result<()> {
         for program in PROGRAMS {
             copy(&programs.join(program), &staged(*target).join(program))?;
         }
-        releases.push(Release::of_checkout(*target)?);
+        if purpose == Purpose::Tests {
+            Cmd::new("strip").dir(&staged(*target)).args(PROGRAMS).run()?;
+        }
+        releases.push(Release { purpose, ..Release::of_checkout(*target)? });
     }
     remove_previous_release(&built)?;
     let (native, mut made) = (built.join(releases[0].name()), Vec::new());
@@ -98,7 +110,8 @@ fn pack_all(builds: &[(Target, PathBuf)]) -> Result<()> {
         made.extend(packages::make(&built, &native, release, &dependencies)?);
     }
     made.extend(images(&built, &releases)?);
-    write_checksums(&built, &made)
+    write_checksums(&built, &made)?;
+    Ok(built)
 }
 
 /// Makes an image for each architecture, and one for all of them, which also gets the release's own tag.
@@ -160,7 +173,8 @@ fn tarball(built: &Path, folder: &Path, release: &Release) -> Result<PathBuf> {
         .dir(built)
         .args(["--sort=name", "--owner=0", "--group=0", "--numeric-owner"])
         .args([format!("--mtime=@{}", release.seconds)])
-        .args(["--use-compress-program=gzip -n9", "-cf", &tarball, &name])
+        .args([format!("--use-compress-program=gzip {}", release.purpose.gzip_flags())])
+        .args(["-cf", &tarball, &name])
         .run()?;
     Ok(built.join(tarball))
 }

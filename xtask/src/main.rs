@@ -25,7 +25,7 @@ usage: cargo xtask VERB
   test             run the quick set: unit tests, a short simulation and end-to-end tests; needs only Rust and a C compiler
   test --all       run all but the nightly set; tests that lack root, upstream etcd or another tool are reported as skipped
   test --rest      run the tests of --all that are not in the quick set
-  test --nightly   run the tests on a real Kubernetes
+  test --nightly   run the tests that need a real Kubernetes, a release build or superseded upstream releases
   test NAME...     build and run only a crate (bolt), a suite (faults, e2e/tls), or the tests of either
                    whose names contain a text (cluster::snapshot)
   test --list      list the crates and their suites

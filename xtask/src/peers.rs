@@ -17,10 +17,11 @@ const PEERS: &[Peer] = &[
     Peer { version: "3.7.5", bbolt: Some("1.5.1") },
     Peer { version: "3.6.18", bbolt: Some("1.4.4") },
     Peer { version: "3.5.35", bbolt: None },
-    // Tests of upgrades start with these, and replace their members one by one.
-    Peer { version: "3.7.4", bbolt: Some("1.5.0") },
-    Peer { version: "3.6.17", bbolt: Some("1.4.3") },
 ];
+
+/// The nightly set repeats the tests of upgrades from these.
+const SUPERSEDED: &[Peer] =
+    &[Peer { version: "3.7.4", bbolt: Some("1.5.0") }, Peer { version: "3.6.17", bbolt: Some("1.4.3") }];
 
 /// The release that Debian packages (`etcd-server`, `etcd-client`). It is not built here.
 const DEBIAN: &str = "3.4.23";
@@ -32,11 +33,12 @@ const H2SPEC: &str = "2.2.1";
 const MODULES: &[&str] = &["server", "etcdctl", "etcdutl", "api", "client", "client/pkg", "pkg"];
 
 pub(crate) fn run(versions: &[String]) -> Result<()> {
-    let known = |v: &String| v == DEBIAN || v == "h2spec" || PEERS.iter().any(|p| p.version == v);
+    let known =
+        |v: &String| v == DEBIAN || v == "h2spec" || PEERS.iter().chain(SUPERSEDED).any(|p| p.version == v);
     if let Some(unknown) = versions.iter().find(|v| !known(v)) {
         return Err(Failure::new(format!("no such peer: {unknown}")));
     }
-    for peer in PEERS {
+    for peer in PEERS.iter().chain(SUPERSEDED) {
         if versions.is_empty() || versions.iter().any(|v| v == peer.version) {
             ensure(peer.version)?;
             println!("{}: {}", peer.version, folder(peer.version)?.display());
@@ -52,11 +54,19 @@ pub(crate) fn run(versions: &[String]) -> Result<()> {
     Ok(())
 }
 
+pub(crate) fn for_tests() -> Result<()> {
+    build_missing(PEERS.iter())
+}
+
+pub(crate) fn for_nightly_tests() -> Result<()> {
+    build_missing(PEERS.iter().chain(SUPERSEDED))
+}
+
 /// Builds missing releases before the tests, if Go is installed. If not, one line says what is not compared,
 /// and in CI that is a failure.
-pub(crate) fn for_tests() -> Result<()> {
+fn build_missing(peers: impl Iterator<Item = &'static Peer>) -> Result<()> {
     let mut missing = Vec::new();
-    for peer in PEERS {
+    for peer in peers {
         if let Err(error) = ensure(peer.version) {
             missing.push(format!("{} ({error})", peer.version));
         }
@@ -83,7 +93,8 @@ pub(crate) fn for_tests() -> Result<()> {
 
 /// Builds a release unless it has been built.
 pub(crate) fn ensure(version: &str) -> Result<()> {
-    let peer = PEERS.iter().find(|p| p.version == version).ok_or_else(|| Failure::new(version))?;
+    let peer =
+        PEERS.iter().chain(SUPERSEDED).find(|p| p.version == version).ok_or_else(|| Failure::new(version))?;
     let folder = folder(version)?;
     if folder.join("etcdutl").exists() {
         return Ok(());
@@ -106,7 +117,11 @@ fn h2spec() -> Result<PathBuf> {
         std::fs::create_dir_all(&folder).doing(folder.display())?;
         let package = format!("github.com/summerwind/h2spec/cmd/h2spec@v{H2SPEC}+incompatible");
         let bin = folder.to_str().ok_or_else(|| Failure::new("the cache's path is not UTF-8"))?;
-        Cmd::new("go").args(["install", &package]).env("GOBIN", bin).env("CGO_ENABLED", "0").output()?;
+        Cmd::new("go")
+            .args(["install", "-trimpath", &package])
+            .env("GOBIN", bin)
+            .env("CGO_ENABLED", "0")
+            .output()?;
     }
     Ok(program)
 }

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::shell::{Cmd, Doing, Failure, Result, root, target_dir};
+use crate::test::quick_build_flags;
 
 const SECTION: &str = "\n## Recipes\n";
 /// Longest time that the commands may take together, in seconds.
@@ -102,7 +103,7 @@ fn build(work: &Path, changed: &BTreeSet<String>) -> Result<()> {
     // Selecting a test target enables the same features as `cargo xtask test`, so no dependency is compiled again.
     let cargo = || Cmd::cargo(["build", "--locked", "--workspace", "--test", "tables", "--bin", "etcd"]);
     // Whatever both trees share must be compiled from the real one, because the copy is deleted afterwards.
-    cargo().args(["--bin", "etcdctl"]).run()?;
+    cargo().args(["--bin", "etcdctl"]).args(quick_build_flags()).run()?;
     let mut cargo = cargo()
         .args([Path::new("--manifest-path"), &work.join("tree/Cargo.toml"), Path::new("--target-dir"), work])
         .env("CARGO_BUILD_BUILD_DIR", &target_dir().to_string_lossy());

@@ -253,15 +253,27 @@ fn version_of(cluster: &Cluster, i: usize) -> String {
 }
 
 #[test]
-fn three_members_of_3_7_change_to_ours_and_back_under_load() {
+fn members_of_a_superseded_3_7_change_to_ours_and_then_to_the_newest_patch() {
     let (Some(go), Some(next)) = (go_release("3.7.4"), go_release("3.7")) else { return };
     swap(&go, &next, &[]);
 }
 
 #[test]
-fn three_members_of_3_6_change_to_ours_and_back_under_load() {
+fn members_of_a_superseded_3_6_change_to_ours_and_then_to_the_newest_patch() {
     let (Some(go), Some(next)) = (go_release("3.6.17"), go_release("3.6")) else { return };
     swap(&go, &next, &["--emulated-version=3.6"]);
+}
+
+#[test]
+fn three_members_of_3_7_change_to_ours_and_back_under_load() {
+    let Some(go) = go_release("3.7") else { return };
+    swap(&go, &go, &[]);
+}
+
+#[test]
+fn three_members_of_3_6_change_to_ours_and_back_under_load() {
+    let Some(go) = go_release("3.6") else { return };
+    swap(&go, &go, &["--emulated-version=3.6"]);
 }
 
 #[test]

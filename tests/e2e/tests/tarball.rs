@@ -61,14 +61,34 @@ fn chroot() -> &'static Path {
     places.into_iter().map(Path::new).find(|path| path.exists()).expect("chroot is installed")
 }
 
+/// A development build is linked dynamically.
+fn add_libraries(root: &Path) {
+    for program in ["etcd", "etcdctl", "etcdutl"] {
+        let listing = run(Path::new("ldd"), &[&*root.join(program).to_string_lossy()]).stdout;
+        for library in listing.split_whitespace().filter(|word| word.starts_with('/')) {
+            run(Path::new("install"), &["-D", library, &format!("{}{library}", root.display())]).ok();
+        }
+    }
+}
+
 #[test]
-fn the_programs_need_nothing_else_in_the_root_folder() {
+fn binaries_need_only_the_libraries_that_they_link() {
+    run_in_empty_root(add_libraries);
+}
+
+#[test]
+fn release_binaries_need_no_libraries() {
+    run_in_empty_root(|_| {});
+}
+
+fn run_in_empty_root(prepare: fn(&Path)) {
     let Some(tarball) = tarball() else { return };
     if ran_in_a_namespace() {
         return;
     }
     let scratch = tempfile::tempdir().expect("scratch is writable");
     let root = root_of(&tarball, scratch.path());
+    prepare(&root);
     let inside = root.to_str().expect("scratch has a plain name");
     let (client, peer) = (free_port(), free_port());
     let urls = [client, peer].map(|port| format!("http://localhost:{port}"));

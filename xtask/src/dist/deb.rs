@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::packages::{Input, MAINTAINER, Package, SHARE, normalize_modes};
-use super::release::{EPOCH, format_time};
+use super::release::{EPOCH, Purpose, format_time};
 use super::{copy, write};
 use crate::shell::{Cmd, Result};
 
@@ -27,6 +27,7 @@ pub(super) fn build(input: &Input<'_>) -> Result<PathBuf> {
     normalize_modes(tree)?;
     let file = output.join(format!("{name}_{version}_{}.deb", release.target.architecture));
     Cmd::new("dpkg-deb")
+        .args((release.purpose == Purpose::Tests).then_some("-Znone"))
         .args(["--root-owner-group", "--build"])
         .args([tree, &file])
         .env("SOURCE_DATE_EPOCH", &release.seconds)

@@ -128,7 +128,7 @@ fn add_image(work: &Path, blobs: &Path, folder: &Path, release: &Release) -> Res
     let layer = work.join("layer.tar");
     tar(&root, &layer, seconds, &["."])?;
     let content = sum(&layer)?;
-    Cmd::new("gzip").dir(work).args(["-n9", "layer.tar"]).run()?;
+    Cmd::new("gzip").dir(work).args([release.purpose.gzip_flags(), "layer.tar"]).run()?;
     describe(blobs, &content, store(&work.join("layer.tar.gz"), blobs)?, release)
 }
 

@@ -11,6 +11,23 @@ pub(super) const EPOCH: u32 = 1;
 /// Mainstay's own version.
 pub(super) const MAINSTAY: &str = env!("CARGO_PKG_VERSION");
 
+/// Who uses the files.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Distribution,
+    /// The binaries are large development builds, so they are stripped and barely compressed.
+    Tests,
+}
+
+impl Purpose {
+    pub(super) fn gzip_flags(self) -> &'static str {
+        match self {
+            Purpose::Distribution => "-n9",
+            Purpose::Tests => "-n1",
+        }
+    }
+}
+
 /// What identifies one build.
 pub(super) struct Release {
     /// The tracked etcd release.
@@ -22,6 +39,7 @@ pub(super) struct Release {
     /// The commit time in RFC 3339 format, in UTC.
     pub(super) time: String,
     pub(super) target: Target,
+    pub(super) purpose: Purpose,
 }
 
 impl Release {
@@ -37,6 +55,7 @@ impl Release {
             time: format_time(&seconds, "+%Y-%m-%dT%H:%M:%SZ")?,
             seconds,
             target,
+            purpose: Purpose::Distribution,
         })
     }
 

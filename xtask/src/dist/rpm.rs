@@ -4,7 +4,7 @@ use std::fmt::Write;
 use std::path::PathBuf;
 
 use super::packages::{Input, Package, SHARE, normalize_modes};
-use super::release::{EPOCH, upstream_version};
+use super::release::{EPOCH, Purpose, upstream_version};
 use super::{copy, write};
 use crate::shell::{Cmd, Doing, Result};
 
@@ -21,6 +21,7 @@ pub(super) fn build(input: &Input<'_>) -> Result<PathBuf> {
     write(&file, &spec(input)?)?;
     let architecture = release.target.machine;
     Cmd::new("rpmbuild")
+        .args((release.purpose == Purpose::Tests).then_some("--define=_binary_payload w0.gzdio"))
         .args(["--target", architecture])
         .args(["-bb", "--quiet", "--define", &format!("_topdir {}", top.display())])
         .args([&file])

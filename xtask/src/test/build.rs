@@ -19,6 +19,16 @@ use crate::shell::{Cmd, Failure, Result};
 pub(crate) const OPTIMIZED_BINARIES: [&str; 2] =
     ["--config=profile.dev.package.etcd.opt-level=1", "--config=profile.dev.package.etcdctl.opt-level=1"];
 
+/// Cargo's flags for the binaries of the quick set. A run that continues with other sets compiles the server only once
+/// if it sets `MAINSTAY_OPTIMIZE=1`.
+pub(crate) fn quick_build_flags() -> &'static [&'static str] {
+    if std::env::var_os("MAINSTAY_OPTIMIZE").is_some_and(|value| value == "1") {
+        &OPTIMIZED_BINARIES
+    } else {
+        &[]
+    }
+}
+
 pub(super) struct Built {
     pub(super) binaries: Vec<Executable>,
     /// The directory of `etcd`, `etcdctl` and `etcdutl`, if they were built.
@@ -29,8 +39,10 @@ pub(super) fn build(catalog: &Catalog, selection: &Selection) -> Result<Built> {
     let plan = BuildPlan::new(catalog, selection);
     let mut executables = Vec::new();
     let mut integration_tests = plan.integration_tests();
-    if let Some(arguments) = integration_tests.as_mut().filter(|_| !matches!(selection, Selection::Quick)) {
-        arguments.extend(OPTIMIZED_BINARIES.map(str::to_owned));
+    if let Some(arguments) = &mut integration_tests {
+        let flags =
+            if matches!(selection, Selection::Quick) { quick_build_flags() } else { &OPTIMIZED_BINARIES };
+        arguments.extend(flags.iter().map(ToString::to_string));
     }
     for arguments in [integration_tests, plan.unit_tests(catalog)].into_iter().flatten() {
         let cargo = Cmd::cargo([]).args(arguments).args(["--message-format=json-render-diagnostics"]);

@@ -13,6 +13,10 @@ use crate::shell::{Cmd, Failure, Result, in_ci, target_dir};
 const SECONDS_IN_CI: u32 = 900;
 /// Tells `harness::ours` where the binaries are.
 const BIN_DIR: &str = "MAINSTAY_BIN_DIR";
+/// How many tests of a suite run at once. Libtest's default is one per CPU, which would be multiplied by the number of
+/// suites that run in parallel.
+const TESTS_PER_SUITE: usize = 2;
+const TEST_THREADS: &str = "RUST_TEST_THREADS";
 
 /// The variables that all test processes get.
 pub(super) struct Environment(Vec<(&'static str, String)>);
@@ -21,6 +25,9 @@ impl Environment {
     pub(super) fn new(selection: &Selection, server_dir: Option<&Path>) -> Environment {
         // Makes `harness::skip` write to the captured output, which libtest attributes to a test.
         let mut variables = vec![("MAINSTAY_TEST_RUNNER", "1".to_owned())];
+        if std::env::var_os(TEST_THREADS).is_none() {
+            variables.push((TEST_THREADS, TESTS_PER_SUITE.to_string()));
+        }
         match (std::env::var_os(BIN_DIR), server_dir) {
             (Some(dir), Some(_)) => eprintln!("{BIN_DIR} is set: testing the binaries in {}", dir.display()),
             (None, Some(dir)) => variables.push((BIN_DIR, dir.display().to_string())),
@@ -31,6 +38,10 @@ impl Environment {
             variables.push(("XDG_CACHE_HOME", target_dir().join("no-cache").display().to_string()));
         }
         Environment(variables)
+    }
+
+    pub(super) fn use_packages(&mut self, dir: &Path) {
+        self.0.push((super::DIST_DIR, dir.display().to_string()));
     }
 }
 

@@ -1,7 +1,4 @@
 //! Runs suites in parallel, about one for each CPU and the longest first.
-//!
-//! If a suite tests the release artifacts, `cargo xtask dist` runs beside the others at the lowest priority. It uses the
-//! CPU time that they leave idle, and that suite starts when it has finished.
 
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
@@ -10,11 +7,13 @@ use super::catalog::Suite;
 use super::job::{Environment, Job};
 use super::report::{Outcome, Summary};
 use super::select::{Pattern, covers};
-use super::sets::{CLOCKLESS, DEFAULT_SECONDS, EXCLUSIVE, MOSTLY_IDLE, NEEDS_RELEASE, SECONDS};
-use crate::shell::{Background, Cmd, Doing, Finished, Result};
+use super::sets::{CLOCKLESS, DEFAULT_SECONDS, EXCLUSIVE, MOSTLY_IDLE, SECONDS};
+use crate::shell::{Background, Finished, Result};
 
 /// An ordinary suite occupies this many slots, and a mostly idle one occupies one.
 const SLOTS_PER_CPU: usize = 2;
+/// Members start more threads on a larger machine, and all of them sync to one disk, so further CPUs add no slots.
+const CPUS_MAX: usize = 6;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// After this long without output, the running suites are named.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
@@ -27,14 +26,23 @@ fn is_exclusive(suite: &Suite) -> bool {
 struct Schedule {
     capacity: usize,
     used: usize,
-    is_release_built: bool,
 }
 
 impl Schedule {
-    /// Exclusive suites come first, because later the slots are never all free at once.
+    /// The odd slot fits only a mostly idle suite, which then runs without displacing a busy one.
+    fn new(cpus: usize) -> Schedule {
+        Schedule { capacity: cpus.min(CPUS_MAX) * SLOTS_PER_CPU + 1, used: 0 }
+    }
+
+    /// Exclusive suites come first, because later the slots are never all free at once. Mostly idle suites come last, so
+    /// they take only the slots that no other suite can use.
     fn order(suite: &Suite) -> impl Ord + use<> {
         let known = SECONDS.iter().find(|(pattern, _)| Pattern(pattern).names(suite));
-        Reverse((is_exclusive(suite), known.map_or(DEFAULT_SECONDS, |(_, seconds)| *seconds)))
+        Reverse((
+            is_exclusive(suite),
+            !covers(MOSTLY_IDLE, suite),
+            known.map_or(DEFAULT_SECONDS, |(_, seconds)| *seconds),
+        ))
     }
 
     fn slots(&self, suite: &Suite) -> usize {
@@ -47,8 +55,7 @@ impl Schedule {
 
     /// Occupies the slots of a suite if it can start now.
     fn admit(&mut self, suite: &Suite) -> bool {
-        let is_ready = self.is_release_built || !covers(NEEDS_RELEASE, suite);
-        let can_start = is_ready && self.used + self.slots(suite) <= self.capacity;
+        let can_start = self.used + self.slots(suite) <= self.capacity;
         if can_start {
             self.used += self.slots(suite);
         }
@@ -75,22 +82,10 @@ fn poll(process: &mut Result<Background>) -> Option<Finished> {
     }
 }
 
-fn start_release_build() -> Result<Background> {
-    eprintln!(
-        "building the release artifacts in the background (cargo xtask dist); this takes several minutes"
-    );
-    let xtask = std::env::current_exe().doing("the path of xtask")?;
-    Cmd::new("nice").args(["-n", "19"]).args([xtask]).args(["dist"]).spawn()
-}
-
-pub(super) fn run(mut waiting: Vec<Job>, environment: &Environment) -> Summary {
-    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-    let is_release_built = std::env::var_os(super::DIST_DIR).is_some();
-    let mut schedule = Schedule { capacity: cpus * SLOTS_PER_CPU, used: 0, is_release_built };
+pub(super) fn run(mut waiting: Vec<Job>, environment: &Environment, summary: &mut Summary) {
+    let mut schedule = Schedule::new(std::thread::available_parallelism().map_or(1, usize::from));
     waiting.sort_by_key(|job| Schedule::order(&job.suite));
-    let needs_release = |job: &Job| !is_release_built && covers(NEEDS_RELEASE, &job.suite);
-    let mut release_build = waiting.iter().any(needs_release).then(start_release_build);
-    let (mut running, mut summary) = (Vec::new(), Summary::default());
+    let mut running = Vec::new();
     let mut last_output = Instant::now();
     while !waiting.is_empty() || !running.is_empty() {
         for job in waiting.extract_if(.., |job| schedule.admit(&job.suite)) {
@@ -106,68 +101,54 @@ pub(super) fn run(mut waiting: Vec<Job>, environment: &Environment) -> Summary {
             last_output = Instant::now();
             false
         });
-        if let Some(finished) = release_build.as_mut().and_then(poll) {
-            release_build = None;
-            schedule.is_release_built = finished.failure.is_none();
-            println!("cargo xtask dist:\n{}{}", finished.stderr, finished.stdout);
-            if let Some(why) = finished.failure {
-                for job in waiting.extract_if(.., |job| needs_release(job)) {
-                    summary.add(&job.suite, Outcome::not_run(format!("cargo xtask dist failed: {why}")));
-                }
-            }
-        }
         if last_output.elapsed() > PROGRESS_INTERVAL {
-            let suites = running.iter().map(|running| running.job.suite.to_string());
-            let names: Vec<String> = suites.chain(release_build.iter().map(|_| "dist".to_owned())).collect();
+            let names: Vec<String> = running.iter().map(|running| running.job.suite.to_string()).collect();
             println!("still running: {}", names.join(", "));
             last_output = Instant::now();
         }
     }
-    summary
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::shell::Cmd;
 
     fn suite(label: &str) -> Suite {
         let (package, name) = label.split_once('/').unwrap();
         Suite { package: package.into(), name: name.into() }
     }
 
-    fn two_cpus() -> Schedule {
-        Schedule { capacity: 2 * SLOTS_PER_CPU, used: 0, is_release_built: false }
-    }
-
     #[test]
-    fn unit_tests_come_first_and_then_the_longest_suites() {
-        let mut labels = ["e2e/new", "e2e/cluster", "wal/unit", "e2e/damage"];
+    fn unit_tests_come_first_and_then_the_longest_busy_suites() {
+        let mut labels = ["parity/peers", "e2e/new", "e2e/cluster", "wal/unit", "e2e/damage"];
         labels.sort_by_key(|label| Schedule::order(&suite(label)));
-        assert_eq!(labels, ["wal/unit", "e2e/damage", "e2e/cluster", "e2e/new"]);
+        assert_eq!(labels, ["wal/unit", "e2e/damage", "e2e/cluster", "e2e/new", "parity/peers"]);
     }
 
     #[test]
-    fn two_idle_suites_take_the_place_of_one_busy_suite() {
-        let mut schedule = two_cpus();
-        let labels = ["e2e/damage", "e2e/locks", "e2e/cluster", "e2e/minority", "e2e/h2spec"];
+    fn an_idle_suite_runs_beside_one_busy_suite_per_cpu() {
+        let mut schedule = Schedule::new(2);
+        let labels = ["e2e/damage", "e2e/cluster", "e2e/new", "e2e/locks", "e2e/minority"];
         assert_eq!(labels.map(|label| schedule.admit(&suite(label))), [true, true, false, true, false]);
         schedule.finish(&suite("e2e/damage"));
-        assert!(schedule.admit(&suite("e2e/cluster")));
+        let labels = ["e2e/minority", "e2e/h2spec", "e2e/top"];
+        assert_eq!(labels.map(|label| schedule.admit(&suite(label))), [true, true, false]);
     }
 
     #[test]
     fn unit_tests_run_alone() {
-        let mut schedule = two_cpus();
+        let mut schedule = Schedule::new(2);
         let labels = ["wal/unit", "client/unit", "e2e/locks"];
         assert_eq!(labels.map(|label| schedule.admit(&suite(label))), [true, false, false]);
     }
 
     #[test]
-    fn suites_that_test_the_release_wait_for_it() {
-        let mut schedule = two_cpus();
-        assert!(!schedule.admit(&suite("e2e/tarball")));
-        schedule.is_release_built = true;
-        assert!(schedule.admit(&suite("e2e/tarball")));
+    fn a_large_machine_runs_a_bounded_number_of_suites() {
+        for (cpus, suites) in [(1, 1), (4, 4), (16, 6), (128, 6)] {
+            let mut schedule = Schedule::new(cpus);
+            assert_eq!((0..200).filter(|_| schedule.admit(&suite("e2e/new"))).count(), suites);
+        }
     }
 
     #[test]

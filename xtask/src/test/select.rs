@@ -68,7 +68,7 @@ impl Selection {
         let names = |pattern: &str| Pattern(pattern).names(suite);
         match self {
             Selection::Quick => QUICK.iter().copied().any(names) && !covers(NOT_QUICK, suite),
-            Selection::Nightly => covers(NIGHTLY, suite),
+            Selection::Nightly => NIGHTLY.iter().copied().any(names),
             Selection::Rest | Selection::All if covers(NIGHTLY, suite) => false,
             Selection::Rest => !covers(QUICK, suite) || NOT_QUICK.iter().copied().any(names),
             Selection::All => true,
@@ -80,8 +80,11 @@ impl Selection {
         let matches = |pattern: &str| Pattern(pattern).matches(suite, test);
         match self {
             Selection::Quick => QUICK.iter().copied().any(matches) && !NOT_QUICK.iter().copied().any(matches),
-            Selection::Rest => self.needs(suite) && !Selection::Quick.includes(suite, test),
-            Selection::All | Selection::Nightly => self.needs(suite),
+            Selection::Rest => {
+                Selection::All.includes(suite, test) && !Selection::Quick.includes(suite, test)
+            }
+            Selection::All => !Selection::Nightly.includes(suite, test),
+            Selection::Nightly => NIGHTLY.iter().copied().any(matches),
             Selection::Named(patterns) => patterns.iter().map(String::as_str).any(matches),
         }
     }
@@ -118,7 +121,7 @@ mod tests {
 
     #[test]
     fn every_test_is_built_and_run_by_exactly_one_set() {
-        let listed = QUICK.iter().chain(NOT_QUICK).map(|pattern| Pattern(pattern).parts().1);
+        let listed = QUICK.iter().chain(NOT_QUICK).chain(NIGHTLY).map(|pattern| Pattern(pattern).parts().1);
         let tests: Vec<&str> = listed.chain(["a_new_test"]).collect();
         for suite in Catalog::load().unwrap().suites().chain([&suite("e2e", "new"), &suite("new", "unit")]) {
             for test in &tests {

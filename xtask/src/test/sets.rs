@@ -35,8 +35,15 @@ pub(super) const NOT_QUICK: &[&str] = &[
     "e2e/start_stop::a_file_system_of_its_own",
 ];
 
-/// Whole suites that take too long for `--all` and `--rest`. They run with `--nightly`, or by name.
-pub(super) const NIGHTLY: &[&str] = &["e2e/kubelet", "e2e/setup_hosts"];
+/// What takes too long for `--all` and `--rest`. These run with `--nightly`, or by name, as in the nightly workflow.
+pub(super) const NIGHTLY: &[&str] = &[
+    "e2e/kubelet",
+    "e2e/setup_hosts",
+    // Need two more upstream releases.
+    "e2e/cluster_mixed::superseded",
+    // Needs a release build.
+    "e2e/tarball::release_binaries",
+];
 
 /// The suites that start `etcd`, `etcdctl` or `etcdutl` through `harness::ours`, except for [`IN_PROCESS`].
 pub(super) const NEEDS_BINARIES: &[&str] = &["drill", "e2e", "parity"];
@@ -49,19 +56,23 @@ pub(super) const NEEDS_RELEASE: &[&str] = &["e2e/packages", "e2e/setup_hosts", "
 pub(super) const EXCLUSIVE: &[&str] = &["unit"];
 pub(super) const CLOCKLESS: &[&str] = &["bolt/unit", "etcdserver/unit"];
 
-/// Suites that mostly wait for timeouts. Two of them run in place of one other suite.
+/// Suites that mostly wait for timeouts. One of them runs beside the others, and two in place of any other.
 pub(super) const MOSTLY_IDLE: &[&str] = &[
+    "e2e/batch_interval",
+    "e2e/cluster_guards",
     "e2e/cluster_old",
-    "e2e/console",
+    "e2e/company",
+    "e2e/connections",
     "e2e/h2spec",
     "e2e/locks",
     "e2e/minority",
     "e2e/monitoring",
+    "e2e/names",
+    "e2e/tls",
     "e2e/top",
     "parity/discovery",
     "parity/discovery_srv",
     "parity/every_row",
-    "parity/golden",
     "parity/lease",
     "parity/peers",
 ];
