@@ -16,7 +16,7 @@ fn writer(modfile: &str, out: &Path) -> Option<PathBuf> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/peers/bbolt");
     let program = out.join(modfile);
     let built = Command::new("go")
-        .args(["build", "-buildvcs=false", "-modfile", modfile, "-o"])
+        .args(["build", "-trimpath", "-buildvcs=false", "-modfile", modfile, "-o"])
         .arg(&program)
         .arg(".")
         .env("CGO_ENABLED", "0")

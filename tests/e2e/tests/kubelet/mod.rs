@@ -1,5 +1,5 @@
 //! The commands of `docs/helm.md` and `docs/kubernetes.md` on a real Kubernetes, and limits and console edits beside its
-//! API server. This suite is in the nightly set. `.ci/run` also runs its first test, by name.
+//! API server. This suite is in the nightly set. `.ci/run` also runs the scenario of its first test.
 //!
 //! Each test starts a node of its own with `kube-node.sh`, which lists its requirements. The chart's tests can use an
 //! existing cluster instead, such as kind's: set `MAINSTAY_KUBECONFIG` to the absolute path of its kubeconfig, and
