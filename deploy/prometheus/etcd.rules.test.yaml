@@ -110,6 +110,13 @@ tests:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 2m
         exp_samples: [{ labels: '{alertname="EtcdDiskHung", instance="hung"}', value: 1 }]
+  - interval: 1m
+    input_series:
+      - { series: 'mainstay_files_lost{job="etcd", instance="a"}', values: '1x3' }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{ labels: '{alertname="EtcdFilesLost", instance="a"}', value: 1 }]
   # The clock of a test starts at 0.
   - interval: 1m
     input_series:

@@ -7,6 +7,17 @@
 use std::borrow::Cow;
 use std::fmt;
 
+// Why a Mainstay member rejects requests. Its status lists these among the errors, where the tools find them.
+
+/// Its disk is full, and a quorum has continued without it.
+pub const DISK_FULL: &str = "etcdserver: the disk of this member is full; ask another member";
+/// It has returned to raft, but is still behind.
+pub const CATCHING_UP: &str = "etcdserver: this member is catching up; use another member";
+/// Its WAL or database no longer has its name.
+pub const FILES_LOST: &str = "etcdserver: the data files of this member were deleted or replaced; do not restart it, and run etcdctl doctor";
+/// It is isolated.
+pub const DATA_DIFFERS: &str = "etcdserver: the data of this member differs from that of a majority; use another member, and run etcdctl doctor";
+
 macro_rules! codes {
     ($($name:ident = $number:literal, $http:literal;)*) => {
         /// The status codes of gRPC.

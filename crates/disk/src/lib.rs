@@ -8,7 +8,7 @@
 //! What it must not know: any file format, that etcd exists, what time it is.
 //!
 //! Reading order: this file, `os.rs`, `space.rs`, `map.rs` and `sigbus.rs` (nearly all `unsafe` of the repository),
-//! `mem.rs` and what is under it, `monitor.rs`.
+//! `mem.rs` and what is under it, `monitor.rs`, `guard.rs`.
 //!
 //! # What is durable after what
 //!
@@ -22,6 +22,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+pub mod guard;
 pub mod map;
 pub mod mem;
 pub mod monitor;

@@ -36,16 +36,7 @@ fn directory(path: &Path) -> &Path {
 
 impl Disk for OsDisk {
     fn open(&self, path: &Path, how: OpenMode, mode: u32) -> Result<Box<dyn File>> {
-        let mut options = fs::OpenOptions::new();
-        options.read(true).write(how != OpenMode::Read).mode(mode);
-        match how {
-            OpenMode::Read | OpenMode::ReadWrite => {}
-            OpenMode::Create => _ = options.create(true),
-            OpenMode::CreateNew => _ = options.create_new(true),
-            OpenMode::Truncate => _ = options.create(true).truncate(true),
-        }
-        let file = named("open", path, options.open(path))?;
-        Ok(Box::new(OsFile { file, path: path.to_path_buf() }))
+        Ok(Box::new(OsFile::open(path, how, mode)?))
     }
 
     fn create_dir_all(&self, path: &Path, mode: u32) -> Result<()> {
@@ -99,12 +90,25 @@ impl Disk for OsDisk {
 }
 
 #[derive(Debug)]
-struct OsFile {
-    file: fs::File,
+pub(crate) struct OsFile {
+    pub(crate) file: Arc<fs::File>,
     path: PathBuf,
 }
 
 impl OsFile {
+    pub(crate) fn open(path: &Path, how: OpenMode, mode: u32) -> Result<OsFile> {
+        let mut options = fs::OpenOptions::new();
+        options.read(true).write(how != OpenMode::Read).mode(mode);
+        match how {
+            OpenMode::Read | OpenMode::ReadWrite => {}
+            OpenMode::Create => _ = options.create(true),
+            OpenMode::CreateNew => _ = options.create_new(true),
+            OpenMode::Truncate => _ = options.create(true).truncate(true),
+        }
+        let file = named("open", path, options.open(path))?;
+        Ok(OsFile { file: Arc::new(file), path: path.to_path_buf() })
+    }
+
     fn named<T>(&self, operation: &'static str, result: io::Result<T>) -> Result<T> {
         named(operation, &self.path, result)
     }

@@ -201,6 +201,20 @@ impl Observation {
         self.disk().is_some_and(|disk| disk.hung)
     }
 
+    /// Whether its status lists this error. Either the status or the metrics may be unavailable.
+    pub(crate) fn reports(&self, error: &str) -> bool {
+        self.status.errors.iter().any(|listed| listed == error)
+    }
+
+    pub(crate) fn has_lost_files(&self) -> bool {
+        self.metrics().has_lost_files || self.reports(api::error::FILES_LOST)
+    }
+
+    /// Whether it rejects calls because it is out of raft, or catching up afterwards.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.metrics().is_outdated || self.has_lost_files() || self.reports(api::error::CATCHING_UP)
+    }
+
     pub(crate) fn is_corrupt(&self) -> bool {
         self.pages.mainstay.as_ref().is_some_and(|own| own.repair.corrupt)
     }
@@ -222,6 +236,7 @@ impl Observation {
     pub(crate) fn replicates(&self) -> bool {
         // A failed read is all that an upstream member with a hung disk shows.
         self.has_leader()
+            && !self.is_outdated()
             && !self.is_disk_hung()
             && !matches!(self.read, Some(Err(_)))
             && !matches!(self.write, Some(Err(WriteError::NotCommitted(_))))

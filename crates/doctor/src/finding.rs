@@ -55,6 +55,7 @@ macro_rules! kinds {
 }
 
 kinds! {
+    FilesLost = "files-lost", "A running member's data files were deleted or replaced";
     DuplicateId = "duplicate-id", "Several servers run with the same member ID";
     NoQuorum = "no-quorum", "A majority of the voting members is missing";
     Scheme = "scheme", "The endpoint has the wrong scheme (http or https)";

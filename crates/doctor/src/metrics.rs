@@ -29,6 +29,8 @@ pub(crate) struct Metrics {
     pub(crate) db_size_in_use: Option<i64>,
     pub(crate) quota: Option<i64>,
     pub(crate) is_disk_full: bool,
+    pub(crate) has_lost_files: bool,
+    pub(crate) is_outdated: bool,
     /// Whether `--autopilot` compacts history near the quota.
     pub(crate) compacts_near_quota: bool,
     /// The 99th percentile of WAL syncs, in seconds.
@@ -122,6 +124,8 @@ impl Metrics {
             db_size_in_use: integer("etcd_mvcc_db_total_size_in_use_in_bytes"),
             quota: integer("etcd_server_quota_backend_bytes").filter(|quota| *quota != 0),
             is_disk_full: integer("mainstay_disk_full") == Some(1),
+            has_lost_files: integer("mainstay_files_lost") == Some(1),
+            is_outdated: integer("mainstay_data_outdated") == Some(1),
             compacts_near_quota: integer("mainstay_auto_compaction_enabled") == Some(1),
             fsync_p99: p99(text, "etcd_disk_wal_fsync_duration_seconds"),
             commit_p99: p99(text, "etcd_disk_backend_commit_duration_seconds"),

@@ -58,6 +58,7 @@ use crate::member::autopilot::{self, Autopilot};
 use crate::member::handle::{Parts, Shared, State, now_since};
 use crate::member::lane::{self, Lane};
 use crate::member::lines::{raft_level, say_defragmented, say_defragmenting, say_recovered, size_fields};
+use crate::member::lost_files::{self, FileGuard};
 use crate::member::repair::{Repairs, await_quarantine, restart};
 use crate::member::{checksums, commit, compare, corruption, disk_health, forward, log, room, versions};
 use accept::{accept_http, serve_clients};
@@ -117,13 +118,11 @@ fn start(
     audit: Option<Arc<::audit::AuditLog>>,
 ) -> Result<ExitCode, Failure> {
     let start = Instant::now();
-    check_learners(config)?;
-    lines::say_directory(config, logger);
-    lines::say_advice(config, logger);
-    descriptors::check_limit(logger);
+    preflight(config, logger)?;
     let mut listeners = listen(config, logger)?;
     let (traces, exporter) = Exporter::start(config, logger)?.unzip();
-    let monitored = Arc::new(MonitoredDisk::new(disk::os::OsDisk::new(), move || start.elapsed()));
+    let files = FileGuard::default();
+    let monitored = Arc::new(MonitoredDisk::new(files.disk.clone(), move || start.elapsed()));
     let disk: Arc<dyn disk::Disk> = monitored.clone();
     let mut core = prepare(config, logger, &*disk, &mut listeners.dialer)?;
     admission::warn_of_ineffective_flags(config, &listeners, logger);
@@ -170,6 +169,7 @@ fn start(
         state: lanes.state(),
         core,
         disk: monitored,
+        files,
         network_threads,
         repairs,
         autopilot,
@@ -178,6 +178,15 @@ fn start(
         start,
     });
     run_until_stopped(&shared, lanes, listeners, signals, exporter, limits)
+}
+
+/// The checks and warnings that come before any port is bound.
+fn preflight(config: &Config, logger: &Logger) -> Result<(), String> {
+    check_learners(config)?;
+    lines::say_directory(config, logger);
+    lines::say_advice(config, logger);
+    descriptors::check_limit(logger);
+    Ok(())
 }
 
 fn process_budget() -> Arc<budget::Budget> {
@@ -273,6 +282,7 @@ impl Lanes {
             committed: self.node.status().committed,
             sizes: self.db.sizes(),
             standing: Standing::Room,
+            absence: None,
         }
     }
 }
@@ -503,6 +513,7 @@ fn spawn_background_tasks(shared: &Arc<Shared>) {
     tokio::task::spawn_local(versions::watch(shared.clone()));
     tokio::task::spawn_local(versions::end_downgrade(shared.clone()));
     tokio::task::spawn_local(disk_health::log_hangs(shared.clone()));
+    tokio::task::spawn_local(lost_files::monitor(shared.clone()));
     tokio::task::spawn_local(room::watch(shared.clone()));
     tokio::task::spawn_local(corruption::check_periodically(shared.clone()));
     tokio::task::spawn_local(corruption::check_compactions(shared.clone()));

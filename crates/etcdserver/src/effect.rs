@@ -138,9 +138,15 @@ pub enum RaftInput {
         /// Whether there is one now.
         is_connected: bool,
     },
-    /// This member's disk is full, and the others carry on without it. It takes no more entries and, if it
-    /// leads, hands leadership to one of these members. `None`: it takes part again.
-    Aside(Option<Vec<u64>>),
+    /// This member leaves raft until it is needed, because its disk is full.
+    Withdraw {
+        /// The members to which it prefers to hand over, if it leads.
+        successors: Vec<u64>,
+    },
+    /// Ends a withdrawal.
+    Return,
+    /// This member leaves raft until the process exits, because a restart would not find its files.
+    Retire,
     /// Whether this member's data differs from that of a majority. It then votes, but avoids leading and sends no snapshots.
     Isolated(bool),
     /// Whether the applied state is so far ahead of the database file that requests of this member's clients

@@ -195,7 +195,7 @@ pub async fn get_standing(dialer: &Dialer, url: &str, timeout: Duration) -> Opti
     let answer = Ask::get(url, "/mainstay/room", timeout).send(dialer).await.ok()?;
     Some(match answer.text().as_str() {
         "full" => Standing::Full,
-        "aside" => Standing::Aside,
+        "aside" => Standing::Withdrawn,
         _ => Standing::Room,
     })
 }

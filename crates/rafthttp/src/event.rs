@@ -43,6 +43,8 @@ pub enum Rejection {
     OtherRecipient,
     /// A snapshot arrived without its database.
     NoDatabase,
+    /// This member is out of raft.
+    Withdrawn,
 }
 
 impl fmt::Display for Rejection {
@@ -50,6 +52,7 @@ impl fmt::Display for Rejection {
         match self {
             Self::RemovedSender => f.write_str("cannot process message from removed member"),
             Self::OtherRecipient => f.write_str("cannot process message to mismatch member"),
+            Self::Withdrawn => f.write_str("this member does not take part in raft"),
             Self::NoDatabase => f.write_str("the snapshot message has no database"),
         }
     }

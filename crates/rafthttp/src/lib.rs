@@ -37,6 +37,7 @@ mod stream;
 pub mod survey;
 mod throttle;
 mod transport;
+mod withdrawal;
 
 use api::version::{MIN_CLUSTER, Minor, Version};
 use axum::http::{HeaderMap, HeaderName, HeaderValue};

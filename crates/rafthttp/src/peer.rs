@@ -312,6 +312,10 @@ impl Peer {
         if self.is_stopped() {
             return None;
         }
+        // What an earlier connection could not deliver before a withdrawal is outdated.
+        if outgoing.draining.take().is_some() {
+            outgoing.queue = Queue::default();
+        }
         let replaced = outgoing.carrier != 0;
         outgoing.carrier = carrier;
         if let Some(waker) = outgoing.waker.take() {
@@ -365,14 +369,26 @@ impl Peer {
     pub(crate) fn stop(&self, inner: &Inner) {
         self.stop.send_replace(true);
         // A remote shares its counts with the peer that replaces it, which would otherwise look active for ever.
-        if self.active_since.lock().take().is_some() {
-            self.counts.disconnected.add(1);
-            inner.connected(self, false);
-        }
+        self.disconnect(inner);
         if self.is_remote {
             return;
         }
         inner.logger.info("stopping remote peer", &[("remote-peer-id", self.field())]);
+        self.end_streams(inner);
+        inner.logger.info("stopped HTTP pipelining with remote peer", &inner.both(self));
+        inner.logger.info("stopped remote peer", &[("remote-peer-id", self.field())]);
+    }
+
+    /// Marks the peer as inactive, although nothing has failed.
+    pub(crate) fn disconnect(&self, inner: &Inner) {
+        if self.active_since.lock().take().is_some() {
+            self.counts.disconnected.add(1);
+            inner.connected(self, false);
+        }
+    }
+
+    /// Ends the streams to this peer after the messages that wait on them.
+    pub(crate) fn end_streams(&self, inner: &Inner) {
         for kind in Kind::BOTH {
             let mut outgoing = self.outgoing(kind).lock();
             let (carrier, waker) = (std::mem::take(&mut outgoing.carrier), outgoing.waker.take());
@@ -390,8 +406,6 @@ impl Peer {
             }
             inner.logger.info("stopped TCP streaming connection with remote peer", &fields);
         }
-        inner.logger.info("stopped HTTP pipelining with remote peer", &inner.both(self));
-        inner.logger.info("stopped remote peer", &[("remote-peer-id", self.field())]);
     }
 
     /// Waits until this peer is stopped.
@@ -413,7 +427,7 @@ impl Peer {
     /// Marks the peer as active.
     pub(crate) fn activate(&self, inner: &Inner) {
         let mut since = self.active_since.lock();
-        if since.is_none() && !self.is_stopped() {
+        if since.is_none() && !self.is_stopped() && !inner.is_withdrawn() {
             *since = Some(Instant::now());
             self.counts.connected.add(1);
             inner.connected(self, true);

@@ -21,6 +21,7 @@ use hyper::body::{Frame, Incoming};
 use tokio::time::{Instant, Sleep};
 
 use super::codec::{Decoder, Encoder, Output, is_link_heartbeat, link_heartbeat};
+use super::event::Rejection;
 use super::peer::{Kind, Peer, Taken};
 use super::transport::Inner;
 use super::{gone, throttle};
@@ -52,6 +53,11 @@ impl Carrier {
     pub(crate) fn attach(inner: &Arc<Inner>, peer: Arc<Peer>, kind: Kind) -> Option<Carrier> {
         let number = inner.next_carrier();
         let replaced = peer.attach(kind, number)?;
+        // Checked afterwards, so that either this or `close_streams` ends the stream.
+        if inner.is_withdrawn() {
+            peer.detach(kind, number);
+            return None;
+        }
         let set = [("from", inner.field()), ("to", peer.field()), ("stream-type", kind.name().into())];
         inner.logger.info("set message encoder", &set);
         peer.activate(inner);
@@ -136,6 +142,9 @@ pub(crate) async fn read(inner: Arc<Inner>, peer: Arc<Peer>, kind: Kind) {
             () = tokio::time::sleep_until(next) => {}
         }
         next = Instant::now() + DIAL_EACH;
+        if inner.is_withdrawn() {
+            continue;
+        }
         tokio::select! {
             () = peer.stopped() => break,
             ended = connection(&inner, &peer, kind) => if let Err(Expelled) = ended { inner.expelled() },
@@ -160,7 +169,10 @@ async fn connection(inner: &Arc<Inner>, peer: &Arc<Peer>, kind: Kind) -> Result<
     let mut fields = inner.about("stream-reader-type", kind, peer).to_vec();
     inner.logger.info("established TCP streaming connection with remote peer", &fields);
     peer.reading.fetch_add(1, Ordering::Relaxed);
-    let why = receive(inner, peer, kind, body).await;
+    let why = tokio::select! {
+        why = receive(inner, peer, kind, body) => why,
+        () = inner.withdrawal() => Rejection::Withdrawn.to_string(),
+    };
     peer.reading.fetch_sub(1, Ordering::Relaxed);
     tokio::spawn(gone::look(inner.clone(), peer.clone()));
     fields.push(("error", (&why).into()));

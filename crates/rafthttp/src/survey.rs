@@ -207,7 +207,8 @@ impl Surveyor<'_> {
     }
 }
 
-async fn local_hash(local: &dyn LocalMember, requested: i64) -> Result<PeerHash, HashError> {
+/// The hash of this member at a revision, as a peer would return it.
+pub async fn local_hash(local: &dyn LocalMember, requested: i64) -> Result<PeerHash, HashError> {
     let view = local.view();
     let current = view.revision();
     let error = match local.workers().spawn_blocking(move || view.hash_kv(requested)).await {

@@ -68,7 +68,7 @@ pub struct Inner {
     pub(super) counts: Arc<metrics::Peers>,
     pub(super) member: Arc<dyn Inbox>,
     pub(super) lacks_memory: LacksMemory,
-    peers: RwLock<BTreeMap<u64, Arc<Peer>>>,
+    pub(super) peers: RwLock<BTreeMap<u64, Arc<Peer>>>,
     remotes: RwLock<BTreeMap<u64, Arc<Peer>>>,
     removed: RwLock<BTreeSet<u64>>,
     pub(super) drive: Drive,
@@ -86,6 +86,8 @@ pub struct Inner {
     pub(super) snapshots_in: Semaphore,
     /// The term in which this member leads; 0 if it does not.
     leading: watch::Sender<u64>,
+    /// Whether this member is out of raft (`withdrawal.rs`).
+    pub(super) withdrawn: watch::Sender<bool>,
     pub(super) received: Received,
 }
 
@@ -133,6 +135,7 @@ impl Transport {
             snapshots_out: Arc::new(Semaphore::new(SNAPSHOTS_OUT)),
             snapshots_in: Semaphore::new(SNAPSHOTS_IN),
             leading: watch::Sender::new(0),
+            withdrawn: watch::Sender::new(false),
             received: Received::default(),
         });
         let for_thread = inner.clone();
@@ -315,14 +318,6 @@ impl Transport {
     pub fn attach(&self, from: u64, kind: Kind) -> Option<Body> {
         let peer = self.inner.peers.read().get(&from).cloned()?;
         Carrier::attach(&self.inner, peer, kind).map(Body::new)
-    }
-
-    /// Takes a message that arrived as a request of its own. The error says why it is refused.
-    pub fn accept(&self, message: Message, bytes: usize) -> Result<(), Rejection> {
-        self.inner.check(&message)?;
-        self.inner.counts.of(message.from()).received_bytes.add(bytes as u64);
-        self.inner.deliver(None, &mut vec![message]);
-        Ok(())
     }
 
     /// What makes connections to peers.

@@ -14,7 +14,8 @@ const LIMIT: Duration = Duration::from_secs(60);
 const OF_SLOWNESS: [&str; 4] =
     ["EtcdProposalsFailing", "EtcdManyElections", "EtcdSlowDisk", "EtcdSlowCommits"];
 /// Metrics that exist only with a full disk, an alarm, TLS, corruption, or after a scrub. Other tests check them.
-const CONDITIONAL: [&str; 9] = [
+const CONDITIONAL: [&str; 10] = [
+    "mainstay_files_lost",
     "mainstay_data_divergent",
     "mainstay_data_divergent_peers",
     "mainstay_disk_full",

@@ -2,7 +2,7 @@
 
 use super::resolve::{save_snapshot_as, snapshot_file};
 use crate::facts::{Cluster, Member};
-use crate::finding::{Check, Finding, Kind, Remedy, Severity, Step};
+use crate::finding::{Check, Finding, Kind, Severity, Step};
 use crate::report::count;
 
 /// Adds a finding for each shared ID. The other findings then lose their remedies, which may be meant for the wrong server.
@@ -10,10 +10,7 @@ pub(super) fn check(cluster: &Cluster, findings: &mut Vec<Finding>) {
     if cluster.duplicates.is_empty() {
         return;
     }
-    let steps = vec![Step::manual("Resolve duplicate-id first, then run doctor again.")];
-    for finding in findings.iter_mut() {
-        finding.remedies = vec![Remedy { condition: String::new(), steps: steps.clone() }];
-    }
+    super::postpone_remedies(findings, Kind::DuplicateId);
     findings.extend(cluster.duplicates.iter().map(|servers| duplicate_id(cluster, servers)));
 }
 

@@ -39,8 +39,14 @@ fn service(cluster: &Cluster, Responder { member, seen }: Responder<'_>) -> Opti
         )
     };
     match &seen.read {
+        _ if seen.has_lost_files() => None,
         _ if !seen.has_leader() => {
             error(Kind::NoLeader, "it has no leader, so it cannot accept writes".into())
+        }
+        _ if seen.is_outdated() && !space::is_disk_full(seen) => {
+            let what = "it rejects requests until it has caught up after a full disk";
+            let advice = "Wait until it has caught up. Until then, do not restart or drain other members.";
+            Some(Finding::new(Severity::Error, Kind::Read, what).advice(advice))
         }
         _ if seen.denial == Some(Denial::LoginUnavailable)
             && !seen.status.is_learner
@@ -75,8 +81,11 @@ fn write(cluster: &Cluster, Responder { seen, .. }: Responder<'_>) -> Option<Fin
         " Check the network between them: with a wrong MTU, heartbeats arrive while entries do not.";
     let network = if cluster.has_peers() { network } else { "" };
     let advice = format!("{disks}{network} Until writes succeed, do not restart or drain any member.");
-    let is_explained =
-        !seen.has_leader() || space::is_disk_full(seen) || seen.is_disk_hung() || seen.is_outvoted();
+    let is_explained = !seen.has_leader()
+        || seen.is_outdated()
+        || space::is_disk_full(seen)
+        || seen.is_disk_hung()
+        || seen.is_outvoted();
     (!is_explained).then(|| Finding::new(Severity::Error, Kind::Write, what).advice(advice))
 }
 

@@ -16,6 +16,7 @@ mod duplicates;
 pub(crate) mod health;
 mod host;
 mod links;
+mod lost_files;
 pub(crate) mod membership;
 mod quorum;
 mod reach;
@@ -27,7 +28,7 @@ mod space;
 mod tests;
 
 use super::facts::{Cluster, Responder};
-use super::finding::Finding;
+use super::finding::{Finding, Kind, Remedy, Step};
 
 /// All findings, the worst first.
 pub(crate) fn diagnose(cluster: &Cluster) -> Vec<Finding> {
@@ -53,10 +54,19 @@ pub(crate) fn diagnose(cluster: &Cluster) -> Vec<Finding> {
         finding.details.extend(details::of(cluster, finding));
     }
     duplicates::check(cluster, &mut findings);
+    lost_files::check(cluster, &mut findings);
     findings.sort_by(|one, other| {
         other.severity.cmp(&one.severity).then(one.kind.cmp(&other.kind)).then(one.member.cmp(&other.member))
     });
     findings
+}
+
+/// Replaces the remedies of these findings, because they are unsafe until `first` is resolved.
+fn postpone_remedies(findings: &mut [Finding], first: Kind) {
+    let steps = vec![Step::manual(format!("Resolve {} first, then run doctor again.", first.id()))];
+    for finding in findings {
+        finding.remedies = vec![Remedy { condition: String::new(), steps: steps.clone() }];
+    }
 }
 
 fn names<'a>(responders: impl IntoIterator<Item = Responder<'a>>) -> String {

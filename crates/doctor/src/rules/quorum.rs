@@ -12,9 +12,10 @@ use crate::finding::{Finding, Kind, Severity, Step};
 pub(super) fn is_lost(cluster: &Cluster) -> bool {
     let responding = cluster.responders().filter(|one| one.member.is_voter()).count();
     let is_minority = !cluster.is_membership_known || responding <= cluster.voters() / 2;
-    // A member with a full disk fails the probes although its leader has a quorum.
-    let has_leader =
-        cluster.responders().any(|one| super::space::is_disk_full(one.seen) && one.seen.has_leader());
+    // A member with a full disk or outdated data fails the probes although its leader has a quorum.
+    let has_leader = cluster
+        .responders()
+        .any(|one| (super::space::is_disk_full(one.seen) || one.seen.is_outdated()) && one.seen.has_leader());
     cluster.responders().next().is_some() && is_minority && !has_leader && !cluster.has_quorum()
 }
 

@@ -112,8 +112,11 @@ pub(super) fn set_data_aside(member: &Member, suffix: &str) -> Step {
         ));
     };
     // With -T, mv fails if the new name is taken, as it is when the command is run a second time.
-    let rename =
-        |path: &str| format!("mv -T -- {} {}", for_shell(path), for_shell(&format!("{path}{suffix}")));
+    let may_be_missing = member.observation().is_some_and(crate::facts::Observation::has_lost_files);
+    let rename = |path: &str| {
+        let command = format!("mv -T -- {} {}", for_shell(path), for_shell(&format!("{path}{suffix}")));
+        if may_be_missing { format!("{{ [ ! -e {} ] || {command}; }}", for_shell(path)) } else { command }
+    };
     let mut command = rename(&format!("{}/member", directories.data.trim_end_matches('/')));
     if let Some(wal) = directories.wal.as_ref().filter(|_| directories.nested_wal().is_none()) {
         command = format!("{command} && {}", rename(wal.trim_end_matches('/')));

@@ -118,7 +118,7 @@ pub(super) fn snapshot_file(cluster: &Cluster, member: &Member) -> String {
     format!("member-{}{}.db", member.id.unwrap_or_default(), cluster.set_aside_suffix)
 }
 
-fn save_snapshot(cluster: &Cluster, member: &Member) -> Option<Step> {
+pub(super) fn save_snapshot(cluster: &Cluster, member: &Member) -> Option<Step> {
     save_snapshot_as(cluster, member, &snapshot_file(cluster, member))
 }
 

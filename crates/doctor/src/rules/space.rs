@@ -29,8 +29,6 @@ const DEFAULT_QUOTA: i64 = 2 << 30;
 const SUGGESTED_RETENTION: Duration = Duration::from_secs(3_600);
 /// The default of five seconds is too short to defragment a large database.
 const DEFRAG_TIMEOUT: &str = "10m";
-/// The Status RPC has no field for a full disk, only this entry in its list of errors.
-const DISK_FULL_STATUS: &str = "etcdserver: the disk of this member is full; ask another member";
 const FREE_DISK_SPACE: &str = "Free space on the file system, or enlarge it. Do not delete files in the data directory. \
                                The member then recovers by itself.";
 
@@ -56,7 +54,7 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
 }
 
 pub(super) fn is_disk_full(seen: &Observation) -> bool {
-    seen.metrics().is_disk_full || seen.status.errors.iter().any(|error| error == DISK_FULL_STATUS)
+    seen.metrics().is_disk_full || seen.reports(api::error::DISK_FULL)
 }
 
 fn bytes(size: i64) -> String {

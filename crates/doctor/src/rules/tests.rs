@@ -343,7 +343,8 @@ fn a_limit_is_reported_once_and_only_while_it_matters() {
 
 #[test]
 fn a_member_that_responds_but_does_not_work_reduces_the_failure_tolerance() {
-    let faults: [(Change, Kind); 8] = [
+    let faults: [(Change, Kind); 9] = [
+        (|seen| seen.pages.metrics.is_outdated = true, Kind::Read),
         (|seen| own(seen).disk.as_mut().unwrap().hung = true, Kind::DiskHung),
         (|seen| own(seen).repair.corrupt = true, Kind::DatabaseCorrupt),
         (|seen| own(seen).repair.divergence = Some(OUTVOTED), Kind::DataDiffers),

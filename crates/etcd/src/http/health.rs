@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
 use etcdserver::apply::alarm::{CORRUPT, NONE, NOSPACE};
-use etcdserver::member::{FULL, Standing};
+use etcdserver::member::Absence;
 use mvcc::{RangeEnd, RangeQuery};
 use telemetry::logging::{Level, Logger};
 use telemetry::metrics;
@@ -45,13 +45,16 @@ const READY: &[Check] = &[
     local("non_learner", non_learner),
     own("disk_space", disk_space),
     DISK,
+    DATA_FILES,
     DATA_CONSISTENCY,
 ];
 const DATA_CONSISTENCY: Check = own("data_consistency", data_consistency);
+const DATA_FILES: Check = own("data_files", data_files);
 const DISK: Check = own("disk", disk);
 /// The checks that also fail `/health`, with its reason. `serializable=true` skips them, because that is a liveness
 /// probe and a restart would not help.
-const HEALTH: &[(Check, &str)] = &[(DISK, "DISK HUNG"), (DATA_CONSISTENCY, "DATA DIFFERS")];
+const HEALTH: &[(Check, &str)] =
+    &[(DATA_FILES, "FILES LOST"), (DISK, "DISK HUNG"), (DATA_CONSISTENCY, "DATA DIFFERS")];
 
 /// The answer, if the path is that of a health check. The future that is returned keeps nothing of the
 /// request.
@@ -123,7 +126,15 @@ fn non_learner(_: &Shared, state: &State) -> Result<(), String> {
 }
 
 fn disk_space(_: &Shared, state: &State) -> Result<(), String> {
-    if is_aside(state) { Err(FULL.message.into()) } else { Ok(()) }
+    unless_absent(state, Absence::DiskFull)
+}
+
+fn data_files(_: &Shared, state: &State) -> Result<(), String> {
+    unless_absent(state, Absence::FilesLost)
+}
+
+fn unless_absent(state: &State, absence: Absence) -> Result<(), String> {
+    if state.absence == Some(absence) { Err(absence.status().message.into()) } else { Ok(()) }
 }
 
 fn data_consistency(shared: &Shared, _: &State) -> Result<(), String> {
@@ -197,11 +208,6 @@ async fn run(
     super::text(StatusCode::OK, if query.has("verbose") { lines + "ok\n" } else { "ok\n".into() })
 }
 
-/// Whether the disk of this member is full and the others carry on without it.
-fn is_aside(state: &State) -> bool {
-    state.standing == Standing::Aside
-}
-
 async fn read_index(shared: &Shared) -> Result<(), String> {
     shared.read_index().await.map_err(|status| status.message.into_owned())
 }
@@ -212,7 +218,7 @@ async fn health(shared: &Shared, query: &Query) -> Response {
     let serializable = query.first("serializable") == Some("true");
     let excluded: Vec<&str> = query.all("exclude").collect();
     let mut reason = alarm_reason(shared, &state, &excluded)
-        .or_else(|| disk_reason(is_aside(&state), &excluded))
+        .or_else(|| disk_reason(state.absence == Some(Absence::DiskFull), &excluded))
         .or_else(|| (!serializable).then(|| check_reason(shared, &state, &excluded)).flatten())
         .or_else(|| (!serializable).then(|| leader_reason(shared, &state)).flatten());
     if reason.is_none() {
@@ -253,8 +259,8 @@ fn alarm_reason(shared: &Shared, state: &State, excluded: &[&str]) -> Option<Str
 
 /// A full disk, as a reason. It does not count for those who leave out the alarm about space. kubeadm's liveness
 /// probe does, because a restart frees none.
-fn disk_reason(is_aside: bool, excluded: &[&str]) -> Option<String> {
-    (is_aside && !excluded.contains(&"NOSPACE")).then(|| "DISK FULL".to_owned())
+fn disk_reason(is_full: bool, excluded: &[&str]) -> Option<String> {
+    (is_full && !excluded.contains(&"NOSPACE")).then(|| "DISK FULL".to_owned())
 }
 
 /// The reason of the first check in [`HEALTH`] that fails and is not excluded.

@@ -270,7 +270,7 @@ fn room(shared: &Shared) -> Response {
     let word = match shared.published.load().standing {
         Standing::Room => "room\n",
         Standing::Full => "full\n",
-        Standing::Aside => "aside\n",
+        Standing::Withdrawn => "aside\n",
     };
     with_cluster(shared, text(StatusCode::OK, word))
 }

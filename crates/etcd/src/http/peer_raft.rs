@@ -88,6 +88,7 @@ fn take(shared: &Shared, body: &[u8]) -> Response {
     };
     match taken {
         Ok(()) => StatusCode::NO_CONTENT.into_response(),
+        Err(Rejection::Withdrawn) => withdrawn(),
         Err(why) => {
             say(shared, "failed to process Raft message", &why.to_string());
             let mut refused = text(StatusCode::INTERNAL_SERVER_ERROR, "error processing raft message\n");
@@ -95,6 +96,11 @@ fn take(shared: &Shared, body: &[u8]) -> Response {
             refused
         }
     }
+}
+
+/// Peers treat this status like a refused connection. After 403 or 410, they would exit as removed members.
+fn withdrawn() -> Response {
+    text(StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", Rejection::Withdrawn))
 }
 
 fn say(shared: &Shared, what: &str, why: &str) {
@@ -113,6 +119,9 @@ fn open_stream(shared: &Shared, rest: &str, request: &Request) -> Response {
     let headers = request.headers();
     if let Some(why) = refusal(shared, headers) {
         return text(StatusCode::PRECONDITION_FAILED, why);
+    }
+    if shared.transport.is_withdrawn() {
+        return withdrawn();
     }
     let (kind, from) = rest.rsplit_once('/').unwrap_or(("", rest));
     let Some(kind) = Kind::of_path(kind) else { return text(StatusCode::NOT_FOUND, "invalid path\n") };
@@ -172,6 +181,9 @@ pub(super) async fn snapshot(shared: &Arc<Shared>, request: Request) -> Response
         return with_cluster(shared, text(StatusCode::PRECONDITION_FAILED, why));
     }
     add_remote(shared, request.headers());
+    if shared.transport.is_withdrawn() {
+        return with_cluster(shared, withdrawn());
+    }
     let place = snapshot::Place {
         disk: shared.disk.clone(),
         dir: shared.core.snap_dir(),

@@ -5,7 +5,7 @@ use config::flags::GATES;
 use config::security::Security;
 use etcdserver::apply::alarm;
 use etcdserver::apply::policy::POLICIES;
-use etcdserver::member::Standing;
+use etcdserver::member::{Absence, Standing};
 use telemetry::metrics::scrape::{calls, process, sum};
 use telemetry::metrics::{BySuccess, Histogram, Labels, Page, Snapshot, Thread};
 
@@ -92,6 +92,12 @@ fn identity(page: &mut Page, shared: &Shared, state: &State) {
     // metrics only.
     if state.standing != Standing::Room {
         page.value("mainstay_disk_full", 1.0);
+    }
+    if state.absence == Some(Absence::FilesLost) {
+        page.value("mainstay_files_lost", 1.0);
+    }
+    if state.absence.is_some() {
+        page.value("mainstay_data_outdated", 1.0);
     }
     if config::space::Space::of(&shared.config.raw).compacts {
         page.value("mainstay_auto_compaction_enabled", 1.0);

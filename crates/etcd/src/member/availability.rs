@@ -9,7 +9,7 @@ use std::time::Duration;
 use api::Status;
 use api::error::Code;
 use api::methods::Method;
-use etcdserver::member::{FULL, Standing};
+use etcdserver::member::Absence;
 
 use crate::mail::Mail;
 use crate::member::consistency::ISOLATED;
@@ -21,13 +21,19 @@ pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const CORRUPT: Status =
     Status::fixed(Code::Unavailable, "etcdserver: the database of this member is corrupt");
 
+const OUTDATED_SNAPSHOT: Status = Status::fixed(
+    Code::Unavailable,
+    "etcdserver: the data of this member is outdated, because the cluster has continued without it; save a snapshot \
+     from another member, or copy this member's file member/snap/db if you need its data",
+);
+
 /// Why a running member cannot serve every call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Degradation {
     /// Its data differs from that of a majority.
     Isolated,
-    /// Its disk is full, and a quorum continues without it. Its data is correct, but out of date.
-    DiskFull { has_leader: bool },
+    /// It does not follow the raft log. Its data is correct, but out of date.
+    Outdated { absence: Absence, has_leader: bool },
     /// A page of its database is corrupt. Only executing a read shows whether it needs that page.
     CorruptPage,
 }
@@ -37,9 +43,9 @@ impl Degradation {
     pub(crate) fn of(shared: &Shared, state: &State) -> Option<Degradation> {
         if shared.repairs.consistency.is_isolated() {
             Some(Degradation::Isolated)
-        } else if state.standing == Standing::Aside {
+        } else if let Some(absence) = state.absence {
             let has_leader = state.role.leader != 0 || !shared.is_leaderless.load(Ordering::Relaxed);
-            Some(Degradation::DiskFull { has_leader })
+            Some(Degradation::Outdated { absence, has_leader })
         } else {
             state.store.view.file().corruption().map(|_| Degradation::CorruptPage)
         }
@@ -48,7 +54,7 @@ impl Degradation {
     pub(crate) fn status(self) -> Status {
         match self {
             Degradation::Isolated => ISOLATED,
-            Degradation::DiskFull { .. } => FULL,
+            Degradation::Outdated { absence, .. } => absence.status(),
             Degradation::CorruptPage => CORRUPT,
         }
     }
@@ -63,15 +69,15 @@ impl Degradation {
                         || method.service_and_name().0 == "etcdserverpb.Cluster"
                 }
                 // The leader responds to these.
-                Degradation::DiskFull { has_leader } => {
+                Degradation::Outdated { has_leader, .. } => {
                     has_leader && matches!(method, Method::LeaseKeepAlive | Method::LeaseTimeToLive)
                 }
                 Degradation::CorruptPage => true,
             }
     }
 
-    pub(crate) fn is_disk_full(self) -> bool {
-        matches!(self, Degradation::DiskFull { .. })
+    pub(crate) fn is_outdated(self) -> bool {
+        matches!(self, Degradation::Outdated { .. })
     }
 
     pub(crate) fn serves_serializable_reads(self) -> bool {
@@ -94,8 +100,22 @@ impl Shared {
     pub(crate) fn sends_clients_away(&self) -> bool {
         let state = self.published.load();
         let mut others = state.store.cluster.members().filter(|it| it.id != self.member_id && !it.is_learner);
-        Degradation::of(self, &state).is_some()
-            && others.any(|it| self.transport.active_since(it.id).is_some())
+        // A member that is out of raft has no peer connections.
+        (state.absence.is_some() && state.follows_leader())
+            || (Degradation::of(self, &state).is_some()
+                && others.any(|it| self.transport.active_since(it.id).is_some()))
+    }
+
+    /// Rejects a snapshot of outdated data while a quorum has newer data, because a backup job would rotate its good
+    /// snapshots away. Without a quorum, this may be the best copy left.
+    pub(crate) fn check_snapshot(&self) -> Result<(), Status> {
+        let state = self.published.load();
+        let is_superseded = match state.absence {
+            None => false,
+            Some(Absence::FilesLost) => self.files.is_superseded(),
+            Some(Absence::DiskFull | Absence::CatchingUp) => state.follows_leader(),
+        };
+        if is_superseded { Err(OUTDATED_SNAPSHOT) } else { Ok(()) }
     }
 }
 

@@ -18,10 +18,7 @@ use tokio::sync::Notify;
 use crate::member::handle::Shared;
 
 /// The response of an isolated member to a request that depends on its data.
-pub(crate) const ISOLATED: Status = Status::fixed(
-    Code::Unavailable,
-    "etcdserver: the data of this member differs from that of a majority; use another member, and run etcdctl doctor",
-);
+pub(crate) const ISOLATED: Status = Status::fixed(Code::Unavailable, api::error::DATA_DIFFERS);
 
 /// Identifies one database among those that this process has used.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use arc_swap::ArcSwap;
 use authn::Authority;
 use config::Config;
 use etcdserver::effect::{Asker, Renewal, ReplyTo, RoleChange};
-use etcdserver::member::Standing;
+use etcdserver::member::{Absence, Standing};
 use etcdserver::now::Now;
 use etcdserver::read::Published;
 use rafthttp::Transport;
@@ -27,6 +27,7 @@ use crate::member::disk_health::DiskHealth;
 use crate::member::forward::Forward;
 use crate::member::heartbeats::Heartbeats;
 use crate::member::keepalives::Keepalives;
+use crate::member::lost_files::FileGuard;
 use crate::member::peer_calls::PeerCalls;
 use crate::member::recorder::Recorder;
 use crate::member::rejected_hosts::RejectedHosts;
@@ -46,9 +47,15 @@ pub(crate) struct State {
     pub(crate) sizes: bolt::Sizes,
     /// The state of this member's disk.
     pub(crate) standing: Standing,
+    pub(crate) absence: Option<Absence>,
 }
 
 impl State {
+    /// Whether another member is known to lead.
+    pub(crate) fn follows_leader(&self) -> bool {
+        self.role.leader != 0 && !self.role.is_leader
+    }
+
     /// The size that etcd reports as in use: the pages that are reachable, and one for the list of free
     /// pages, which Go keeps in the file. Pages freed by the last commit do not count, although they can only
     /// be reused after the next one. Otherwise the effect of a compaction would not show on an idle member.
@@ -80,6 +87,7 @@ pub(crate) struct Shared {
     pub(crate) core: etcdserver::Config,
     pub(crate) disk: Arc<dyn disk::Disk>,
     pub(crate) disk_health: DiskHealth,
+    pub(crate) files: FileGuard,
     pub(crate) member: Arc<ThreadMailbox<MemberInput>>,
     /// Connections to the other members.
     pub(crate) transport: Transport,
@@ -144,6 +152,7 @@ pub(crate) struct Parts {
     pub(crate) state: State,
     pub(crate) core: etcdserver::Config,
     pub(crate) disk: Arc<disk::monitor::MonitoredDisk>,
+    pub(crate) files: FileGuard,
     pub(crate) network_threads: usize,
     pub(crate) autopilot: Arc<Autopilot>,
     pub(crate) member: Arc<ThreadMailbox<MemberInput>>,
@@ -178,6 +187,7 @@ impl Shared {
             core: parts.core,
             disk_health: DiskHealth::new(parts.disk.clone(), request_timeout),
             disk: parts.disk,
+            files: parts.files,
             member: parts.member,
             transport: parts.transport,
             heartbeats: Heartbeats::default(),

@@ -280,8 +280,8 @@ impl Lane {
         if let Some(store) = self.member.publish() {
             let committed = self.member.node().committed();
             let (role, sizes) = (self.member.node().role(), self.member.sizes());
-            let standing = self.member.standing();
-            self.shared.published.store(Arc::new(State { store, role, committed, sizes, standing }));
+            let (standing, absence) = (self.member.standing(), self.member.absence());
+            self.shared.published.store(Arc::new(State { store, role, committed, sizes, standing, absence }));
             self.shared.changed.notify_waiters();
             self.measure(committed);
         }

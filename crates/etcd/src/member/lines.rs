@@ -188,20 +188,28 @@ impl Shared {
             Report::NoSpace(what) => {
                 logger.error("no space left on the disk; raising alarm", &[("error", what.into())]);
             }
-            Report::Aside(what) => {
-                let remedy =
-                    "free space on the file system, or enlarge it; the member then catches up automatically";
-                logger.error(
-                    "no space left on the disk; the other members continue without this one",
-                    &[("error", what.into()), ("remedy", remedy.into())],
-                );
-                // A member that is aside right after its start cannot publish itself. It still counts as
-                // ready, because it can answer serializable reads and requests for its status.
-                self.ready.notify_one();
-            }
+            Report::Withdrawn(what) => self.report_withdrawal(what),
             Report::Transferring(to, reason) => self.transferring_line(*to, *reason),
+            Report::Needed => logger
+                .warn("returning to raft with a full disk, because the quorum may need this member", &[]),
+            Report::CaughtUp => logger.info("this member has caught up, and serves clients again", &[]),
+            Report::AlarmAbandoned(id) => {
+                let fields = [("member-id", api::ids::hex(*id).to_string().into())];
+                logger.info("clearing the NOSPACE alarm for the disk of an absent member", &fields);
+            }
             Report::Room => logger.info("disk space is available again", &[]),
         }
+    }
+
+    fn report_withdrawal(&self, what: &str) {
+        let remedy = "free space on the file system, or enlarge it; the member then catches up automatically";
+        self.logger.error(
+            "no space left on the disk; the other members continue without this one",
+            &[("error", what.into()), ("remedy", remedy.into())],
+        );
+        // A member that withdraws right after its start cannot publish itself. It still counts as
+        // ready, because it can answer serializable reads and requests for its status.
+        self.ready.notify_one();
     }
 
     fn transferring_line(&self, to: u64, reason: TransferReason) {

@@ -390,6 +390,7 @@ fn wait_for_space<T>(shared: &Shared, error: &wal::Error, mut attempt: impl FnMu
 }
 
 fn fail(shared: &Shared, error: &wal::Error) -> ! {
+    super::lost_files::hold_exit(shared);
     if matches!(error, wal::Error::Failed) {
         // The log failed on another thread, which knows the reason and ends the process. It gets time to do
         // so.

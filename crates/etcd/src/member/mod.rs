@@ -15,7 +15,7 @@
 //! that only the leader can answer, on both sides), `change.rs` (membership changes), `versions.rs` and
 //! `corruption.rs` (what a leader compares between members), `room.rs` (disk space of the other members),
 //! `availability.rs` and `rejected_hosts.rs` (what a degraded member serves),
-//! `disk_health.rs`, `space.rs` (automatic space management), `usage.rs` and `recorder.rs` (accounting and its history).
+//! `disk_health.rs`, `lost_files.rs`, `space.rs` (automatic space management), `usage.rs` and `recorder.rs` (accounting and its history).
 
 pub(crate) mod ask;
 pub(crate) mod autopilot;
@@ -36,6 +36,7 @@ pub(crate) mod keepalives;
 pub(crate) mod lane;
 pub(crate) mod lines;
 pub(crate) mod log;
+pub(crate) mod lost_files;
 pub(crate) mod meter;
 pub(crate) mod peer_calls;
 pub(crate) mod recorder;

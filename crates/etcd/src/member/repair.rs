@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use disk::Disk;
+use etcdserver::member::Absence;
 use etcdserver::repair::archive::Archive;
 use etcdserver::repair::compare::DatabaseReport;
 use etcdserver::repair::decision::{Action, Agreement, Database, Evidence, Occasion, decide};
@@ -291,7 +292,8 @@ pub(crate) async fn report(shared: &Shared) -> Report {
     Report {
         health,
         database: Some(database),
-        can_send: shared.repairs.configured != Some(Refusal::Disabled),
+        can_send: shared.repairs.configured != Some(Refusal::Disabled)
+            && state.absence != Some(Absence::FilesLost),
     }
 }
 
@@ -302,7 +304,9 @@ pub(crate) fn health(shared: &Shared) -> Health {
         _ if shared.repairs.consistency.is_isolated() => Health::Unhealthy,
         Some(_) if shared.repairs.refusal().is_none() => Health::Corrupt,
         Some(_) => Health::Unhealthy,
-        None if shared.disk_health.is_hung() => Health::Unhealthy,
+        None if shared.disk_health.is_hung() || shared.published.load().absence.is_some() => {
+            Health::Unhealthy
+        }
         None if shared.stops() || shared.published.load().standing != etcdserver::member::Standing::Room => {
             Health::Unhealthy
         }
@@ -318,6 +322,10 @@ pub(crate) async fn await_quarantine(shared: &Shared) -> String {
     let may_reconsider = repairs.refusal().is_none();
     loop {
         tokio::time::sleep(if is_reported { POLL_INTERVAL } else { CHECK_INTERVAL }).await;
+        // A restart would close files that may be the last copy.
+        if shared.published.load().absence == Some(Absence::FilesLost) {
+            continue;
+        }
         // A snapshot from the leader also ends a finding.
         let Some(finding) = finding(shared) else {
             if std::mem::take(&mut is_reported) {
@@ -429,7 +437,7 @@ impl LocalMember for Shared {
 }
 
 /// The report of each other member that responds.
-async fn poll_peers(shared: &Shared) -> BTreeMap<u64, Report> {
+pub(super) async fn poll_peers(shared: &Shared) -> BTreeMap<u64, Report> {
     let (cluster, surveyor) = (shared.published.load().store.cluster.clone(), surveyor(shared));
     let others = cluster.members().filter(|member| member.id != shared.member_id);
     let polls = others.map(async |member| Some((member.id, surveyor.reach(member).await?.1)));

@@ -77,7 +77,7 @@ impl Handler<'_> {
         let is_served = degradation.serves(method)
             || (degradation.serves_serializable_reads() && is_serializable_read(method, message));
         // The member would wait in vain for the entry that has created the token.
-        (!is_served || (lacks_token && degradation.is_disk_full())).then_some(degradation)
+        (!is_served || (lacks_token && degradation.is_outdated())).then_some(degradation)
     }
 }
 
@@ -115,8 +115,8 @@ impl Services {
     pub(super) fn fail_read(&self, replies: &mut Replies, call: u32, error: Status) -> Result<(), Status> {
         match self.shared.degradation() {
             // A revision or a permission may be missing only here.
-            Some(full @ Degradation::DiskFull { .. }) if error != api::ErrorCode::Compacted.into() => {
-                self.decline(replies, call, &full.status());
+            Some(outdated @ Degradation::Outdated { .. }) if error != api::ErrorCode::Compacted.into() => {
+                self.decline(replies, call, &outdated.status());
             }
             Some(_) if error.code == Code::Unavailable.number() => self.decline(replies, call, &error),
             _ => return Err(error),
@@ -137,7 +137,7 @@ impl Services {
             other => other.is_endless(),
         });
         // An isolated member still applies entries, so its other calls complete.
-        if !degradation.is_disk_full() {
+        if !degradation.is_outdated() {
             return;
         }
         // The member thread rejects the linearizable ranges that it cannot serve.

@@ -85,7 +85,10 @@ impl Services {
                     // Its write may have been applied, so it is never declined.
                     Some(Waiting::Alarm) => ErrorCode::NoSpace.into(),
                     // The member thread returns this instead of proposing.
-                    _ if status == etcdserver::member::FULL => {
+                    _ if etcdserver::member::Absence::ALL
+                        .iter()
+                        .any(|absence| status == absence.status()) =>
+                    {
                         return services.decline(replies, call, &status);
                     }
                     // Upstream needs no read index for this call, and reports why it cannot forward it.

@@ -12,7 +12,6 @@ use bytes::Bytes;
 use etcdserver::apply::policy::field;
 use etcdserver::apply::reply::{Reply, put_header};
 use etcdserver::effect::ReplyTo;
-use etcdserver::member::{FULL, Standing};
 use grpc::Replies;
 use mvcc::schema::StorageVersion;
 use pb::alarm_request::AlarmAction;
@@ -283,8 +282,8 @@ fn status_of(shared: &Shared, state: &State) -> pb::StatusResponse {
     if role.leader == 0 {
         status.errors.push(ErrorCode::NoLeader.message().into());
     }
-    if state.standing == Standing::Aside {
-        status.errors.push(FULL.message.into());
+    if let Some(absence) = state.absence {
+        status.errors.push(absence.status().message.into());
     }
     if shared.repairs.consistency.is_isolated() {
         status.errors.push(crate::member::consistency::ISOLATED.message.into());

@@ -31,6 +31,7 @@ const CHUNKS_AHEAD: usize = 64;
 impl Handler<'_> {
     pub(super) fn snapshot(&mut self, call: u32, message: &[u8]) -> Result<(), Status> {
         let _checked: pb::SnapshotRequest = api::wire::decode(Bytes::copy_from_slice(message))?;
+        self.services.shared.check_snapshot()?;
         let permits = Arc::new(Semaphore::new(CHUNKS_AHEAD));
         self.calls.insert(call, Waiting::Feed(Feed::new(&permits, None, false)));
         let (shared, who, to) = (self.services.shared.clone(), self.who.clone(), self.reply_to(call));

@@ -14,7 +14,7 @@ use etcdserver::apply::reply::Reply;
 use etcdserver::apply::{Applier, Settings};
 use etcdserver::auth::TokenChange;
 use etcdserver::effect::{Committed, Identity, Outcome, RoleChange};
-use etcdserver::member::Standing;
+use etcdserver::member::{Absence, Standing};
 use grpc::Taken;
 use prost::Message;
 use rand::rngs::SmallRng;
@@ -108,7 +108,15 @@ impl Store {
 
     fn state(&self) -> State {
         let Store { applier, db, role, standing } = self;
-        State { store: applier.publish(), role: *role, committed: 0, sizes: db.sizes(), standing: *standing }
+        let absence = (*standing == Standing::Withdrawn).then_some(Absence::DiskFull);
+        State {
+            store: applier.publish(),
+            role: *role,
+            committed: 0,
+            sizes: db.sizes(),
+            standing: *standing,
+            absence,
+        }
     }
 }
 
@@ -152,6 +160,7 @@ fn shared(store: &Store, audit_path: &Path) -> Arc<Shared> {
         cluster_id: 1,
         member_id: MEMBER,
         state: store.state(),
+        files: Default::default(),
         network_threads: 1,
         // The time since a moment in the future is zero.
         start: Instant::now() + Duration::from_secs(86_400),
@@ -374,7 +383,7 @@ impl World {
 
     fn change_state(&mut self) {
         self.store.role.is_learner = self.rng.random_bool(0.2);
-        self.store.standing = if self.rng.random_bool(0.1) { Standing::Aside } else { Standing::Room };
+        self.store.standing = if self.rng.random_bool(0.1) { Standing::Withdrawn } else { Standing::Room };
         let action = if self.rng.random_bool(0.2) { 1 } else { 2 };
         self.store.change(field::ALARM, &pb::AlarmRequest { action, member_id: MEMBER, alarm: NOSPACE });
         if !self.shared.published.load().store.auth.enabled() {

@@ -4,9 +4,10 @@ use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use api::etcdserverpb::SnapshotRequest;
+use api::error::{CATCHING_UP, DATA_DIFFERS, DISK_FULL, FILES_LOST};
+use api::etcdserverpb::{SnapshotRequest, StatusRequest};
 use backup::checksum::{self, Download};
 use cli::{BAD_CONNECTION, Command, Exit, INTERRUPTED, Invocation, Outcome, out, path_of};
 use client::{Client, Config, Context, Error};
@@ -44,6 +45,7 @@ static SAVE: Command = Command {
 };
 
 const CALLER: &str = "etcdctl/snapshot.rs";
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn save(invocation: &Invocation) -> Outcome {
     let [file] = &invocation.arguments[..] else {
@@ -68,9 +70,27 @@ fn save(invocation: &Invocation) -> Outcome {
             _ => exit,
         })?;
         let version = download(&client, context, &endpoints[0], &path).await.map_err(interrupted)?;
+        warn_if_degraded(&client).await;
         out([b"Snapshot saved at ", &file[..], b"\n"].concat())?;
         if version.is_empty() { Ok(()) } else { out(format!("Server version {version}\n")) }
     })
+}
+
+/// A degraded member serves snapshots while its data may be the best copy left, but they are no ordinary backups.
+async fn warn_if_degraded(client: &Client) {
+    // The snapshot is saved, and proxies or permissions may keep the status from this client.
+    let Ok(status) = client.call(StatusRequest {}, Context::timeout(STATUS_TIMEOUT)).await else { return };
+    let is_degraded =
+        |error: &&String| [DISK_FULL, CATCHING_UP, FILES_LOST, DATA_DIFFERS].contains(&error.as_str());
+    for error in status.errors.iter().filter(is_degraded) {
+        log::line(
+            "warn",
+            "",
+            CALLER,
+            "the snapshot may lack data that other members have",
+            &[("reason", error)],
+        );
+    }
 }
 
 /// Downloads to a temporary file next to `path`, which appears only once it is complete and synced. Returns

@@ -62,6 +62,10 @@ impl Alarms {
     }
 }
 
+/// The members whose NOSPACE alarm is known to have been raised only for their disk. The database does not store this, so
+/// it must not affect the result of an entry.
+pub(super) type DiskAlarms = BTreeSet<u64>;
+
 /// Who made a request about a NOSPACE alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Proposer {
@@ -147,6 +151,17 @@ fn bucket_key(alarm: pb::AlarmMember) -> Bytes {
 }
 
 impl Applier {
+    /// See [`DiskAlarms`].
+    pub(crate) fn disk_alarms(&self) -> impl Iterator<Item = u64> {
+        self.disk_alarms.iter().copied()
+    }
+
+    /// Classifies the alarms that were loaded from the database.
+    pub(crate) fn restore_disk_alarms(&mut self, is_for_disk: impl Fn(u64) -> bool) {
+        let members = self.alarms.list(NOSPACE).into_iter().map(|alarm| alarm.member_id);
+        self.disk_alarms = members.filter(|id| is_for_disk(*id)).collect();
+    }
+
     /// The first two gates: the CORRUPT alarm, then the NOSPACE alarm. `cost` is only called if it matters.
     pub(super) fn gate(&self, request: u32, cost: impl FnOnce() -> u64) -> Result<(), Failure> {
         if self.alarms.set.is_empty() {
@@ -170,9 +185,15 @@ impl Applier {
         let alarm = pb::AlarmMember { member_id: request.member_id, alarm: request.alarm };
         let entry = (request.alarm, request.member_id);
         if let Some(NoSpaceRequest { action, member_id, origin }) = NoSpaceRequest::new(&request, at.caller())
-            && member_id == self.cluster.local_id()
         {
-            out.alarms.push(AlarmEvent { index: at.index, action, origin });
+            if (action, origin.proposer) != (AlarmAction::Activate, Proposer::Disk) {
+                self.disk_alarms.remove(&member_id);
+            } else if !self.alarms.contains(NOSPACE, member_id) {
+                self.disk_alarms.insert(member_id);
+            }
+            if member_id == self.cluster.local_id() {
+                out.alarms.push(AlarmEvent { index: at.index, action, origin });
+            }
         }
         let alarms = match AlarmAction::try_from(request.action) {
             Ok(AlarmAction::Get) => self.alarms.list(request.alarm),

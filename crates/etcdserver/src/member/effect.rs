@@ -197,6 +197,10 @@ pub enum Effect {
     /// The members have changed, and the transport must follow. Raft may lag one step behind; an extra
     /// message does no harm.
     Members(Arc<Cluster>),
+    /// This member has left raft. Close the peer streams and fail the peers' requests, but still deliver their messages.
+    CloseStreams,
+    /// This member takes part in raft again.
+    OpenStreams,
     /// Raft's role has changed.
     Role {
         /// The new role.
@@ -290,7 +294,13 @@ pub enum Report {
     /// There is no disk space, and this member raises the alarm. Says what failed.
     NoSpace(String),
     /// There is no disk space, and the others carry on without this member. Says what failed.
-    Aside(String),
+    Withdrawn(String),
+    /// This member has returned to raft without disk space, because the quorum may need it.
+    Needed,
+    /// It has caught up after its return.
+    CaughtUp,
+    /// The alarm for the disk of this other member is being cleared.
+    AlarmAbandoned(u64),
     /// There is disk space again.
     Room,
 }

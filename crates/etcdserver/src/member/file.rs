@@ -6,7 +6,7 @@ use api::raftpb;
 use mvcc::{CompactionProgress, Revision, Store};
 use planted::Fault;
 
-use super::{Commit, Effect, Error, FileState, Member, ReadAhead, Report};
+use super::{Absence, Commit, Effect, Error, FileState, Member, ReadAhead, Report};
 use crate::limits::FLUSH_BYTES;
 use crate::membership::Cluster;
 use crate::now::{MILLISECOND, Now};
@@ -236,7 +236,10 @@ impl Member {
 
     /// Hands the batch to the writer of the file, once the WAL has all of its entries.
     pub(super) fn release_batch(&mut self) {
-        let durable = if Fault::DatabaseAheadOfWal.is_on() { u64::MAX } else { self.node.durable() };
+        // The WAL of a member whose files are lost may never advance, and a snapshot must have every committed entry.
+        let is_rescue = self.file.wanted.is_some() && self.absence() == Some(Absence::FilesLost);
+        let durable =
+            if is_rescue || Fault::DatabaseAheadOfWal.is_on() { u64::MAX } else { self.node.durable() };
         if let Some(commit) = self.file.deferred.take_if(|commit| commit.index() <= durable) {
             self.effects.push(Effect::Commit(commit));
         }

@@ -12,8 +12,11 @@
 //!
 //! Reading order: `effect.rs` (inputs and outputs), this file (raft's side), `apply.rs`, `file.rs` (batches,
 //! snapshots, compaction), `room.rs` (a full disk), `install.rs` (a database from the leader), `pulse.rs`
-//! (work that cannot wait for the end of a long apply), `reads.rs`, `versions.rs`, `space.rs` (the quota).
+//! (work that cannot wait for the end of a long apply), `reads.rs`, `versions.rs`, `space.rs` (the quota),
+//! `absence.rs` (requests while out of raft), `abandoned_alarms.rs`.
 
+mod abandoned_alarms;
+mod absence;
 mod apply;
 mod effect;
 mod file;
@@ -32,15 +35,16 @@ use std::sync::Arc;
 
 use api::ErrorCode;
 
+pub use self::absence::Absence;
 pub use self::effect::{Commit, Effect, FileState, Input, Outbox, ReadAhead, Report};
 pub use self::file::Pause;
 pub use self::pulse::{Pulse, Watch};
-pub use self::room::{FULL, Standing};
+pub use self::room::Standing;
 
 use crate::apply::Applier;
 use crate::effect::{Committed, Outcome, Proposal, RaftEffect, RaftInput, ReplyTo, RoleChange};
 use crate::now::Now;
-use crate::raft::{LentLeases, Node};
+use crate::raft::{LentLeases, Node, Participation};
 use crate::read::Published;
 
 /// Settings of the member's own work.
@@ -121,6 +125,9 @@ pub struct Member {
     file: file::File,
     compaction: file::Compaction,
     room: room::Room,
+    /// The participation that the driver was last told of.
+    participation: Participation,
+    abandoned_alarms: abandoned_alarms::AbandonedAlarms,
     space: space::Space,
     effects: Vec<Effect>,
     outbox: Outbox,
@@ -159,6 +166,8 @@ impl Member {
             file: file::File::new(applier.applied(), sizes, snapshot_index),
             compaction: file::Compaction::new(applier.store()),
             room: room::Room::default(),
+            participation: Participation::Active,
+            abandoned_alarms: abandoned_alarms::AbandonedAlarms::default(),
             space: space::Space::default(),
             effects: vec![Effect::Members(cluster)],
             outbox: Outbox::default(),
@@ -178,10 +187,15 @@ impl Member {
     /// Takes one input. Its consequences are worked off by [`Member::settle`].
     pub fn input(&mut self, now: Now, input: Input) -> Result<(), Error> {
         match input {
-            Input::Raft(RaftInput::ConfChange { reply_to: Some(to), .. }) if self.is_aside() => {
-                self.outbox.refused.push((to, FULL));
-            }
-            Input::Raft(input) => self.node.step(now, input)?,
+            Input::Raft(input) => match (self.absence(), input) {
+                (Some(absence), RaftInput::ConfChange { reply_to: Some(to), .. }) => {
+                    self.outbox.refused.push((to, absence.status()));
+                }
+                (Some(absence), RaftInput::ReadIndex(reads)) => {
+                    self.outbox.refused.extend(reads.into_iter().map(|to| (to, absence.status())));
+                }
+                (_, input) => self.node.step(now, input)?,
+            },
             Input::Propose(batch) => self.propose(now, batch)?,
             Input::SnapshotSaved(index) => {
                 self.file.snapshot_saved(index);
@@ -220,14 +234,14 @@ impl Member {
         Ok(())
     }
 
-    /// Takes requests. While the member stands aside it does not follow the log and could not answer them, so
+    /// Takes requests. An absent member does not follow the log and could not answer them, so
     /// it refuses those that somebody waits for.
     fn propose(&mut self, now: Now, mut batch: Vec<Proposal>) -> Result<(), Error> {
         self.notice_alarm(&batch);
-        if self.is_aside() {
+        if let Some(absence) = self.absence() {
             let waiting = batch.extract_if(.., |proposal| proposal.reply_to.is_some());
             let waiting = waiting.filter_map(|proposal| proposal.reply_to);
-            self.outbox.refused.extend(waiting.map(|to| (to, FULL)));
+            self.outbox.refused.extend(waiting.map(|to| (to, absence.status())));
         }
         self.hold_back(now)?;
         Ok(self.node.step(now, RaftInput::Propose(batch))?)
@@ -255,6 +269,7 @@ impl Member {
         if std::mem::replace(&mut self.looked_before_ns, next_ns) != next_ns {
             self.look_after_room(now);
             self.take_alarm_back(now)?;
+            self.clear_abandoned_alarms(now)?;
             self.check_space(now)?;
             self.refuse_late_reads(now);
             self.hold_back(now)?;
@@ -299,6 +314,7 @@ impl Member {
         drained.append(&mut self.held);
         loop {
             self.node.drain(&mut drained);
+            self.follow_participation();
             // Raft's log lines come before the effects that they explain.
             let lines = self.node.take_lines();
             if !lines.is_empty() {
@@ -325,7 +341,6 @@ impl Member {
                 } else {
                     let refused = self.reads.add(index, now.mono_ns, waiting);
                     self.refuse(refused, ErrorCode::TooManyRequests);
-                    self.refuse_reads_beyond();
                 }
             }
             RaftEffect::Renewed(mut renewed) => self.outbox.renewed.append(&mut renewed),
@@ -428,11 +443,6 @@ impl Member {
     /// Sizes of the database file as of the last commit.
     pub fn sizes(&self) -> bolt::Sizes {
         self.file.sizes
-    }
-
-    /// Whether this member's disk has space and, if not, whether the others carry on without the member.
-    pub fn standing(&self) -> Standing {
-        self.room.standing()
     }
 
     /// See [`Node::prepare_to_stop`].

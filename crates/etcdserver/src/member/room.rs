@@ -10,9 +10,8 @@
 //! the next.
 //!
 //! As long as a quorum of the other members has space, a full disk concerns only the member that has it. That
-//! member asks the others, and then stands aside. It takes no more entries, which saves the rest of its log
-//! for terms and votes. It hands over leadership, and refuses requests that it could not answer. Once there
-//! is space again it takes part as before, and catches up.
+//! member asks the others, and then withdraws from raft (`raft/participation.rs`) until there is space again
+//! or it is needed.
 //!
 //! If too few others have space, the cluster needs this member, and it raises the NOSPACE alarm. Then only
 //! deletions and compaction pass, which free space. The alarm is an ordinary log entry, and is raised again
@@ -22,8 +21,6 @@
 
 use std::collections::BTreeMap;
 
-use api::Status;
-use api::error::Code;
 use bolt::Reserve;
 
 use super::file::SnapshotStep;
@@ -47,7 +44,7 @@ const FEWER: usize = 8;
 const DELETES_MIN: usize = 32;
 /// An alarm that has not been applied after this time is proposed again. So is its end.
 const ALARM_LOST_NS: u64 = 5 * SECOND;
-/// A member that stands aside does not see what is applied. It proposes the end of its alarm again after this
+/// A member that has withdrawn does not see what is applied. It proposes the end of its alarm again after this
 /// time, whether the alarm is on or not.
 const ALARM_UNSEEN_NS: u64 = 60 * SECOND;
 /// Free space is checked when this many bytes wait for a batch, and again after each further `LOOK_STEP`
@@ -62,9 +59,8 @@ const LOOK_NS: u64 = SECOND;
 /// only learns that when the leader sends it again.
 const COPY_NEEDED_NS: u64 = 60 * SECOND;
 
-/// The answer to requests while the member stands aside.
-pub const FULL: Status =
-    Status::fixed(Code::Unavailable, "etcdserver: the disk of this member is full; ask another member");
+/// If the others report space, the leader must need this member for so many election timeouts before it raises the alarm.
+const DISPUTE_ELECTIONS: u64 = 2;
 
 /// The state of a member's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,7 +70,7 @@ pub enum Standing {
     /// The disk is full, but the cluster needs this member.
     Full,
     /// The disk is full, and the others carry on without this member.
-    Aside,
+    Withdrawn,
 }
 
 /// A shortage of disk space, while it lasts.
@@ -88,22 +84,8 @@ struct Lack {
     copy: Option<(u64, u64)>,
     /// When to check again.
     next: u64,
-    is_aside: bool,
-    /// What the others answered last about their disks.
-    heard: BTreeMap<u64, Standing>,
-}
-
-impl Lack {
-    /// Takes the answers of the others, and returns how they stand. While this member stands aside, one that is silent
-    /// once counts as before: an answer can be late or lost, and an alarm would stop the writes of all.
-    fn hear(&mut self, answers: &BTreeMap<u64, Standing>) -> BTreeMap<u64, Standing> {
-        let mut others = std::mem::replace(&mut self.heard, answers.clone());
-        if !self.is_aside {
-            others.clear();
-        }
-        others.extend(answers);
-        others
-    }
+    /// Since when the leader has needed this member although a quorum of others reports space.
+    disputed_since: Option<u64>,
 }
 
 /// What the member knows about its disk space.
@@ -163,14 +145,6 @@ impl Room {
         self.is_raised = false;
     }
 
-    pub(super) fn standing(&self) -> Standing {
-        match &self.lack {
-            None => Standing::Room,
-            Some(lack) if lack.is_aside => Standing::Aside,
-            Some(_) => Standing::Full,
-        }
-    }
-
     /// When the next batch may be tried, if the last one was refused.
     pub(super) fn retry_at(&self) -> Option<u64> {
         self.retry_at
@@ -221,6 +195,15 @@ fn space_to_commit(bytes: usize) -> u64 {
 }
 
 impl Member {
+    /// Whether this member's disk has space and, if not, whether the others carry on without the member.
+    pub fn standing(&self) -> Standing {
+        match self.room.lack {
+            None => Standing::Room,
+            Some(_) if self.node.participation().is_withdrawing() => Standing::Withdrawn,
+            Some(_) => Standing::Full,
+        }
+    }
+
     /// The batch under way found no space.
     pub(super) fn batch_refused(&mut self, now: Now, what: String) -> Result<(), Error> {
         let out = self.file.out.take().expect("an answer has a batch");
@@ -261,8 +244,7 @@ impl Member {
             what: String::new(),
             copy: None,
             next: now.mono_ns,
-            is_aside: false,
-            heard: BTreeMap::new(),
+            disputed_since: None,
         });
         lack.last = now.mono_ns;
         lack.what = what;
@@ -295,74 +277,48 @@ impl Member {
         let Some(lack) = self.room.lack.as_mut().filter(|lack| now.mono_ns >= lack.next) else { return };
         lack.next = now.mono_ns + LOOK_NS;
         self.effects.push(Effect::LookForRoom);
-        if !self.applier.cluster().is_sole_voter() {
+        if !self.applier.cluster().is_sole_voter() && !self.node.participation().is_out() {
             self.effects.push(Effect::AskRoom);
         }
     }
 
-    /// Decides, from the state of the other members, what this one does without disk space. It stands aside
-    /// only if a quorum of others has space. It stays aside as long as a quorum of others takes part, so that
-    /// two members that fill up at the same time do not both leave.
+    /// Decides, from the state of the other members, whether this one withdraws or raises the alarm. When unsure, it does
+    /// neither.
     pub(super) fn others_stand(&mut self, now: Now, others: &BTreeMap<u64, Standing>) -> Result<(), Error> {
+        let (demand, participation) = (self.node.demand(), self.node.participation());
         let Some(lack) = &mut self.room.lack else { return Ok(()) };
-        let cluster = self.applier.cluster();
-        let voters = cluster.members().filter(|member| !member.is_learner).map(|member| member.id);
-        let voters: Vec<u64> = voters.collect();
-        let silent = voters.iter().filter(|id| **id != self.id && !others.contains_key(id)).count();
-        let demand = (silent > 0).then(|| self.node.demand());
+        let disputed_since = lack.disputed_since.take().unwrap_or(now.mono_ns);
         // Without a leader, silent voters may have a quorum of their own. An alarm would be committed when the network returns,
         // and stop the writes of a cluster that has not needed this member.
-        let reaches_quorum = voters.len() - silent > voters.len() / 2;
-        if !reaches_quorum && matches!(demand, Some(Demand::Candidate | Demand::Nobody)) {
+        if participation.is_out() || matches!(demand, Demand::NoLeader | Demand::Pending) {
             return Ok(());
         }
-        let others = lack.hear(others);
-        let stand = |wanted: &[Standing]| {
-            let others = others.iter().filter(|(id, how)| **id != self.id && wanted.contains(how));
-            others.map(|(id, _)| *id).filter(|id| voters.contains(id)).collect::<Vec<u64>>()
-        };
-        let with_room = stand(&[Standing::Room]);
-        let taking_part =
-            if lack.is_aside { stand(&[Standing::Room, Standing::Full]).len() } else { with_room.len() };
-        // A new member knows no voters yet. It raises no alarm, which would stop the writes of all, but the others may
-        // need it all the same: of two voters, each counts. So raft goes on taking the log, which tells.
+        let voters = self.applier.cluster().members().filter(|member| !member.is_learner);
+        let voters: Vec<u64> = voters.map(|member| member.id).collect();
+        let peers = || voters.iter().copied().filter(|id| *id != self.id);
+        let successors: Vec<u64> = peers().filter(|id| others.get(id) == Some(&Standing::Room)).collect();
+        let has_quorum = successors.len() > voters.len() / 2;
+        // A new member knows no voters until it has received the log, or the leader's database.
         let is_new = voters.is_empty();
-        let has_quorum = taking_part > voters.len() / 2 || demand == Some(Demand::Dispensable);
-        let is_aside = (is_new || has_quorum) && !Fault::FullDiskStopsAll.is_on();
-        // The voters in reach do not campaign, so they follow a leader that this member cannot hear.
-        if !is_aside && demand == Some(Demand::Nobody) {
-            return Ok(());
-        }
-        let was_aside = std::mem::replace(&mut lack.is_aside, is_aside);
-        let what = lack.what.clone();
-        self.is_dirty |= is_aside != was_aside;
-        if !is_aside {
-            if was_aside {
-                self.node.step(now, RaftInput::Aside(None))?;
+        let may_withdraw = match demand {
+            Demand::Needed => false,
+            // Responses are more recent than the leader's count, so that only decides about silent voters.
+            Demand::Dispensable => has_quorum || is_new || peers().any(|id| !others.contains_key(&id)),
+            _ => has_quorum || (is_new && lack.copy.is_some()),
+        };
+        if may_withdraw && !Fault::FullDiskStopsAll.is_on() {
+            if !participation.is_withdrawing() {
+                self.effects.push(Effect::Report(Report::Withdrawn(lack.what.clone())));
             }
-            return self.raise_alarm(now);
+            self.room.proposed = None;
+            self.node.step(now, RaftInput::Withdraw { successors })?;
+            return self.take_alarm_back(now);
         }
-        if !was_aside {
-            self.report(Report::Aside(what));
-        }
-        if !is_new {
-            self.node.step(now, RaftInput::Aside(Some(with_room)))?;
-        }
-        self.take_alarm_back(now)?;
-        self.refuse_reads_beyond();
-        Ok(())
-    }
-
-    pub(super) fn is_aside(&self) -> bool {
-        self.room.standing() == Standing::Aside
-    }
-
-    /// While the member stands aside, refuses reads at an index that its log will not reach.
-    pub(super) fn refuse_reads_beyond(&mut self) {
-        if self.is_aside() {
-            let beyond = self.reads.take_beyond(self.node.status().last_index);
-            self.outbox.refused.extend(beyond.into_iter().map(|to| (to, FULL)));
-        }
+        lack.disputed_since = (has_quorum && demand == Demand::Needed).then_some(disputed_since);
+        let patience_ns = DISPUTE_ELECTIONS * self.node.election_ns;
+        let is_unsure = is_new || lack.disputed_since.is_some_and(|since| now.mono_ns < since + patience_ns);
+        self.node.step(now, RaftInput::Return)?;
+        if is_unsure { Ok(()) } else { self.raise_alarm(now) }
     }
 
     /// Raises the alarm unless it is on. Deletions and compaction still pass and free space.
@@ -386,7 +342,7 @@ impl Member {
             self.room.is_raised = true;
             let what = self.room.lack.as_ref().map(|lack| lack.what.clone()).unwrap_or_default();
             self.report(Report::NoSpace(what));
-            self.propose_disk_alarm(now, AlarmAction::Activate)?;
+            self.propose_disk_alarm(now, AlarmAction::Activate, self.id)?;
         }
         Ok(())
     }
@@ -419,7 +375,7 @@ impl Member {
         let (is_on, again_ns) = match self.standing() {
             Standing::Room => (self.has_no_space_alarm(), ALARM_LOST_NS),
             Standing::Full => (false, 0),
-            Standing::Aside => (true, ALARM_UNSEEN_NS),
+            Standing::Withdrawn => (true, ALARM_UNSEEN_NS),
         };
         if !is_on {
             self.room.taken_back = None;
@@ -427,14 +383,19 @@ impl Member {
             && self.room.taken_back.is_none_or(|at| now.mono_ns >= at + again_ns)
         {
             self.room.taken_back = Some(now.mono_ns);
-            self.propose_disk_alarm(now, AlarmAction::Deactivate)?;
+            self.propose_disk_alarm(now, AlarmAction::Deactivate, self.id)?;
         }
         Ok(())
     }
 
-    fn propose_disk_alarm(&mut self, now: Now, action: AlarmAction) -> Result<(), Error> {
+    pub(super) fn propose_disk_alarm(
+        &mut self,
+        now: Now,
+        action: AlarmAction,
+        member_id: u64,
+    ) -> Result<(), Error> {
         let applied = self.applier.applied().0;
-        let proposal = alarm::proposal(action, self.id, Origin { proposer: Proposer::Disk, applied });
+        let proposal = alarm::proposal(action, member_id, Origin { proposer: Proposer::Disk, applied });
         Ok(self.node.step(now, RaftInput::Propose(vec![proposal]))?)
     }
 
@@ -509,7 +470,7 @@ impl Member {
             self.node.is_disk_full = false;
             self.is_dirty = true;
             self.report(Report::Room);
-            self.node.step(now, RaftInput::Aside(None))?;
+            self.node.step(now, RaftInput::Return)?;
             self.take_alarm_back(now)?;
         }
         Ok(())
@@ -520,20 +481,13 @@ impl Member {
 mod tests {
     use super::*;
 
-    /// It was the database that had found no room before, and the member went on standing aside for a minute.
+    /// It was the database that had found no room before, and the member stayed out of raft for a minute.
     #[test]
     fn a_database_that_is_installed_needs_no_more_room() {
-        let lack = Lack {
-            last: 1,
-            what: String::new(),
-            copy: Some((1, 2)),
-            next: 3,
-            is_aside: true,
-            heard: BTreeMap::new(),
-        };
+        let lack = Lack { last: 1, what: String::new(), copy: Some((1, 2)), next: 3, disputed_since: None };
         let mut room = Room { lack: Some(lack), ..Room::default() };
         room.restart();
-        assert_eq!(room.standing(), Standing::Aside, "until it has looked");
+        assert!(room.lack.is_some(), "until it has looked");
         assert_eq!(room.lack.and_then(|lack| lack.copy), None);
     }
 

@@ -38,15 +38,16 @@ impl Member {
         if let Some(record) = record {
             self.space.alarm.restore(record, self.id, self.applier.applied().0);
         }
-        if self.space.alarm.needs_operator() && self.node.shows_disk_alarm(self.id, self.applier.applied().0)
-        {
+        let applied = self.applier.applied().0;
+        self.applier.restore_disk_alarms(|id| self.node.shows_disk_alarm(id, applied));
+        if self.space.alarm.needs_operator() && self.applier.disk_alarms().any(|id| id == self.id) {
             self.space.alarm.restore_disk();
         }
     }
 
     /// Whether this member's alarm is active, and was raised only for its disk.
     pub(super) fn has_disk_alarm(&self) -> bool {
-        self.space.alarm.is_for_disk() && self.has_caught_up()
+        self.space.alarm.is_for_disk() && (self.has_caught_up() || self.standing() == Standing::Withdrawn)
     }
 
     /// The state was loaded from a database, so the entries that led to it are unknown.
@@ -150,7 +151,10 @@ impl Member {
             self.propose_for_space(now, alarm::proposal(AlarmAction::Deactivate, self.id, origin))?;
         }
         // Operators often raise the alarm for an id that no member has, such as 0.
-        let has_no_owner = |alarm: &pb::AlarmMember| self.applier.cluster().member(alarm.member_id).is_none();
+        let has_no_owner = |alarm: &pb::AlarmMember| {
+            self.applier.cluster().member(alarm.member_id).is_none()
+                && self.applier.disk_alarms().all(|id| id != alarm.member_id)
+        };
         let usage = self.usage();
         if !self.space.alarm.needs_operator() && !self.applier.alarms().list(NOSPACE).iter().any(has_no_owner)
         {
@@ -175,14 +179,16 @@ impl Member {
     }
 
     /// Whether the applied alarms are recent. A member that replays its WAL must not act on those of the past.
-    fn has_caught_up(&self) -> bool {
-        self.space.committed.is_some_and(|committed| self.applier.applied().0 >= committed)
+    pub(super) fn has_caught_up(&self) -> bool {
+        self.absence().is_none()
+            && self.space.committed.is_some_and(|committed| self.applier.applied().0 >= committed)
     }
 
     fn is_defrag_due(&mut self, now: Now) -> bool {
         // A database that may be corrupt is left as it is, so that it can be examined.
         let is_allowed = self.space.settings.defragments
             && !self.is_installing
+            && self.absence().is_none()
             && self.standing() == Standing::Room
             && !self.applier.alarms().any(CORRUPT);
         is_allowed
@@ -203,11 +209,11 @@ impl Member {
         self.report_space(space::Report::DefragFailed { error, retry_ns });
     }
 
-    /// A member that stands aside would not see its compaction applied, and the CORRUPT alarm rejects it.
+    /// A member that is out of raft would not see its compaction applied, and the CORRUPT alarm rejects it.
     fn may_compact(&self) -> bool {
         (self.space.settings.compacts || Fault::CompactionUnasked.is_on())
             && self.leader != 0
-            && !self.is_aside()
+            && self.absence().is_none()
             && !self.node.is_isolated()
             && !self.applier.alarms().any(CORRUPT)
             && self.decides_on_history()

@@ -285,12 +285,12 @@ fn an_alarm_that_is_applied_after_the_space_came_back_is_taken_back_until_that_i
 }
 
 #[test]
-fn a_member_that_stands_aside_takes_back_an_alarm_that_it_cannot_see() {
+fn a_withdrawn_member_takes_back_an_alarm_that_it_cannot_see() {
     let mut follower = Follower::start();
     follower.fill_disk();
     follower.others_are(Standing::Full);
     follower.others_are(Standing::Room);
-    assert_eq!(follower.member.standing(), Standing::Aside);
+    assert_eq!(follower.member.standing(), Standing::Withdrawn);
     assert_eq!(follower.proposed.len(), 2, "the alarm and its end");
     assert_eq!(follower.pass(119), 1, "once a minute");
 }
@@ -304,9 +304,10 @@ fn a_new_member_without_room_raises_no_alarm() {
     let mut joiner =
         Follower::begin(Config { new_cluster: false, joining: Some(joining), ..Config::default() });
     joiner.leader = 8;
-    joiner.fill_disk();
+    joiner.tick();
+    joiner.say(Input::NoRoomForCopy(1 << 30));
     joiner.say(Input::Room([(8, Standing::Room), (9, Standing::Room)].into()));
-    assert_eq!(joiner.member.standing(), Standing::Aside);
+    assert_eq!(joiner.member.standing(), Standing::Withdrawn);
     assert_eq!(joiner.pass(20), 0);
     joiner.say(Input::Free(1 << 40));
     assert_eq!(joiner.member.standing(), Standing::Room);
@@ -346,8 +347,9 @@ fn a_new_member_without_room_learns_whether_it_is_needed() {
         Follower::begin(Config { new_cluster: false, joining: Some(joining), ..Config::default() });
     joiner.leader = 8;
     joiner.fill_disk();
+    joiner.tick();
     joiner.say(Input::Room(BTreeMap::new()));
-    assert_eq!(joiner.member.standing(), Standing::Aside);
+    assert_eq!((joiner.member.standing(), joiner.proposed.len()), (Standing::Full, 0));
 
     let entries = (1..).zip(members).map(added).collect();
     let rest = raftpb::Message { entries, commit: Some(2), ..raftpb::Message::default() };
@@ -380,7 +382,7 @@ fn a_learner_without_room_raises_no_alarm() {
     learner.say(Input::Room(BTreeMap::new()));
     assert_eq!((learner.member.standing(), learner.proposed.len()), (Standing::Full, 0));
     learner.others_are(Standing::Room);
-    assert_eq!(learner.member.standing(), Standing::Aside);
+    assert_eq!(learner.member.standing(), Standing::Withdrawn);
 }
 
 #[test]
@@ -392,35 +394,76 @@ fn a_member_without_space_for_the_leaders_database_raises_no_alarm() {
     assert_eq!((follower.member.standing(), follower.proposed.len()), (Standing::Full, 0));
 }
 
-/// One answer that was lost made a member that stood aside take itself for needed, and its alarm stopped the writes of
-/// all until the next answers came.
 #[test]
-fn neither_isolation_nor_one_lost_response_raises_the_alarm() {
+fn a_withdrawn_member_stays_out_while_it_hears_a_leader() {
     let mut follower = Follower::start();
     follower.fill_disk();
     follower.others_are(Standing::Room);
-    let only_leader = BTreeMap::from([(follower.leader, Standing::Room)]);
-    follower.miss_heartbeats();
     for _ in 0..5 {
         follower.say(Input::Room(BTreeMap::new()));
-        assert_eq!((follower.member.standing(), follower.proposed.len()), (Standing::Aside, 0));
+        assert_eq!((follower.proposed.len(), follower.pass(1)), (0, 0));
     }
+    assert_eq!(follower.member.standing(), Standing::Withdrawn);
+    follower.miss_heartbeats();
+    assert_eq!((follower.member.standing(), follower.proposed.len()), (Standing::Full, 0));
     follower.tick();
-    follower.say(Input::Room(only_leader.clone()));
-    assert_eq!((follower.member.standing(), follower.proposed.len()), (Standing::Aside, 0));
-    follower.say(Input::Room(only_leader));
-    assert_eq!((follower.member.standing(), follower.proposed.len()), (Standing::Full, 1));
+    follower.say(Input::Room([(follower.leader, Standing::Room)].into()));
+    assert_eq!(follower.proposed.len(), 1, "the next leader needs it");
+}
+
+#[test]
+fn reads_are_rejected_from_a_withdrawal_until_a_recent_read_index_is_applied() {
+    let mut follower = Follower::start();
+    follower.reads(0..1);
+    follower.fill_disk();
     follower.others_are(Standing::Room);
-    follower.others_are(Standing::Aside);
-    assert_eq!(follower.member.standing(), Standing::Full, "what a member says counts at once");
+    follower.pass(2);
+    follower.say(Input::Free(1 << 40));
+    follower.reads(1..2);
+    let errors: Vec<Status> = follower.refused.drain(..).map(|(_, error)| error).collect();
+    assert_eq!(errors, [Absence::DiskFull, Absence::CatchingUp].map(Absence::status));
+    for (seconds, absence) in [(5, Some(Absence::CatchingUp)), (1, None)] {
+        follower.tick();
+        follower.confirm(follower.last.index() + 1);
+        follower.pass(seconds);
+        follower.append(vec![Bytes::new()]);
+        assert_eq!(follower.member.absence(), absence);
+    }
+}
+
+#[test]
+fn the_alarm_of_an_absent_member_is_cleared_only_if_it_was_raised_for_its_disk_alone() {
+    const DISK: &str = "mainstay/disk/4";
+    let cases: [&[&str]; 5] = [&[DISK], &[""], &["mainstay/quota/0"], &[DISK, ""], &["", DISK]];
+    for (senders, is_restarted) in cases.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        let mut follower = Follower::start();
+        let ids = follower.member.node().status().voters;
+        let third = ids.into_iter().find(|id| ![follower.member.id, follower.leader].contains(id)).unwrap();
+        for sender in senders {
+            let header = Some(pb::RequestHeader { id: 1, username: (*sender).into(), auth_revision: 0 });
+            let alarm = Some(pb::AlarmRequest { action: 1, member_id: third, alarm: NOSPACE });
+            let request = pb::InternalRaftRequest { header, alarm, ..Default::default() };
+            follower.append(vec![request.encode_to_vec().into()]);
+        }
+        if is_restarted {
+            follower.member.manage_space(crate::space::Settings::default(), None);
+        }
+        assert_eq!(follower.pass(5), 0, "it reaches no quorum");
+        for id in [follower.leader, third] {
+            follower.say(Input::Raft(RaftInput::Connected { id, is_connected: true }));
+        }
+        assert_eq!(follower.pass(5), 0, "the member can clear its own alarm");
+        follower.say(Input::Raft(RaftInput::Connected { id: third, is_connected: false }));
+        assert_eq!(follower.pass(5) > 0, senders == [DISK], "{senders:?}");
+    }
 }
 
 #[test]
 fn a_member_that_is_cut_off_from_the_leader_raises_no_alarm_when_the_network_returns() {
-    for (was_aside, reached) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
+    for (had_withdrawn, reached) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
         let mut follower = Follower::start();
         follower.fill_disk();
-        if was_aside {
+        if had_withdrawn {
             follower.others_are(Standing::Room);
         }
         let ids = follower.member.applier().cluster().members().map(|member| member.id);
@@ -429,17 +472,8 @@ fn a_member_that_is_cut_off_from_the_leader_raises_no_alarm_when_the_network_ret
         follower.miss_heartbeats();
         (0..3).for_each(|_| follower.say(Input::Room(responses.clone())));
         follower.tick();
-        assert_eq!((follower.member.is_aside(), follower.proposed.len()), (was_aside, 0));
+        assert_eq!((follower.member.absence().is_some(), follower.proposed.len()), (had_withdrawn, 0));
     }
-}
-
-#[test]
-fn a_member_whose_queries_all_fail_returns_if_the_leader_may_need_it() {
-    let mut follower = Follower::start();
-    follower.fill_disk();
-    follower.others_are(Standing::Room);
-    (0..2).for_each(|_| follower.say(Input::Room(BTreeMap::new())));
-    assert_eq!((follower.member.standing(), follower.proposed.len()), (Standing::Full, 1));
 }
 
 #[test]

@@ -94,7 +94,8 @@ impl Node {
 
     fn publish(&mut self) {
         let now_ns = self.now.mono_ns;
-        if self.announce.published || self.role.leader == 0 || now_ns < self.announce.publish_again_ns {
+        let can_apply = self.role.leader != 0 && !self.participation().is_out();
+        if self.announce.published || !can_apply || now_ns < self.announce.publish_again_ns {
             return;
         }
         let Attributes { name, client_urls } = self.announce.attributes.clone();

@@ -5,32 +5,45 @@
 
 use super::node::Node;
 
-/// Who asks for this member's part in the quorum.
+/// Whether the leader needs this member for its quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Demand {
     /// The leader has a quorum of other voters with free space.
     Dispensable,
-    /// The leader has no such quorum, or does not report on it, like upstream etcd.
-    Leader,
-    /// No leader is heard, and another member has asked for a vote.
-    Candidate,
-    /// Neither a leader nor a candidate is heard.
-    Nobody,
+    /// The leader has no such quorum.
+    Needed,
+    /// The leader is too new to have heard from all voters.
+    Pending,
+    /// The leader does not report on it, like upstream etcd.
+    Unreported,
+    /// No leader is heard.
+    NoLeader,
 }
 
 impl Node {
     pub(crate) fn demand(&self) -> Demand {
         let is_dispensable = if self.has_heard_quorum_within(self.election_ns) {
-            self.has_quorum_without(self.id)
+            Some(self.has_quorum_without(self.id))
         } else if self.leader_seems_alive() {
-            self.peer_status(self.role.leader).is_some_and(|status| status.is_receiver_dispensable)
+            // Releases that do not report their own disk do not report on the receiver either.
+            let status = self.peer_status(self.role.leader).filter(|status| status.is_disk_full.is_some());
+            status.map(|status| status.is_receiver_dispensable)
         } else {
-            // A candidate repeats its request after one to two election timeouts.
-            let is_recent = |at_ns: u64| self.now.mono_ns <= at_ns + 2 * self.election_ns;
-            let has_candidate = self.early.vote_requested_ns.is_some_and(is_recent);
-            return if has_candidate { Demand::Candidate } else { Demand::Nobody };
+            return Demand::NoLeader;
         };
-        if is_dispensable { Demand::Dispensable } else { Demand::Leader }
+        match is_dispensable {
+            Some(true) => Demand::Dispensable,
+            Some(false) if self.now.mono_ns < self.leader_since_ns + self.election_ns / 2 => Demand::Pending,
+            Some(false) => Demand::Needed,
+            None => Demand::Unreported,
+        }
+    }
+
+    /// Whether this member is connected to a quorum of voters, but not to the member `absent`.
+    pub(crate) fn reaches_quorum_but_not(&self, absent: u64) -> bool {
+        let reaches = |id: &u64| *id == self.id || self.connected.contains_key(id);
+        let voters = self.raft.raft.prs().conf().voters().ids();
+        !reaches(&absent) && voters.iter().filter(reaches).count() > voters.len() / 2
     }
 
     /// Whether this leader has a quorum of voters with free space, not counting `excluded`.

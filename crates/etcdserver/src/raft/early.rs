@@ -50,8 +50,6 @@ pub(crate) struct Early {
     /// Whether `--pre-vote` is on. Without it a campaign would disturb a leader that others still hear.
     is_on: bool,
     pub(super) heard_ns: u64,
-    /// When another member last asked for a vote or a pre-vote.
-    pub(super) vote_requested_ns: Option<u64>,
     lost: Option<Lost>,
     /// The last loss that a message of a leader has ended.
     retracted: Option<Lost>,
@@ -163,7 +161,6 @@ impl Node {
                 self.early.retracted = self.early.lost.take().or(self.early.retracted);
             }
             MessageType::MsgRequestPreVote | MessageType::MsgRequestVote => {
-                self.early.vote_requested_ns = Some(now_ns);
                 let is_pre_vote = message.msg_type == MessageType::MsgRequestPreVote;
                 if !is_pre_vote && message.term > self.raft.raft.term {
                     self.resume_election();

@@ -89,7 +89,7 @@ impl Node {
     /// Queues committed entries that are still being written.
     fn queue_unsynced(&mut self) {
         // With a full disk, a commit that waits for the WAL could be the one that frees space for it.
-        if self.is_aside || self.handover.is_stopping {
+        if self.participation().is_withdrawing() || self.handover.is_stopping {
             return;
         }
         while self.handover.queued < self.raft.raft.raft_log.committed {

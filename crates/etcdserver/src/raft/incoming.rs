@@ -43,6 +43,7 @@ impl Node {
     pub(super) fn message(&mut self, message: raftpb::Message) -> Result<(), Error> {
         let message = convert::message_in(self.id, message);
         match message.and_then(|message| self.check(&message).map(|()| message)) {
+            Ok(message) if !self.admits(&message) => Ok(()),
             Ok(message) => self.take_message(message),
             Err(reason) => {
                 self.dropped.0 += 1;
@@ -165,9 +166,7 @@ impl Node {
             eraftpb::MessageType::MsgTimeoutNow if self.is_lone_voter() || !self.may_campaign() => {
                 return Ok(());
             }
-            eraftpb::MessageType::MsgAppend
-                if !message.entries.is_empty() && (self.is_aside || self.must_catch_up()) =>
-            {
+            eraftpb::MessageType::MsgAppend if !message.entries.is_empty() && self.must_catch_up() => {
                 return Ok(());
             }
             eraftpb::MessageType::MsgReadIndex if raft.state == StateRole::Leader => {
@@ -400,15 +399,21 @@ impl Node {
 
     /// A leader that has applied its own removal stops leading. Go's leader goes on until its process ends a
     /// second later. The crate cannot do that: at the next commit it looks for the leader's own progress,
-    /// which is gone. Before it stops, the leader tells the others what is committed, because they cannot
-    /// apply the removal otherwise, and it tells the best successor to campaign at once.
+    /// which is gone.
     fn step_down_if_removed(&mut self) {
-        if self.raft.raft.state != StateRole::Leader || self.raft.raft.prs().get(self.id).is_some() {
-            return;
+        if self.raft.raft.state == StateRole::Leader && self.raft.raft.prs().get(self.id).is_none() {
+            self.step_down();
         }
-        self.raft.raft.ping();
-        if let Some(successor) = self.best_successor() {
-            self.raft.raft.send_timeout_now(successor);
+    }
+
+    /// Becomes a follower. A leader first tells the others what is committed, because they cannot apply its removal
+    /// otherwise, and tells the best successor to campaign at once.
+    pub(super) fn step_down(&mut self) {
+        if self.raft.raft.state == StateRole::Leader {
+            self.raft.raft.ping();
+            if let Some(successor) = self.best_successor() {
+                self.raft.raft.send_timeout_now(successor);
+            }
         }
         let term = self.raft.raft.term;
         self.raft.raft.become_follower(term, 0);
@@ -420,21 +425,6 @@ impl Node {
             // After a slow transfer, the writes that upstream members have forwarded would be too old to pass on.
             self.append_batch();
             self.raft.transfer_leader(to);
-        }
-    }
-
-    /// Lets this member stand aside because its disk is full, or take part again. While it stands aside it
-    /// takes no entries, because the space that its log has left is for terms and votes. A database from the leader
-    /// it does take. That is on the disk already, and if it were left there, the next one would find no room.
-    pub(super) fn stand_aside(&mut self, successors: Option<&[u64]>) {
-        self.is_aside = successors.is_some();
-        if self.raft.raft.state == StateRole::Leader
-            && let Some(known) = successors
-            && let Some(successor) = self
-                .best_successor_among(|id| known.contains(&id))
-                .or_else(|| self.best_successor_among(|id| self.has_space(id)))
-        {
-            self.transfer_leader(successor);
         }
     }
 

@@ -8,7 +8,7 @@
 //! the raft crate); `reads.rs`, `waiting.rs`, `window.rs`, `lease_clock.rs` (small state machines of their own); `lines.rs`
 //! (the crate's log lines in etcd's words); `alarms.rs` (requests that a leader drops); `handover.rs` (what apply gets,
 //! and when); `peers.rs` and `placement.rs` (the health of other members, and who should lead); `fencing.rs` (writes
-//! during an election); `silence.rs` (a leader that hangs).
+//! during an election); `silence.rs` (a leader that hangs); `participation.rs` and `demand.rs` (leaving raft, and returning).
 
 mod alarms;
 mod announce;
@@ -25,6 +25,7 @@ mod leases;
 mod lines;
 mod log;
 mod node;
+mod participation;
 mod peers;
 mod placement;
 mod propose;
@@ -41,6 +42,7 @@ pub(crate) use demand::Demand;
 pub use leases::LentLeases;
 pub use lines::{Line, LineLevel};
 pub use node::{Node, request_ids};
+pub(crate) use participation::Participation;
 pub use placement::SuccessorRank;
 pub use start::{Error, Role, Start, Status};
 

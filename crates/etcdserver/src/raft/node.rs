@@ -27,6 +27,7 @@ use super::lease_clock::LeaseClock;
 use super::leases::LeaseWaiter;
 use super::lines::{Line, Lines};
 use super::log::Log;
+use super::participation::Presence;
 use super::peers::Peers;
 use super::placement::Placement;
 use super::propose::Proposals;
@@ -48,7 +49,7 @@ pub struct Node {
     pub(super) now: Now,
     pub(super) heartbeat_ns: u64,
     pub(super) election_ticks: usize,
-    pub(super) election_ns: u64,
+    pub(crate) election_ns: u64,
     pub(crate) timeout_ns: u64,
     pub(super) snapshot_count: u64,
     pub(crate) buffers: limits::Buffers,
@@ -103,8 +104,7 @@ pub struct Node {
     pub(super) failed_snapshots: Vec<(u64, u64)>,
     /// Members to which there is a connection, and since when.
     pub(super) connected: BTreeMap<u64, u64>,
-    /// This member's disk is full, and the others carry on without it.
-    pub(super) is_aside: bool,
+    pub(super) presence: Presence,
     /// This member's disk is full, whether or not the others need it.
     pub(crate) is_disk_full: bool,
     /// This member's last answer to an append.
@@ -169,7 +169,7 @@ impl Node {
             bytes_since_snapshot,
             failed_snapshots: Vec::new(),
             connected: BTreeMap::new(),
-            is_aside: false,
+            presence: Presence::default(),
             is_disk_full: false,
             acknowledged: None,
             dropped: (0, None),
@@ -214,7 +214,9 @@ impl Node {
             RaftInput::Unreachable(id) => self.raft.report_unreachable(id),
             RaftInput::Gone(id) => self.gone(id),
             RaftInput::Connected { id, is_connected } => self.connected(id, is_connected),
-            RaftInput::Aside(successors) => self.stand_aside(successors.as_deref()),
+            RaftInput::Withdraw { successors } => self.withdraw(&successors),
+            RaftInput::Return => self.end_withdrawal(),
+            RaftInput::Retire => self.retire(),
             RaftInput::Isolated(is_isolated) => self.placement.is_isolated = is_isolated,
             RaftInput::HoldBack(behind) => self.proposals.is_held_back = behind,
             RaftInput::Resize(buffers) => {
@@ -236,6 +238,7 @@ impl Node {
             self.settle();
         }
         self.hand_over();
+        self.mute_if_out();
         self.effects.extend(self.reads.troubles().map(RaftEffect::Reads));
         out.append(&mut self.effects);
     }
@@ -385,6 +388,7 @@ impl Node {
     fn tick(&mut self) {
         self.observe_tick();
         self.last_tick_ns = self.now.mono_ns;
+        self.tick_participation();
         self.raft_tick();
         self.attach_status();
         self.detect_silence();
@@ -407,23 +411,17 @@ impl Node {
         } else {
             // Time passes all the same. Otherwise this member would refuse its vote for the sake of a leader
             // that it has not heard from for long.
-            let raft = &mut self.raft.raft;
-            raft.election_elapsed += 1;
-            // Other members forget a silent leader when they campaign. Clients leave a member only once it has none.
-            // If the leader has failed they had better stay, so the others get the longest timeout to elect the next one.
-            if self.is_aside && raft.election_elapsed >= 2 * self.election_ticks {
-                raft.leader_id = raft::INVALID_ID;
-            }
+            self.raft.raft.election_elapsed += 1;
         }
     }
 
     /// Whether the crate may start a campaign now. A campaign looks through the entries that are not applied
     /// yet, and these are gone while a snapshot waits to be applied. A lone voter wins its campaign at once,
-    /// and the crate then takes its whole log for durable. A member that stands aside must not lead.
+    /// and the crate then takes its whole log for durable.
     pub(super) fn may_campaign(&self) -> bool {
         let raft = &self.raft.raft;
         raft.state == StateRole::Leader
-            || (!self.is_aside
+            || (self.participation().may_lead()
                 && !self.defers_to_others()
                 && raft.raft_log.applied + 1 >= raft.raft_log.first_index()
                 && (!self.is_lone_voter() || self.is_durable_to_the_end()))
@@ -472,6 +470,7 @@ impl Node {
         self.timeouts.pin(&mut self.raft);
         self.elect_lone_voter();
         self.notice_role();
+        self.settle_participation();
         self.notice_first_commit();
         self.promote_leases();
         if let Some(leading) = &mut self.leading {

@@ -14,6 +14,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{ProgressState, StateRole};
 
 use super::node::Node;
+use super::participation::Participation;
 use super::silence::SilenceStatus;
 use crate::apply::quota::Quota;
 
@@ -224,10 +225,12 @@ impl Node {
 
     fn own_status(&self) -> PeerStatus {
         let log = &self.raft.raft.raft_log;
-        let takes_entries = !self.is_aside && !self.log_is_full();
+        let takes_entries = !self.log_is_full();
         PeerStatus {
             priority: self.placement.priority.into(),
-            is_unfit: self.is_aside || self.is_isolated() || self.wal_is_behind(),
+            is_unfit: self.participation() != Participation::Active
+                || self.is_isolated()
+                || self.wal_is_behind(),
             quorum_rtt_ns: self.quorum_rtt_ns(),
             quota: Some(self.peers.own_quota),
             fences: true,
@@ -246,7 +249,7 @@ impl Node {
     /// Adds this leader's status to the heartbeats that a tick has just made.
     pub(super) fn attach_status(&mut self) {
         let members = self.raft.raft.prs();
-        self.peers.known.retain(|id, _| members.get(*id).is_some());
+        self.peers.known.retain(|id, _| members.get(*id).is_some() || *id == self.role.leader);
         if self.raft.raft.state != StateRole::Leader {
             return;
         }
@@ -278,7 +281,8 @@ impl Node {
         let (from, term, now_ns) = (message.from, message.term, self.now.mono_ns);
         let status = PeerStatus::of(&message);
         let is_response = message.msg_type == MessageType::MsgHeartbeatResponse;
-        if self.raft.raft.prs().get(from).is_some() {
+        // A member that is new, or has been out of raft, may not know the leader as a member yet.
+        if self.raft.raft.prs().get(from).is_some() || from == self.role.leader {
             let peer = self.peers.known.entry(from).or_default();
             peer.responded_ns = is_response.then_some(now_ns).or(peer.responded_ns);
             peer.status = status.map(|status| (now_ns, status)).or(peer.status);

@@ -63,6 +63,12 @@ impl Reads {
         refused
     }
 
+    /// Ends the round in progress, and removes all reads.
+    pub(crate) fn take_all(&mut self) -> Vec<ReplyTo> {
+        self.confirm = false;
+        self.round.take().into_iter().flat_map(|round| round.reads).chain(self.waiting.drain(..)).collect()
+    }
+
     /// Asks for a round even if no read waits, so that the lane learns whether it still leads.
     pub(crate) fn want_confirmation(&mut self) {
         self.confirm = true;

@@ -330,6 +330,7 @@ impl Node {
         if let Some(leading) = &mut self.leading {
             leading.unconfirmed_since_ns.take_if(|since_ns| confirmed.started_ns >= *since_ns);
         }
+        self.notice_read_index(index);
         if !confirmed.reads.is_empty() {
             self.effects.push(RaftEffect::ReadReady { waiting: confirmed.reads, index });
         }

@@ -17,6 +17,7 @@ mod install;
 mod interruptions;
 mod late;
 mod older;
+mod participation;
 mod random;
 mod sick;
 mod snapshot_interval;

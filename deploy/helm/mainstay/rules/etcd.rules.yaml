@@ -116,6 +116,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has not verified all its files for {{ $value | humanizeDuration }}"
           description: Search its log for "the scrubber cannot read a file", and check the disk.
+      - alert: EtcdFilesLost
+        expr: mainstay_files_lost{job=~".*etcd.*"} == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The data files of {{ $labels.instance }} were deleted or replaced"
+          description: Do not restart it, because its open files may be the last copy of the data. Run etcdctl doctor.
       - alert: EtcdDiskFull
         expr: mainstay_disk_full{job=~".*etcd.*"} == 1
         for: 1m

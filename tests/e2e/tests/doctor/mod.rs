@@ -39,6 +39,7 @@ const SCENARIOS: &[(&str, fn())] = scenarios![
     quorum::two_unequal_survivors,
     quorum::two_unequal_survivors_with_authentication,
     quorum::two_wiped_directories,
+    quorum::two_directories_deleted_under_running_members,
     host::hung_disks,
     links::peer_certificates,
     data::isolated_member_blocks_a_start,

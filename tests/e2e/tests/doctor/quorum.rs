@@ -2,7 +2,7 @@
 
 use harness::{Fabric, ours};
 
-use super::fixture::{Fixture, NO_FLAGS, PASSWORD};
+use super::fixture::{Fixture, NO_FLAGS, PASSWORD, eventually};
 use super::report::{Report, list};
 use super::skip;
 
@@ -100,4 +100,17 @@ pub(crate) fn two_wiped_directories() {
     fixture.resolve_with(&finding, 1, |_| {});
     fixture.assert_resolved(&waiting);
     fixture.assert_clean();
+}
+
+pub(crate) fn two_directories_deleted_under_running_members() {
+    let mut fixture = Fixture::start(3, &[]);
+    fixture.write(0, 5);
+    for member in &fixture.members[..2] {
+        eventually(|| std::fs::remove_dir_all(member.data_dir()).map_err(|error| error.to_string()));
+        eventually(|| {
+            member.http("/readyz/data_files").filter(|it| it.0 == 503).ok_or_else(|| "the loss".to_owned())
+        });
+    }
+    let finding = fixture.finding("files-lost").says("m0, m1");
+    fixture.resolve(&finding, 1);
 }

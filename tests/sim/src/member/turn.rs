@@ -153,6 +153,8 @@ impl Running {
             Effect::Report(Report::NoSpace(_)) => turn.out.push(Out::Count(Counted::AlarmRaised)),
             Effect::Report(Report::ConfApplied(conf, _)) => self.conf_applied(&conf, turn),
             Effect::InFile(..)
+            | Effect::CloseStreams
+            | Effect::OpenStreams
             | Effect::NotInFile
             | Effect::Compacted(_)
             | Effect::Published

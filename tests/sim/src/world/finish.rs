@@ -152,8 +152,11 @@ impl World {
         let Some(leader) = self.leader().map(|leader| self.members[leader].id) else { return false };
         let members = self.model.cluster.members();
         let mut runs = members.map(|record| self.members[*self.by_id.get(&record.id)?].run.as_ref());
-        let has_rest =
-            |member: &Member| member.standing() == Standing::Room && member.node().role().leader == leader;
+        let has_rest = |member: &Member| {
+            member.standing() == Standing::Room
+                && member.absence().is_none()
+                && member.node().role().leader == leader
+        };
         runs.all(|run| run.is_some_and(|run| has_rest(&run.member)))
             && self.model.no_space_alarms().is_empty()
     }

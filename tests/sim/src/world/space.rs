@@ -184,7 +184,7 @@ impl World {
         self.model.no_space_alarms().into_iter().find(|id| !self.settings.space.disarms || is_due(id))
     }
 
-    /// Whether the operator raises alarms. A member that stands aside clears the alarm of its disk without seeing the log.
+    /// Whether the operator raises alarms. A member that has withdrawn clears the alarm of its disk without seeing the log.
     fn operator_raises_alarms(&self) -> bool {
         self.settings.space.disarms && !self.settings.fills_disks && !self.is_healed
     }

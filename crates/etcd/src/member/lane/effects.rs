@@ -41,6 +41,8 @@ impl Lane {
                 }
             }
             Effect::Space(effect) => space::carry_out(&self.shared, effect),
+            Effect::CloseStreams => self.shared.transport.close_streams(),
+            Effect::OpenStreams => self.shared.transport.open_streams(),
             Effect::AskRoom => self.shared.room_wanted.notify_one(),
             Effect::Renewed(renewed) => self.member.outbox().renewed.extend(renewed),
             Effect::RenewElsewhere { renewals, .. } => self.shared.renew_elsewhere(renewals),
@@ -71,15 +73,7 @@ impl Lane {
                 self.shared.compaction_finished.store(revision, Ordering::Release);
                 self.shared.tell_networks(|| Mail::CompactionFinished(revision));
             }
-            Effect::Replaced => {
-                self.shared.auth.forget_tokens();
-                let store = self.member.applier().store();
-                self.compaction.restart(store);
-                self.shared.compaction_finished.store(store.compact_revision(), Ordering::Release);
-                self.track_prefixes();
-                self.publish_and_send();
-                self.shared.tell_networks(|| Mail::Replaced);
-            }
+            Effect::Replaced => self.adopt_replaced_store(),
             Effect::Published => self.shared.published_itself(),
             Effect::Tokens(mut changes) => self.shared.auth.follow(&mut changes),
             Effect::Report(report) => {
@@ -89,6 +83,16 @@ impl Lane {
                 self.shared.report(&report);
             }
         }
+    }
+
+    fn adopt_replaced_store(&mut self) {
+        self.shared.auth.forget_tokens();
+        let store = self.member.applier().store();
+        self.compaction.restart(store);
+        self.shared.compaction_finished.store(store.compact_revision(), Ordering::Release);
+        self.track_prefixes();
+        self.publish_and_send();
+        self.shared.tell_networks(|| Mail::Replaced);
     }
 
     fn commit(&self, job: commit::Job) {

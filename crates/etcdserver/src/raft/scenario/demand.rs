@@ -3,7 +3,6 @@
 use super::harness::Sim;
 use super::late::three;
 use crate::Config;
-use crate::effect::RaftInput;
 use crate::raft::Demand;
 
 fn demand_after_a_while(sim: &mut Sim, id: u64) -> Demand {
@@ -20,24 +19,12 @@ fn the_leader_counts_the_other_voters_that_respond_and_have_space() {
         assert_eq!(demand_after_a_while(&mut sim, full), Demand::Dispensable);
         for id in [second, others[1]] {
             sim.node(id).unwrap().is_disk_full = true;
-            assert_eq!(demand_after_a_while(&mut sim, full), Demand::Leader);
+            assert_eq!(demand_after_a_while(&mut sim, full), Demand::Needed);
             sim.node(id).unwrap().is_disk_full = false;
         }
         sim.crash(others[1], 0);
-        assert_eq!(demand_after_a_while(&mut sim, full), Demand::Leader);
+        assert_eq!(demand_after_a_while(&mut sim, full), Demand::Needed);
         sim.crash(second, 0);
-        assert_eq!(demand_after_a_while(&mut sim, full), Demand::Nobody);
+        assert_eq!(demand_after_a_while(&mut sim, full), Demand::NoLeader);
     }
-}
-
-#[test]
-fn a_candidate_that_cannot_win_shows_that_the_member_is_needed() {
-    let (mut sim, leader, others) = three(Config::default());
-    sim.crash(others[1], 0);
-    sim.step(leader, RaftInput::Propose(vec![super::harness::put(leader, 1)]));
-    sim.settle();
-    sim.step(others[0], RaftInput::Aside(Some(Vec::new())));
-    sim.crash(leader, 0);
-    sim.start(others[1]);
-    assert_eq!(demand_after_a_while(&mut sim, others[0]), Demand::Candidate);
 }

@@ -35,7 +35,7 @@ fn a_single_member_waits_half_as_long_as_a_cluster() {
 fn a_waiting_write_survives_a_slow_leader_transfer() {
     let transfers: [fn(Message) -> RaftInput; 3] = [
         |request| RaftInput::TransferLeader { to: request.from() },
-        |request| RaftInput::Aside(Some(vec![request.from()])),
+        |request| RaftInput::Withdraw { successors: vec![request.from()] },
         RaftInput::Message,
     ];
     for (case, transfer) in transfers.into_iter().enumerate() {

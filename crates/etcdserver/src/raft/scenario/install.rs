@@ -112,27 +112,15 @@ fn a_member_that_installs_a_snapshot_votes() {
     assert_eq!(sim.node(others[0]).unwrap().status().applied, last);
 }
 
-/// The same holds for a member that stands aside because its disk is full.
-#[test]
-fn a_member_that_stands_aside_votes() {
-    let mut sim = Sim::new(Config::default(), 3);
-    sim.tick(&[1, 2, 3], 25);
-    let leader = sim.leader().unwrap();
-    let others: Vec<u64> = sim.ids().into_iter().filter(|id| *id != leader).collect();
-    sim.step(others[0], RaftInput::Aside(Some(vec![leader, others[1]])));
-    sim.tick(&[1, 2, 3], 5);
-    sim.crash(leader, 0);
-    sim.tick(&others, 60);
-    assert!(sim.node(others[1]).unwrap().role().is_leader);
-}
-
-/// A member stood aside because the leader's database found no room beside its own. When there was room for one, the
+/// A member had withdrawn because the leader's database found no room beside its own. When there was room for one, the
 /// database arrived, but raft did not take it. The file stayed, and there was no room for any other.
 #[test]
-fn a_member_that_stands_aside_takes_a_database_that_has_arrived() {
+fn a_withdrawn_member_takes_a_database_that_has_arrived() {
     let config = Config { catch_up_entries: 10, ..Config::default() };
-    let aside = |sim: &mut Sim, id: u64| sim.step(id, RaftInput::Aside(Some(Vec::new())));
-    let (mut sim, leader, others) = behind(config, aside);
+    let (mut sim, leader, others) = behind(config, |sim, _| sim.are_transfers_held = true);
+    sim.step(others[0], RaftInput::Withdraw { successors: Vec::new() });
+    sim.are_transfers_held = false;
+    sim.tick(&[1, 2, 3], 5);
     let applied = sim.node(others[0]).unwrap().status().applied;
     assert!(sim.told.contains(&Told::SnapshotSent(leader, others[0], applied)));
 }

@@ -1,0 +1,39 @@
+//! Members whose files were deleted or replaced while they ran. Stopping one destroys its copy of the data.
+
+use super::resolve::{offer_restore, save_snapshot};
+use crate::facts::{Cluster, Responder};
+use crate::finding::{Finding, Kind, Severity, Step};
+
+const WITHOUT_LOGIN: &str = "If a snapshot fails because logging in needs quorum, use a client certificate, or copy the open \
+    database as \"Files deleted under a running member\" in the recovery guide describes. Stop no member without its copy.";
+
+/// Adds one finding for all such members. The other findings then lose their remedies, many of which restart a member.
+pub(super) fn check(cluster: &Cluster, findings: &mut Vec<Finding>) {
+    let lost: Vec<Responder<'_>> = cluster.responders().filter(|one| one.seen.has_lost_files()).collect();
+    if lost.is_empty() {
+        return;
+    }
+    super::postpone_remedies(findings, Kind::FilesLost);
+    let what = format!(
+        "the data files of {} were deleted or replaced. Do not restart such a member: its open files may be the last copy \
+         of the data",
+        super::names(lost.iter().copied())
+    );
+    let saves = lost.iter().filter_map(|one| save_snapshot(cluster, one.member));
+    let login = lost.iter().any(|one| one.seen.denial.is_some()).then(|| Step::manual(WITHOUT_LOGIN));
+    let wait = Step::manual(
+        "Start any stopped member that still has its files. Once a quorum with the same data has worked for 30 s, a member \
+         without files exits by itself. Then run doctor again to replace it. If it keeps running, use the next remedy.",
+    );
+    let finding = Finding::new(Severity::Error, Kind::FilesLost, what)
+        .remedy_if("First, save the data:", saves.chain(login).chain([wait]));
+    // A quorum that the lost members do not accept has started again without data, whatever its revision is by now.
+    let sources = cluster.responders().filter(|one| one.seen.has_lost_files() || !cluster.has_quorum());
+    let newest = sources
+        .filter(|one| one.member.is_voter())
+        .max_by_key(|one| (one.seen.revision(), one.seen.status.raft_applied_index));
+    findings.push(match newest {
+        Some(newest) => offer_restore(finding, cluster, newest.member, None),
+        None => finding,
+    });
+}

@@ -1,0 +1,121 @@
+//! Files that are deleted, moved or replaced under a running member. It used to keep acknowledging writes, and a restart
+//! lost them.
+
+use std::fs;
+use std::path::Path;
+
+use harness::{Cluster, PATIENCE, ours, run};
+
+const TIMEOUT: &str = "--command-timeout=60s";
+
+fn start(size: usize, dir: &Path) -> Cluster {
+    let cluster = Cluster::start(&vec![&ours(); size], dir, &["--snapshot-count=5"]);
+    cluster.retry(&["put", "key", "acknowledged"]);
+    cluster.agree();
+    cluster
+}
+
+/// A member may create a file while its directory is being emptied.
+fn delete(cluster: &Cluster, i: usize, path: &str) {
+    cluster.until("it is deleted", |it| fs::remove_dir_all(it.member(i).data_dir().join(path)).is_ok());
+}
+
+fn await_loss(cluster: &Cluster, i: usize) {
+    cluster.until("the loss is noticed", |it| {
+        it.member(i).http("/readyz/data_files").is_some_and(|it| it.0 == 503)
+    });
+}
+
+fn assert_last_copy(cluster: &Cluster, i: usize, scratch: &Path) {
+    await_loss(cluster, i);
+    let put = cluster.ctl_on(i, &["put", "key", "lost", TIMEOUT]);
+    assert!(put.code != 0 && put.stderr.contains("do not restart it"), "{put:?}");
+    for probe in ["/livez", "/health?serializable=true"] {
+        assert_eq!(cluster.member(i).http(probe).unwrap().0, 200, "{probe}");
+    }
+    let file = scratch.join("rescued.db");
+    let saved = cluster.ctl_on(i, &["snapshot", "save", file.to_str().unwrap(), TIMEOUT]);
+    assert_eq!(saved.code, 0, "{saved:?}");
+    let status =
+        run(&ours().etcdutl.unwrap(), &["snapshot", "status", "-w=json", file.to_str().unwrap()]).ok();
+    assert!(status.contains(&format!("\"revision\":{},", cluster.field(i, "Revision").unwrap())), "{status}");
+}
+
+#[test]
+fn the_last_copy_takes_no_writes_and_serves_a_snapshot() {
+    for path in ["", "member/wal", "member/snap"] {
+        let scratch = tempfile::tempdir().unwrap();
+        let mut cluster = start(1, scratch.path());
+        delete(&cluster, 0, path);
+        // These make a raft snapshot due, whose failure must not end the process.
+        (0..8).take_while(|_| cluster.ctl(&["put", "a", "b", "--command-timeout=1s"]).code == 0).count();
+        assert_last_copy(&cluster, 0, scratch.path());
+        cluster.member_mut(0).stop();
+        assert!(!cluster.member(0).data_dir().join(path).exists(), "{path} was created again");
+    }
+}
+
+#[test]
+fn a_file_that_replaces_the_database_stays_untouched() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut cluster = start(1, scratch.path());
+    let (restored, db) = (scratch.path().join("db"), cluster.member(0).data_dir().join("member/snap/db"));
+    fs::write(&restored, "restored").unwrap();
+    fs::rename(restored, &db).unwrap();
+    assert_last_copy(&cluster, 0, scratch.path());
+    cluster.member_mut(0).stop();
+    assert_eq!(fs::read(db).unwrap(), b"restored");
+}
+
+#[test]
+fn a_member_whose_directory_is_moved_exits_and_loses_nothing() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut cluster = start(1, scratch.path());
+    let (dir, moved) = (cluster.member(0).data_dir().to_owned(), scratch.path().join("moved"));
+    fs::rename(&dir, &moved).unwrap();
+    assert_eq!(cluster.member_mut(0).wait(PATIENCE), Some(1));
+    fs::rename(moved, dir).unwrap();
+    cluster.member_mut(0).start_again();
+    assert_eq!(cluster.retry(&["get", "key"]), "key\nacknowledged\n");
+}
+
+#[test]
+fn a_deleted_database_is_repaired() {
+    for size in [1, 3] {
+        let scratch = tempfile::tempdir().unwrap();
+        let cluster = start(size, scratch.path());
+        let db = cluster.member(0).data_dir().join("member/snap/db");
+        fs::remove_file(&db).unwrap();
+        cluster.until("it serves again", |it| {
+            db.exists() && it.ctl_on(0, &["get", "key"]).stdout == "key\nacknowledged\n"
+        });
+    }
+}
+
+#[test]
+fn a_member_exits_once_a_quorum_has_continued_with_its_data() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut cluster = start(3, scratch.path());
+    let lost = cluster.leader();
+    delete(&cluster, lost, "");
+    await_loss(&cluster, lost);
+    cluster.retry(&["put", "key", "later"]);
+    assert_eq!(cluster.member_mut(lost).wait(2 * PATIENCE), Some(1));
+    assert!(cluster.member(lost).log().contains("The other members have the data"));
+}
+
+#[test]
+fn members_that_start_again_without_data_do_not_supersede_the_last_copy() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut cluster = start(3, scratch.path());
+    (1..3).for_each(|i| cluster.member_mut(i).kill());
+    (0..3).for_each(|i| delete(&cluster, i, ""));
+    await_loss(&cluster, 0);
+    // While it responds, it tells the others that they were bootstrapped before.
+    cluster.member(0).signal(libc::SIGSTOP);
+    (1..3).for_each(|i| cluster.member_mut(i).launch());
+    cluster.until("they form a cluster", |it| it.ctl_on(1, &["put", "key", "other"]).code == 0);
+    cluster.member(0).signal(libc::SIGCONT);
+    cluster.until("it notices", |it| it.member(0).log().contains("lack this member's data"));
+    assert_last_copy(&cluster, 0, scratch.path());
+}
