@@ -70,7 +70,10 @@ impl Settings {
             let mut words = line.split_whitespace();
             match words.next() {
                 Some("nameserver") => {
-                    settings.servers.extend(words.next().and_then(|word| word.parse().ok()).map(at));
+                    if let Some(mut server) = words.next().and_then(super::files::literal) {
+                        server.set_port(PORT);
+                        settings.servers.push(server);
+                    }
                 }
                 Some("domain") => settings.search = words.take(1).map(rooted).collect(),
                 Some("search") => settings.search = words.filter(|word| *word != ".").map(rooted).collect(),
@@ -166,5 +169,14 @@ mod tests {
         let settings = Settings::parse(&(many + "options attempts:1000000\n"), "");
         assert_eq!((settings.servers.len(), settings.timeout.as_secs(), settings.attempts), (3, 30, 5));
         assert_eq!(settings.ndots, 0);
+    }
+
+    #[test]
+    fn a_name_server_keeps_its_zone() {
+        let settings = Settings::parse("nameserver fe80::53%lo\nnameserver fe80::54%7\n", "");
+        assert_eq!(
+            settings.servers,
+            ["[fe80::53%1]:53".parse().unwrap(), "[fe80::54%7]:53".parse().unwrap()]
+        );
     }
 }
