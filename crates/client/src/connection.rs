@@ -180,7 +180,7 @@ async fn open(endpoint: &Endpoint, dial: &Dial, until: Instant) -> Result<Connec
     .map_err(|why| format!("transport: Error while dialing: {why}"))?;
     let stream = match &dial.tls {
         None => stream,
-        Some(tls) => handshake(endpoint, dial, &tls.config(), stream)
+        Some(tls) => handshake(endpoint, dial, &tls.load().await, stream)
             .await
             .map_err(|why| format!("transport: authentication handshake failed: {why}"))?,
     };

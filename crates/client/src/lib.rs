@@ -20,6 +20,7 @@ mod concurrency;
 mod connection;
 mod endpoint;
 mod error;
+pub mod file_thread;
 pub mod http;
 mod lease;
 pub mod lookup;

@@ -10,6 +10,7 @@ use rustls::ClientConfig;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use crate::Error;
+use crate::file_thread::FileThread;
 
 /// The certificate files, and how the server is verified.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -89,17 +90,24 @@ fn shown(path: Option<&Path>) -> String {
 pub(crate) struct Current {
     settings: Settings,
     config: Mutex<(Stamp, Arc<ClientConfig>)>,
+    files: FileThread,
 }
 
 impl Current {
     pub(crate) fn new(settings: Settings) -> Result<Current, Error> {
         let read = (settings.stamp(), settings.client_config("h2")?);
-        Ok(Current { settings, config: Mutex::new(read) })
+        Ok(Current { settings, config: Mutex::new(read), files: FileThread::default() })
+    }
+
+    /// Like [`Current::config`], without blocking the event loop.
+    pub(crate) async fn load(self: &Arc<Self>) -> Arc<ClientConfig> {
+        let this = self.clone();
+        self.files.run(move || this.config()).await
     }
 
     /// The configuration for the next handshake. While changed files cannot be used, the one before stays in use:
     /// certificate and key are written one after the other.
-    pub(crate) fn config(&self) -> Arc<ClientConfig> {
+    fn config(&self) -> Arc<ClientConfig> {
         let stamp = self.settings.stamp();
         let mut current = self.config.lock().unwrap_or_else(PoisonError::into_inner);
         if current.0 != stamp

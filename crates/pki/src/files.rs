@@ -45,10 +45,19 @@ pub fn read(path: &str) -> Result<Vec<u8>, String> {
     std::fs::read(path).map_err(|error| words("open", &error))
 }
 
-/// Length, modification time and inode of files. If they differ from an earlier stamp, the files must be read
-/// again.
+/// The versions of files. If they differ from an earlier stamp, the files must be read again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Stamp(Vec<Option<(u64, std::time::SystemTime, u64)>>);
+pub struct Stamp(Vec<Option<Version>>);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Version {
+    device: u64,
+    inode: u64,
+    len: u64,
+    modified: std::time::SystemTime,
+    /// The inode's change time, in seconds and nanoseconds. Unlike `modified`, `cp -p` cannot preserve it.
+    changed: (i64, i64),
+}
 
 impl Stamp {
     /// The current stamp of these files. Files whose metadata cannot be read count as absent.
@@ -56,7 +65,13 @@ impl Stamp {
         use std::os::unix::fs::MetadataExt;
         let look = |path: &str| {
             let about = std::fs::metadata(path).ok()?;
-            Some((about.len(), about.modified().ok()?, about.ino()))
+            Some(Version {
+                device: about.dev(),
+                inode: about.ino(),
+                len: about.len(),
+                modified: about.modified().ok()?,
+                changed: (about.ctime(), about.ctime_nsec()),
+            })
         };
         Stamp(paths.into_iter().map(look).collect())
     }
@@ -222,5 +237,19 @@ mod tests {
         std::fs::write(&path, "22").unwrap();
         assert!(before != first && first != Stamp::of([path.as_str()]));
         assert_eq!(Stamp::of([path.as_str()]), Stamp::of([path.as_str()]));
+    }
+
+    /// Regression: a certificate copied with `cp -p` from a store with fixed timestamps was not reloaded.
+    #[test]
+    fn a_file_with_the_same_size_and_modification_time_has_another_stamp() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let overwrite = |text: &str| {
+            std::fs::write(&file, text).unwrap();
+            file.as_file().set_modified(std::time::UNIX_EPOCH).unwrap();
+            Stamp::of(file.path().to_str())
+        };
+        let first = overwrite("1");
+        // The file system's clock advances in ticks.
+        assert!((0..1_000_000).any(|_| overwrite("2") != first));
     }
 }

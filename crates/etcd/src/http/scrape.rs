@@ -1,5 +1,9 @@
 //! Gathers everything that `/metrics` shows.
 
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use client::file_thread::FileThread;
 use config::Config;
 use config::flags::GATES;
 use config::security::Security;
@@ -25,7 +29,6 @@ pub(crate) fn page(shared: &Shared) -> Page {
     health(&mut page, shared);
     shared.repairs.put_metrics(&mut page, crate::member::repair::finding(shared).is_some());
     shared.autopilot.put_metrics(&mut page);
-    certificates(&mut page, &shared.config);
     shared.metrics.peers.put(&mut page, &api::ids::hex(shared.member_id).to_string());
     shared.metrics.scrub.put(&mut page);
     limits_and_audit(&mut page, shared);
@@ -117,8 +120,8 @@ fn identity(page: &mut Page, shared: &Shared, state: &State) {
     }
 }
 
-fn certificates(page: &mut Page, config: &Config) {
-    for file in certificate_expiry(config) {
+pub(super) async fn certificates(page: &mut Page, config: &Config) {
+    for file in certificate_expiry(config).await {
         let labels = [("file", file.path.as_str()), ("flag", &file.flag)];
         page.labelled("mainstay_certificate_expiry_timestamp_seconds", &labels, file.expiry as f64);
     }
@@ -133,11 +136,24 @@ pub(super) struct CertificateFile {
 }
 
 /// The files are read at every scrape, as at every handshake, so that a renewal shows at once.
-pub(super) fn certificate_expiry(config: &Config) -> Vec<CertificateFile> {
-    let mut files = Vec::new();
-    for (prefix, security) in
-        [("", Security::of_clients(&config.raw)), ("peer-", Security::of_peers(&config.raw))]
+/// They are omitted while their file system hangs.
+pub(super) async fn certificate_expiry(config: &Config) -> Vec<CertificateFile> {
+    const TIMEOUT: Duration = Duration::from_secs(3);
+    static THREAD: LazyLock<FileThread> = LazyLock::new(FileThread::default);
+    let sides = [("", Security::of_clients(&config.raw)), ("peer-", Security::of_peers(&config.raw))];
+    if sides
+        .iter()
+        .flat_map(|(_, side)| [&side.cert, &side.client_cert, &side.trusted_ca])
+        .all(String::is_empty)
     {
+        return Vec::new();
+    }
+    tokio::time::timeout(TIMEOUT, THREAD.run(move || read_expiry(&sides))).await.unwrap_or_default()
+}
+
+fn read_expiry(sides: &[(&str, Security)]) -> Vec<CertificateFile> {
+    let mut files = Vec::new();
+    for (prefix, security) in sides {
         // A chain is valid until its first certificate expires. A CA bundle may keep expired CAs after a rotation.
         let [first, last]: [fn(i64, i64) -> i64; 2] = [i64::min, i64::max];
         for (flag, file, pick) in [

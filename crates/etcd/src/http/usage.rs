@@ -44,7 +44,7 @@ async fn report(shared: &Shared) -> Response {
     let Some(mut report) = shared.usage_report().await else {
         return text(StatusCode::SERVICE_UNAVAILABLE, "the member is busy or stopping\n");
     };
-    let certificates = super::scrape::certificate_expiry(&shared.config).into_iter();
+    let certificates = super::scrape::certificate_expiry(&shared.config).await.into_iter();
     report.certificates =
         certificates.map(|file| Certificate { flag: file.flag, not_after_unix: file.expiry }).collect();
     json(serde_json::to_string(&report).expect("a report has no maps") + "\n")

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ::client::file_thread::FileThread;
 use config::security::Security;
 use parking_lot::Mutex;
 use pki::files::{self, Stamp};
@@ -32,6 +33,7 @@ struct Inner {
     security: Security,
     policy: Policy,
     logger: Logger,
+    files: FileThread,
     current: Mutex<(Stamp, Arc<ClientConfig>)>,
 }
 
@@ -47,7 +49,10 @@ impl ClientTls {
             Arc::new(build(security, policy).map_err(crate::ListenError::Tls)?),
         ));
         let (security, policy, logger) = (security.clone(), policy.clone(), logger.clone());
-        Ok(ClientTls { inner: Arc::new(Inner { security, policy, logger, current }), server_name: None })
+        Ok(ClientTls {
+            inner: Arc::new(Inner { security, policy, logger, files: FileThread::default(), current }),
+            server_name: None,
+        })
     }
 
     /// The same settings, but certificates must have this name, whichever host is dialled.
@@ -69,7 +74,9 @@ impl ClientTls {
         let host = self.server_name.as_deref().unwrap_or(host);
         let name =
             pki::verify::server_name(host).map_err(|_| format!("tls: invalid server name {host:?}"))?;
-        let handshake = TlsConnector::from(self.config()).connect(name, io);
+        let this = self.clone();
+        let config = self.inner.files.run(move || this.config());
+        let handshake = async { TlsConnector::from(config.await).connect(name, io).await };
         match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
             Ok(Ok(stream)) => Ok(stream),
             Ok(Err(error)) => {
@@ -86,7 +93,7 @@ impl ClientTls {
     /// The settings for the next handshake. While changed files cannot be used, the previous ones stay in
     /// use.
     fn config(&self) -> Arc<ClientConfig> {
-        let Inner { security, policy, logger, current } = &*self.inner;
+        let Inner { security, policy, logger, current, .. } = &*self.inner;
         let stamp = stamp(security);
         let mut current = current.lock();
         if current.0 != stamp {

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ::client::file_thread::FileThread;
 use config::security::Security;
 use gotext::os_words;
 use parking_lot::Mutex;
@@ -72,6 +73,7 @@ struct Inner {
     security: Security,
     policy: Policy,
     logger: Logger,
+    files: FileThread,
     current: Mutex<(Stamp, Arc<Configs>)>,
     revoked: Mutex<Option<(Stamp, Arc<Revoked>)>>,
 }
@@ -120,6 +122,7 @@ impl ServerTls {
             security: security.clone(),
             policy: policy.clone(),
             logger: logger.clone(),
+            files: FileThread::default(),
             current: Mutex::new((stamp, config)),
             revoked: Mutex::default(),
         };
@@ -174,7 +177,8 @@ impl ServerTls {
             let protocols = hello.alpn().into_iter().flatten();
             seen.protocols = protocols.map(|name| String::from_utf8_lossy(name).into_owned()).collect();
         }
-        let configs = self.config();
+        let this = self.clone();
+        let configs = self.inner.files.run(move || this.config()).await;
         let mut config = Arc::clone(if input.is_masked { &configs.masked } else { &configs.regular });
         if self.is_http1_only {
             Arc::make_mut(&mut config).alpn_protocols = Purpose::Metrics.protocols();
@@ -222,11 +226,14 @@ impl ServerTls {
         let Some(leaf) = chain.first().and_then(|der| Leaf::parse(der)) else { return Ok(None) };
         let checks_address =
             self.inner.purpose != Purpose::Clients && !self.inner.security.skips_address_check;
-        let result = match socket.remote_address().filter(|_| checks_address) {
+        let mut result = match socket.remote_address().filter(|_| checks_address) {
             Some(remote) => address::check(&leaf, remote).await,
             None => Ok(()),
         };
-        let result = result.and_then(|()| self.check_revoked(chain));
+        if result.is_ok() && !self.inner.security.crl.is_empty() {
+            let (this, chain) = (self.clone(), chain.to_vec());
+            result = self.inner.files.run(move || this.check_revoked(&chain)).await;
+        }
         match result {
             Ok(()) => Ok(Some(leaf.common_name)),
             Err(error) => Err(Refusal { error, leaf: Some(leaf) }),
@@ -236,9 +243,6 @@ impl ServerTls {
     /// Checks a chain against the revocation list. As in etcd, a list that cannot be read refuses everybody.
     fn check_revoked(&self, chain: &[rustls::pki_types::CertificateDer<'_>]) -> Result<(), String> {
         let path = &self.inner.security.crl;
-        if path.is_empty() {
-            return Ok(());
-        }
         let stamp = Stamp::of([path.as_str()]);
         let mut known = self.inner.revoked.lock();
         let revoked = match &*known {
