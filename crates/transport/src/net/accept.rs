@@ -66,6 +66,11 @@ impl Acceptor {
             match accepted {
                 Ok(socket) => return socket,
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+                // The socket no longer listens, as after `ss --kill`. Only a restart makes the port reachable again.
+                Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+                    let error = format!("accept {}: {}", self.address, gotext::os_words(&error));
+                    self.logger.fatal("listener failed", &[("error", error.into())]);
+                }
                 Err(error) => {
                     self.say_waiting(&gotext::os_words(&error));
                     tokio::time::sleep(PAUSE).await;

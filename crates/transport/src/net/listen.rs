@@ -19,8 +19,8 @@ pub struct SocketOptions {
     pub reuse_port: bool,
 }
 
-/// Most connections that the kernel queues until they are accepted.
-const BACKLOG: i32 = 4096;
+/// Most connections that the kernel queues until they are accepted. It lowers this to `net.core.somaxconn`, which Go uses.
+const BACKLOG: i32 = i32::MAX;
 
 /// Binds one URL; the error has the text that Go gives it.
 pub fn bind(url: &Address, options: SocketOptions) -> Result<Listener, crate::ListenError> {
