@@ -1,11 +1,11 @@
-//! Copies the directory of a stopped member, as `etcdctl backup --data-dir` did in etcd 3.3.
+//! Copies the directory of a member, as `etcdctl backup --data-dir` did up to etcd 3.5.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cli::progress::Progress;
-use cli::{Exit, Outcome, out};
+use cli::{Exit, Outcome, err, out};
 
 use crate::database::{disk, is_in_use, open_member};
 use crate::target::failed;
@@ -15,29 +15,54 @@ const DIR_MODE: u32 = 0o700;
 /// How long to wait for another process to release the database.
 const LOCK_WAIT: Duration = Duration::from_secs(1);
 
+/// What to do about a running member, whose database file cannot be copied consistently.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IfRunning {
+    /// Copy nothing.
+    Fail,
+    /// Copy the WAL and the `.snap` files. Upstream's v2 backup has no keys either, and Kubespray relies on it.
+    OmitDatabase,
+}
+
 /// Copies log, snapshots and database. A member that is started on the copy continues as the old one, or with
 /// `--force-new-cluster` as the only member of a new cluster.
 ///
 /// # Errors
 /// The member runs, there is no such directory, the copy is there already, or the disk refuses.
-pub fn copy_member(from: &Path, wal: Option<&Path>, to: &Path, to_wal: Option<&Path>) -> Outcome {
+pub fn copy_member(
+    from: &Path,
+    wal: Option<&Path>,
+    to: &Path,
+    to_wal: Option<&Path>,
+    if_running: IfRunning,
+) -> Outcome {
     let config = etcdserver::Config { data_dir: from.to_owned(), ..etcdserver::Config::default() };
     // The lock is held during the copy, so that nobody can start the member meanwhile.
-    let held = open_member(&config, true, LOCK_WAIT).map_err(|exit| {
-        let hint = if is_in_use(&exit) { "; a running member is saved by etcdctl backup FOLDER" } else { "" };
-        Exit::error(format!("{}{hint}", exit.message.unwrap_or_default()))
-    })?;
+    let held = match open_member(&config, true, LOCK_WAIT) {
+        Ok(database) => Some(database),
+        Err(exit) if is_in_use(&exit) && if_running == IfRunning::OmitDatabase => {
+            err("Warning: the member is running, so its database is not copied. To back up the keys, run: \
+                 etcdctl snapshot save FILE\n");
+            None
+        }
+        Err(exit) => {
+            let hint =
+                if is_in_use(&exit) { "; a running member is saved by etcdctl backup FOLDER" } else { "" };
+            return Err(Exit::error(format!("{}{hint}", exit.message.unwrap_or_default())));
+        }
+    };
+    let only = |extension| held.is_none().then_some(extension);
     let wal = wal.map_or_else(|| from.join("member/wal"), Path::to_owned);
     let to_wal = to_wal.map_or_else(|| to.join("member/wal"), Path::to_owned);
     must_be_new(&to_wal)?;
     let mut progress = Progress::new("copying", None);
-    copy_files(&from.join("member/snap"), &to.join("member/snap"), &mut progress)?;
+    copy_files(&from.join("member/snap"), &to.join("member/snap"), only("snap"), &mut progress)?;
     // The log gets its name once it is whole. No member starts without one, but with the beginning of a log it would
     // start, and lack what came after that.
     let mut partial = to_wal.components().collect::<PathBuf>().into_os_string();
     partial.push(".partial");
     let partial = PathBuf::from(partial);
-    copy_files(&wal, &partial, &mut progress)?;
+    copy_files(&wal, &partial, only("wal"), &mut progress)?;
     fs::rename(&partial, &to_wal).map_err(|error| failed("rename", &partial, &error))?;
     let parent = partial.parent().filter(|parent| !parent.as_os_str().is_empty());
     sync_dir(parent.unwrap_or(Path::new(".")))?;
@@ -56,12 +81,16 @@ fn sync_dir(dir: &Path) -> Result<(), Exit> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(|error| failed("sync", dir, &error))
 }
 
-fn copy_files(from: &Path, to: &Path, progress: &mut Progress) -> Result<(), Exit> {
+/// Copies all files, or only those with an extension.
+fn copy_files(from: &Path, to: &Path, only: Option<&str>, progress: &mut Progress) -> Result<(), Exit> {
     must_be_new(to)?;
     disk::create_dir_durable(&*disk(), to, DIR_MODE).map_err(|error| failed("create", to, &error.source))?;
-    let entries = fs::read_dir(from).map_err(|error| failed("read", from, &error))?;
-    for entry in entries {
-        let path = entry.map_err(|error| failed("read", from, &error))?.path();
+    let paths = fs::read_dir(from).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    let mut paths: Vec<PathBuf> = paths.map_err(|error| failed("read", from, &error))?;
+    paths.retain(|path| only.is_none_or(|only| path.extension().is_some_and(|extension| extension == only)));
+    // A running member purges its oldest files first, so copying the newest first leaves no gap.
+    paths.sort_unstable();
+    for path in paths.into_iter().rev() {
         let Some(name) = path.file_name().filter(|_| path.is_file()) else { continue };
         let target = to.join(name);
         let bytes = fs::copy(&path, &target).map_err(|error| failed("copy", &path, &error))?;
@@ -88,7 +117,7 @@ mod tests {
         let (from, to) = (scratch.path().join("from"), scratch.path().join("to"));
         fs::create_dir_all(from.join("member/snap")).unwrap();
         Db::open(&disk(), &from.join("member/snap/db"), Options::default()).unwrap().close().unwrap();
-        copy_member(&from, None, &to, None).unwrap_err();
+        copy_member(&from, None, &to, None, IfRunning::Fail).unwrap_err();
         assert!(to.join("member/snap/db").exists() && !to.join("member/wal").exists());
     }
 
@@ -101,7 +130,7 @@ mod tests {
             fs::create_dir_all(from.join(place)).unwrap();
         }
         Db::open(&disk(), &from.join("member/snap/db"), Options::default()).unwrap().close().unwrap();
-        copy_member(&from, None, &to, None).unwrap();
+        copy_member(&from, None, &to, None, IfRunning::Fail).unwrap();
         for place in ["", "member", "member/snap", "member/wal"] {
             let mode = fs::metadata(to.join(place)).unwrap().permissions().mode();
             assert_eq!(mode & 0o777, 0o700, "{place}");

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use backup::{Error, Store, lives, past};
 use cli::{Command, Exit, Flag, INTERRUPTED, Invocation, Kind, Outcome, out};
-use etcdutl::command::copy_member;
+use etcdutl::command::{IfRunning, copy_member};
 use gotext::for_shell;
 
 use crate::global::block_on;
@@ -31,7 +31,8 @@ Credentials for a bucket come from the first source that is configured: AWS_ACCE
 web identity token (IRSA), the AWS profile, the ECS task role or EKS Pod Identity, and --instance-credentials.
 That flag skips the default profile, unless AWS_PROFILE selects it.
 
-With --data-dir, it copies the data directory of a stopped member instead, as in etcd 3.3.",
+With --data-dir, it copies the data directory of a stopped member instead, as in etcd 3.3. With ETCDCTL_API=2
+and without --with-v3, the member may be running. Its database is then omitted, so the copy is not a backup of the keys.",
     examples: "  # Run as a service, and keep a week of history
   etcdctl backup /backups --keep 7d
 
@@ -68,7 +69,7 @@ With --data-dir, it copies the data directory of a stopped member instead, as in
         Flag::text("recipients-file", "", "file with one age public key per line"),
         Flag::switch("replace-recipients", "allow the given recipients to replace the recorded ones"),
         Flag::text("wal-dir", "", "with --data-dir: the member's WAL directory"),
-        Flag::new(Kind::Bool, "with-v3", "true", "accepted for compatibility; keys are always copied"),
+        Flag::new(Kind::Bool, "with-v3", "true", "with --data-dir: if given, fail rather than omit the database"),
     ],
     children: &[&LIST, &restore::COMMAND, &status::COMMAND, &verify::COMMAND],
     run: Some(run),
@@ -148,7 +149,10 @@ fn copy(invocation: &Invocation) -> Outcome {
     let from = path("data-dir").ok_or_else(|| Exit::arguments("--data-dir names no directory"))?;
     let to = path("backup-dir").ok_or_else(|| Exit::arguments("--backup-dir is needed with --data-dir"))?;
     keep_private();
-    copy_member(&from, path("wal-dir").as_deref(), &to, path("backup-wal-dir").as_deref())
+    let is_v2 = std::env::var_os("ETCDCTL_API").is_some_and(|version| version == "2");
+    let needs_keys = !is_v2 || invocation.is_given("with-v3") && invocation.switch("with-v3");
+    let if_running = if needs_keys { IfRunning::Fail } else { IfRunning::OmitDatabase };
+    copy_member(&from, path("wal-dir").as_deref(), &to, path("backup-wal-dir").as_deref(), if_running)
 }
 
 fn list(invocation: &Invocation) -> Outcome {

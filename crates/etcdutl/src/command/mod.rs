@@ -10,7 +10,7 @@ mod repair;
 mod snapshot;
 mod version;
 
-pub use crate::copy::copy_member;
+pub use crate::copy::{IfRunning, copy_member};
 pub use defrag::defrag_dir;
 pub use snapshot::{RESTORE, STATUS, restore_request};
 
