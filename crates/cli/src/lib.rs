@@ -167,7 +167,7 @@ pub fn path_of(argument: &[u8]) -> PathBuf {
 /// # Errors
 /// Standard output is closed or cannot be written.
 pub fn out(bytes: impl AsRef<[u8]>) -> Outcome {
-    let mut stdout = std::io::stdout().lock();
+    let mut stdout = posix::Blocking(std::io::stdout().lock());
     let written = stdout.write_all(bytes.as_ref()).and_then(|()| stdout.flush());
     written.map_err(|error| match error.kind() {
         std::io::ErrorKind::BrokenPipe => Exit::silent(BROKEN_PIPE),
@@ -177,7 +177,7 @@ pub fn out(bytes: impl AsRef<[u8]>) -> Outcome {
 
 /// Writes to standard error. If that fails, there is nowhere left to report it.
 pub fn err(text: &str) {
-    let mut stderr = std::io::stderr().lock();
+    let mut stderr = posix::Blocking(std::io::stderr().lock());
     let written = stderr.write_all(text.as_bytes());
     drop(written);
 }

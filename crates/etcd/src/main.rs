@@ -20,13 +20,14 @@ mod member;
 mod start;
 mod v3rpc;
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::net::IpAddr;
 use std::process::ExitCode;
 
 use config::file::FileError;
 use config::raw::{EnvironmentNote, RawConfig, UsageError};
 use config::{Config, ConfigError, help, secrets, show};
-use telemetry::logging::{Form, Level, Logger, Rotation, Settings};
+use telemetry::logging::{self, Form, Level, Logger, Rotation, Settings};
 use telemetry::system;
 use telemetry::system::output::{complain, print};
 
@@ -35,12 +36,20 @@ use telemetry::system::output::{complain, print};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    posix::signals::init(posix::signals::Discard::InKernel);
+    posix::file_limit::raise();
+    let code = run();
+    logging::flush();
+    code
+}
+
+fn run() -> ExitCode {
     let signals = start::Early::listen();
-    start::raise_limit();
     client::names::from_hosts_file_and_dns();
     let arguments: Vec<String> =
         std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
     let early = Logger::early();
+    end_at_panics();
     if let Some(code) = proxy::run(&arguments) {
         return code;
     }
@@ -48,7 +57,6 @@ fn main() -> ExitCode {
         Ok(read) => read,
         Err(code) => return code,
     };
-    end_at_panics();
     locate_directories(&mut config, &logger);
     member::repair::restore_process_name(&arguments[0], &logger);
     start::run(&config, &logger, &signals)
@@ -66,16 +74,18 @@ fn locate_directories(config: &mut Config, logger: &Logger) {
     }
 }
 
-/// Ends a debug build at a panic, as a release build ends. The other threads would wait for ever for the one that
-/// has panicked.
+/// Aborts at a panic, also in a debug build, where the other threads would wait forever. The default hook would block
+/// on a stalled standard error.
 fn end_at_panics() {
-    if cfg!(panic = "unwind") {
-        let usual = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |panic| {
-            usual(panic);
-            std::process::abort();
-        }));
-    }
+    std::panic::set_hook(Box::new(|panic| {
+        complain(&format!("\nthread '{}' {panic}\n", std::thread::current().name().unwrap_or("<unnamed>")));
+        let backtrace = Backtrace::capture();
+        if backtrace.status() == BacktraceStatus::Captured {
+            complain(&format!("stack backtrace:\n{backtrace}"));
+        }
+        logging::flush();
+        std::process::abort();
+    }));
 }
 
 /// Reads and checks flags, environment and configuration file, in etcd's order and with its log lines.
@@ -228,7 +238,7 @@ fn read_file(path: &str, contents: &[u8], early: &Logger) -> Result<RawConfig, F
     std::panic::set_hook(Box::new(move |_| {
         let error = "error converting YAML to JSON: yaml: the file is malformed";
         logger.warn("failed to verify flags", &[("error", error.into())]);
-        std::process::exit(1);
+        logging::exit(1);
     }));
     let read = RawConfig::of_file(path, contents);
     std::panic::set_hook(usual);
@@ -239,7 +249,7 @@ fn open_logger(raw: &RawConfig) -> Result<Logger, String> {
     config::check_logging(raw)?;
     let Some(level) = Level::parse(raw.text("log-level")) else {
         complain(&format!("panic: unrecognized level: {:?}\n", raw.text("log-level")));
-        std::process::exit(2);
+        logging::exit(2);
     };
     let rotation = match raw.text("enable-log-rotation") {
         "true" => Some(Rotation::parse(raw.text("log-rotation-config-json"))?),

@@ -64,7 +64,6 @@ use crate::member::{checksums, commit, compare, corruption, disk_health, forward
 use accept::{accept_http, serve_clients};
 use admission::Applicant;
 use core_config::core_config;
-pub(crate) use descriptors::raise_limit;
 use initial::Initial;
 use join::Failure;
 use limits::LimitsFile;

@@ -17,6 +17,8 @@ mod print;
 mod signals;
 
 fn main() {
+    posix::signals::init(posix::signals::Discard::InHandler);
+    posix::file_limit::raise();
     client::names::from_hosts_file_and_dns();
     signals::catch_as_first();
     std::process::exit(cli::main(&command::TOOL));

@@ -46,7 +46,7 @@ pub(crate) fn read_word() -> Result<String, Exit> {
 /// The next line of standard input, without its end; Ctrl-C ends it, too, and is its last byte then. It is read
 /// byte by byte, because what follows is for whoever reads next, and that can be another process.
 fn read_line() -> io::Result<Vec<u8>> {
-    let mut input = File::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let mut input = posix::Blocking(File::from(io::stdin().as_fd().try_clone_to_owned()?));
     let (mut line, mut byte) = (Vec::new(), [0_u8]);
     loop {
         match input.read(&mut byte) {

@@ -9,6 +9,8 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 const ENDED_AS_FIRST: i32 = 2;
 
 fn main() {
+    posix::signals::init(posix::signals::Discard::InKernel);
+    posix::file_limit::raise();
     if std::process::id() == 1 {
         end_at_signals();
     }

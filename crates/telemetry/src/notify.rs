@@ -1,6 +1,6 @@
 //! Tells systemd, or another program that has started the process, that the member serves.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
@@ -19,17 +19,40 @@ const EXTEND_INTERVAL: Duration = Duration::from_secs(10);
 pub fn say_ready(logger: &Logger) {
     logger.info("notifying init daemon", &[]);
     let socket = std::env::var_os("NOTIFY_SOCKET").unwrap_or_default();
-    match send(&socket, READY) {
+    send_ready(socket, logger);
+}
+
+fn send_ready(socket: OsString, logger: &Logger) {
+    if send(&socket, READY, WhenFull::Fail).is_ok() {
+        return log_ready(logger, Ok(()));
+    }
+    // The receiver may be busy. It must get the message, but the caller's event loop cannot wait for that.
+    let for_thread = logger.clone();
+    let retry = move || log_ready(&for_thread, send(&socket, READY, WhenFull::Wait));
+    if let Err(error) = std::thread::Builder::new().name("notify".into()).spawn(retry) {
+        log_ready(logger, Err(format!("cannot start a thread: {error}")));
+    }
+}
+
+fn log_ready(logger: &Logger, result: Result<(), String>) {
+    match result {
         Ok(()) => logger.info("successfully notified init daemon", &[]),
         Err(error) => logger.error("failed to notify systemd for readiness", &[("error", error.into())]),
     }
+}
+
+/// What to do if the receiver's queue is full.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WhenFull {
+    Wait,
+    Fail,
 }
 
 /// Runs `work`, during which systemd does not time out the start. See sd_notify(3).
 pub async fn extending_start_timeout<T>(logger: &Logger, work: impl Future<Output = T>) -> T {
     let (socket, mut work) = (std::env::var_os("NOTIFY_SOCKET").unwrap_or_default(), std::pin::pin!(work));
     loop {
-        if let Err(error) = send(&socket, EXTEND_TIMEOUT) {
+        if let Err(error) = send(&socket, EXTEND_TIMEOUT, WhenFull::Fail) {
             logger.warn("failed to extend systemd's start timeout", &[("error", error.into())]);
         }
         if let Ok(output) = tokio::time::timeout(EXTEND_INTERVAL, &mut work).await {
@@ -39,12 +62,13 @@ pub async fn extending_start_timeout<T>(logger: &Logger, work: impl Future<Outpu
 }
 
 /// Sends the message to a socket. With an empty name nothing is sent. The error is Go's text.
-fn send(name: &OsStr, message: &[u8]) -> Result<(), String> {
+fn send(name: &OsStr, message: &[u8], when_full: WhenFull) -> Result<(), String> {
     if name.is_empty() {
         return Ok(());
     }
     let sent = address(name).and_then(|address| {
         let socket = UnixDatagram::unbound()?;
+        socket.set_nonblocking(when_full == WhenFull::Fail)?;
         socket.connect_addr(&address)?;
         socket.send(message)
     });
@@ -71,7 +95,7 @@ mod tests {
     /// What a socket at `address` receives when the message is sent to `name`.
     fn told(address: &SocketAddr, name: &str) -> Vec<u8> {
         let socket = UnixDatagram::bind_addr(address).unwrap();
-        send(OsStr::new(name), READY).unwrap();
+        send(OsStr::new(name), READY, WhenFull::Fail).unwrap();
         let mut bytes = [0; 64];
         let len = socket.recv(&mut bytes).unwrap();
         bytes[..len].to_vec()
@@ -90,11 +114,26 @@ mod tests {
 
     #[test]
     fn an_empty_name_is_ignored_and_a_missing_socket_is_named() {
-        assert_eq!(send(OsStr::new(""), READY), Ok(()));
-        let why = |name: &str| send(OsStr::new(name), READY).unwrap_err();
+        assert_eq!(send(OsStr::new(""), READY, WhenFull::Fail), Ok(()));
+        let why = |name: &str| send(OsStr::new(name), READY, WhenFull::Fail).unwrap_err();
         assert_eq!(why("/none/x"), "dial unixgram /none/x: connect: no such file or directory");
         assert_eq!(why("@none/x"), "dial unixgram @none/x: connect: connection refused");
         let long = "x".repeat(200);
         assert_eq!(why(&long), format!("dial unixgram {long}: connect: invalid argument"));
+    }
+
+    #[test]
+    fn a_busy_receiver_gets_the_message_without_blocking_the_sender() {
+        let scratch = tempfile::tempdir().unwrap();
+        let path = scratch.path().join("notify").into_os_string();
+        let socket = UnixDatagram::bind(&path).unwrap();
+        socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        let queued = (0..100_000).take_while(|_| send(&path, b"x", WhenFull::Fail).is_ok()).count();
+        send_ready(path, &Logger::silent());
+        let mut message = [0; READY.len()];
+        for _ in 0..=queued {
+            socket.recv(&mut message).unwrap();
+        }
+        assert_eq!(message, READY);
     }
 }

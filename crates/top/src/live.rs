@@ -5,9 +5,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use doctor::Monitor;
-use signal_hook::consts::{
-    SIGALRM, SIGCONT, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2, SIGWINCH,
-};
+use signal_hook::consts::{SIGCONT, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGWINCH};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep_until};
@@ -16,8 +14,7 @@ use crate::screen::{Action, Screen};
 use crate::views::Selection;
 use crate::{Error, Snapshot, Timing, terminal};
 
-const SIGNALS: [i32; 10] =
-    [SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGALRM, SIGUSR1, SIGUSR2, SIGTSTP, SIGCONT, SIGWINCH];
+const SIGNALS: [i32; 7] = [SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGTSTP, SIGCONT, SIGWINCH];
 /// How long a refresh waits for the slower members, so that the figures of one round change together.
 const ROUND_WAIT: Duration = Duration::from_millis(200);
 

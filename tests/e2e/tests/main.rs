@@ -35,6 +35,7 @@ mod full_disk;
 mod full_disk_cluster;
 mod h2spec;
 mod helm;
+mod host;
 mod hostile;
 mod initial_auth;
 mod kill_loop;

@@ -29,6 +29,7 @@ const UNSAFE_ROOMS: &[&str] = &[
     "crates/disk/src/os.rs",
     "crates/disk/src/sigbus.rs",
     "crates/client/src/names.rs",
+    "crates/posix/src/signals.rs",
     "crates/telemetry/src/system/memory.rs",
 ];
 

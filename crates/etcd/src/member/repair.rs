@@ -448,6 +448,7 @@ pub(super) async fn poll_peers(shared: &Shared) -> BTreeMap<u64, Report> {
 /// process to stop.
 pub(crate) fn restart(shared: &Shared, finding: &str) {
     remove_checkpoint(shared);
+    telemetry::logging::flush();
     if shared.repairs.is_signalled.load(Ordering::Acquire) {
         return;
     }

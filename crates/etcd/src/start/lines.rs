@@ -80,7 +80,7 @@ pub(super) fn say_directory(config: &Config, logger: &Logger) {
         // Its clients would get the answers of an empty store. The exit code is that of a panic in Go.
         let fields = [("dir-type", kind.into())];
         logger.named("", Level::Panic, "v2 http proxy has already been deprecated in 3.6", &fields);
-        std::process::exit(2);
+        telemetry::logging::exit(2);
     }
 }
 

@@ -171,6 +171,7 @@ fn run(invocation: &Invocation) -> Outcome {
 
 /// Runs the command; its exit code becomes ours.
 async fn execute(command: &[Vec<u8>], mutex: &Mutex) -> Outcome {
+    posix::file_limit::restore();
     let status = tokio::process::Command::new(OsStr::from_bytes(&command[0]))
         .args(command[1..].iter().map(|argument| OsStr::from_bytes(argument)))
         .env("ETCD_LOCK_KEY", OsStr::from_bytes(mutex.key()))

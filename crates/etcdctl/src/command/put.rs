@@ -38,7 +38,7 @@ const USE: &str = "put command needs 1 argument and input from stdin or 2 argume
 fn run(invocation: &Invocation) -> Outcome {
     let request = request(invocation, || {
         let mut value = Vec::new();
-        std::io::stdin().lock().read_to_end(&mut value).map_err(|_| Exit::arguments(USE))?;
+        posix::Blocking(std::io::stdin().lock()).read_to_end(&mut value).map_err(|_| Exit::arguments(USE))?;
         Ok(value)
     })?;
     let session = Session::open(invocation)?;

@@ -54,7 +54,7 @@ fn run(invocation: &Invocation) -> Outcome {
     }
     let session = Session::open(invocation)?;
     let interactive = invocation.switch("interactive");
-    let mut input = io::stdin().lock();
+    let mut input = io::BufReader::new(posix::Blocking(io::stdin().lock()));
     let prompt = |text: &str| if interactive { out(text) } else { Ok(()) };
     prompt("compares:\n")?;
     let compare = block(&mut input, parse_compare)?;

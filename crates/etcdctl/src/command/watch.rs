@@ -229,7 +229,7 @@ fn interactive(invocation: &Invocation, key: &[u8], end: &[u8]) -> Outcome {
 fn input_lines() -> mpsc::Receiver<Result<Vec<u8>, String>> {
     let (lines, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {
-        let mut input = std::io::stdin().lock();
+        let mut input = std::io::BufReader::new(posix::Blocking(std::io::stdin().lock()));
         loop {
             let mut line = Vec::new();
             let read = input.read_until(b'\n', &mut line).map_err(|error| error.to_string());

@@ -5,6 +5,7 @@
 //! then every hundredth.
 
 mod encode;
+mod output;
 pub mod requests;
 mod rotated;
 mod rotation;
@@ -13,15 +14,17 @@ pub mod users;
 
 use std::collections::BTreeMap;
 use std::panic::Location;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 
 use crate::SetupError;
+use output::Output;
+pub(crate) use output::{STDERR, dropped};
+pub use output::{exit, flush};
 pub use rotated::Rotated;
 pub use rotation::Rotation;
-use sink::Sink;
 
 /// The severity of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -195,7 +198,7 @@ struct Inner {
     offset_seconds: i32,
     samples: bool,
     sampler: Mutex<Sampler>,
-    sinks: Mutex<Vec<Sink>>,
+    outputs: Vec<Output>,
 }
 
 /// A handle for writing lines; clones share everything.
@@ -205,19 +208,25 @@ pub struct Logger(Arc<Inner>);
 impl Logger {
     /// A logger; the error says which output could not be opened.
     ///
-    /// Must be called while the process has a single thread: the time zone is read here, which is not safe
-    /// later.
+    /// The first call must happen while the process has a single thread, because it reads the time zone.
     pub fn new(settings: &Settings) -> Result<Logger, SetupError> {
-        let offset = time::UtcOffset::current_local_offset().unwrap_or(time::UtcOffset::UTC);
+        static OFFSET: LazyLock<time::UtcOffset> =
+            LazyLock::new(|| time::UtcOffset::current_local_offset().unwrap_or(time::UtcOffset::UTC));
+        let offset = *OFFSET;
         let (sinks, samples) = sink::open(&settings.outputs, settings.rotation.as_ref(), offset)
             .map_err(SetupError::LogOutput)?;
+        let outputs = sinks
+            .into_iter()
+            .map(Output::new)
+            .collect::<Result<_, _>>()
+            .map_err(|error| SetupError::LogOutput(format!("cannot start a thread: {error}")))?;
         Ok(Logger(Arc::new(Inner {
             level: settings.level,
             form: settings.form,
             offset_seconds: offset.whole_seconds(),
             samples,
             sampler: Mutex::default(),
-            sinks: Mutex::new(sinks),
+            outputs,
         })))
     }
 
@@ -235,7 +244,7 @@ impl Logger {
             offset_seconds: 0,
             samples: false,
             sampler: Mutex::default(),
-            sinks: Mutex::default(),
+            outputs: Vec::new(),
         }))
     }
 
@@ -258,7 +267,7 @@ impl Logger {
     #[track_caller]
     pub fn fatal(&self, text: &str, fields: &[Field<'_>]) -> ! {
         self.write(Level::Fatal, "", text, fields, Location::caller());
-        std::process::exit(1);
+        exit(1);
     }
 
     /// A time in the form that it has in log lines.
@@ -287,12 +296,22 @@ impl Logger {
         }
         let caller = short_caller(at);
         let line = Line { level, unix_nanos, logger, caller: &caller, text, fields };
-        let encoded = match self.0.form {
-            Form::Json => encode::json(&line, self.0.offset_seconds),
-            Form::Console => encode::console(&line, self.0.offset_seconds),
-        };
-        for sink in self.0.sinks.lock().iter_mut() {
-            sink.write(&line, &encoded);
+        let encoded = self.encode(&line);
+        for output in &self.0.outputs {
+            if let Some(count) = output.take_unreported() {
+                let text = "dropped log messages because their reader was too slow";
+                let fields = [("dropped", count.into())];
+                let notice = Line { level: Level::Warn, logger: "", text, fields: &fields, ..line };
+                output.write_line(&notice, &self.encode(&notice));
+            }
+            output.write_line(&line, &encoded);
+        }
+    }
+
+    fn encode(&self, line: &Line<'_>) -> String {
+        match self.0.form {
+            Form::Json => encode::json(line, self.0.offset_seconds),
+            Form::Console => encode::console(line, self.0.offset_seconds),
         }
     }
 }

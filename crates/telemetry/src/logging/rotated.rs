@@ -29,7 +29,7 @@ const PACKED: &str = ".gz";
 
 /// The file that lines go to.
 pub struct Rotated {
-    file: File,
+    pub(super) file: File,
     size: u64,
     old: OldFiles,
     /// Wakes the thread that looks after old files, if they are to be compressed or removed.

@@ -1,17 +1,24 @@
 //! Where lines go: standard error, standard output, files (rotated or not), the journal of systemd.
 
 use std::fs::{File, OpenOptions};
-use std::io::Write;
+use std::io::{self, Write};
+use std::os::fd::AsFd;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
 use config::value::parse_url;
+use posix::Blocking;
+use rustix::fs::{FileType, fstat, fstatfs};
 
 use super::rotated::Rotated;
-use super::{Level, Line, Rotation};
+use super::{Level, Line, Rotation, STDERR};
 
 /// Where the journal of systemd listens.
 const JOURNAL: &str = "/run/systemd/journal/socket";
+
+/// File systems that another program serves: FUSE, NFS, CIFS, SMB2, Ceph and 9P. See statfs(2).
+const REMOTE_FILE_SYSTEMS: [u32; 6] =
+    [0x6573_5546, 0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400, 0x0102_1997];
 
 /// One place that lines go to.
 pub(super) enum Sink {
@@ -99,22 +106,44 @@ fn open_journal(path: &str) -> Result<UnixDatagram, String> {
 }
 
 impl Sink {
-    /// Writes one encoded line. A line that cannot be written is lost: there is nowhere left to report it.
-    pub(super) fn write(&mut self, line: &Line<'_>, encoded: &str) {
-        let _lost = match self {
-            Sink::Stderr => std::io::stderr().lock().write_all(encoded.as_bytes()),
-            Sink::Stdout => std::io::stdout().lock().write_all(encoded.as_bytes()),
-            Sink::File(file) => file.write_all(encoded.as_bytes()),
-            Sink::Rotated(rotated) => rotated.write(encoded.as_bytes()),
-            Sink::Journal(socket) => {
-                let sent = socket.send(journal_record(line, encoded).as_bytes()).map(drop);
-                sent.or_else(|_| std::io::stderr().lock().write_all(encoded.as_bytes()))
+    /// Writes one encoded line, or one [`journal_record`].
+    pub(super) fn write(&mut self, message: &str) -> io::Result<()> {
+        let bytes = message.as_bytes();
+        match self {
+            Sink::Stderr => Blocking(io::stderr().lock()).write_all(bytes),
+            Sink::Stdout => {
+                let mut stdout = Blocking(io::stdout().lock());
+                stdout.write_all(bytes).and_then(|()| stdout.flush())
             }
-        };
+            Sink::File(file) => file.write_all(bytes),
+            Sink::Rotated(rotated) => rotated.write(bytes),
+            Sink::Journal(socket) => {
+                if socket.send(bytes).is_err() {
+                    STDERR.write(message.split_once("\nMESSAGE=").map_or(message, |(_, line)| line));
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Whether a write never waits for another program.
+    pub(super) fn is_local_file(&self) -> bool {
+        match self {
+            Sink::Stderr => is_local_file(&io::stderr()),
+            Sink::Stdout => is_local_file(&io::stdout()),
+            Sink::File(file) => is_local_file(file),
+            Sink::Rotated(rotated) => is_local_file(&rotated.file),
+            Sink::Journal(_) => false,
+        }
     }
 }
 
-fn journal_record(line: &Line<'_>, encoded: &str) -> String {
+fn is_local_file(file: &impl AsFd) -> bool {
+    fstat(file).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile)
+        && fstatfs(file).is_ok_and(|stat| !REMOTE_FILE_SYSTEMS.contains(&(stat.f_type as u32)))
+}
+
+pub(super) fn journal_record(line: &Line<'_>, encoded: &str) -> String {
     let priority = match line.level {
         Level::Debug => 7,
         Level::Info => 6,

@@ -188,6 +188,7 @@ static FAMILIES: &[Family] = &[
     family("mainstay_limits_file_valid", Kind::Gauge, "0 while --limits-file cannot be used and earlier limits are in force, otherwise 1."),
     family("mainstay_limits_rejected_total", Kind::Counter, "Requests that a limit of --limits-file has rejected."),
     family("mainstay_limits_warnings_total", Kind::Counter, "Times that a request has exceeded a warn-only limit of --limits-file."),
+    family("mainstay_log_dropped_total", Kind::Counter, "Log messages that were lost because their reader stalled or a write failed."),
     family("mainstay_memory_budget_bytes", Kind::Gauge, "Memory that requests, responses and watch events of clients may take."),
     family("mainstay_memory_limit_bytes", Kind::Gauge, "Memory limit of the cgroup, or memory of the host if that is less."),
     family("mainstay_memory_shortages_total", Kind::Counter, "Times that a client was delayed, rejected or disconnected for lack of memory, or that entries from the leader were delayed. A lasting delay counts repeatedly.").with(&["action"]),

@@ -80,6 +80,7 @@ fn client_versions(page: &mut Page, threads: &[Thread]) {
 
 /// Adds the metrics of this process.
 pub fn process(page: &mut Page) {
+    page.value("mainstay_log_dropped_total", crate::logging::dropped() as f64);
     let process = Process::read();
     for (name, value) in [
         ("process_cpu_seconds_total", process.cpu_seconds),

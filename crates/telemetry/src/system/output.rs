@@ -9,7 +9,7 @@ const BROKEN_PIPE: u8 = 141;
 /// Writes to standard output, and returns the exit code. As in `etcdctl`, a reader that has left ends the
 /// command without a word, and other output that is lost is an error.
 pub fn print(text: &str) -> ExitCode {
-    let mut stdout = std::io::stdout().lock();
+    let mut stdout = posix::Blocking(std::io::stdout().lock());
     match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.kind() == ErrorKind::BrokenPipe => ExitCode::from(BROKEN_PIPE),
@@ -20,7 +20,7 @@ pub fn print(text: &str) -> ExitCode {
     }
 }
 
-/// Writes to standard error. If that fails, there is nowhere left to report it.
+/// Writes to standard error, in order with log messages and without waiting for a reader.
 pub fn complain(text: &str) {
-    let _lost = std::io::stderr().lock().write_all(text.as_bytes());
+    crate::logging::STDERR.write(text);
 }
