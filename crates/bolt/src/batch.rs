@@ -1,11 +1,12 @@
 //! What one commit changes.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 
 use crate::error::{Error, Result};
-use crate::page::{KEY_MAX, VALUE_MAX};
+use crate::page::{ELEMENT, KEY_MAX, VALUE_MAX};
 
 /// What happens to one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,6 +18,46 @@ pub enum Op {
     /// The content stays as it is, but the leaf that covers the key is rewritten, which moves it towards the
     /// front of the file.
     Touch,
+    /// Several puts, the first of which has this key. They must be above all keys of the bucket.
+    Append(Box<PackedPuts>),
+}
+
+impl Op {
+    /// The keys and values that it puts as the change of `key`.
+    #[inline]
+    pub fn puts<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+        let single = if let Op::Put(value) = self { Some((key, &value[..])) } else { None };
+        single.into_iter().chain(self.packed().into_iter().flat_map(PackedPuts::iter))
+    }
+
+    /// The last key that it affects as the change of `key`.
+    #[inline]
+    pub(crate) fn last_key<'a>(&'a self, key: &'a [u8]) -> &'a [u8] {
+        self.packed().map_or(key, |puts| &puts.keys[puts.keys.len() - key.len()..])
+    }
+
+    #[inline]
+    fn packed(&self) -> Option<&PackedPuts> {
+        if let Op::Append(puts) = self { Some(puts) } else { None }
+    }
+}
+
+/// Small puts in a form that needs far less memory than an [`Op::Put`] for each.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PackedPuts {
+    /// At least one key. They have equal lengths, and ascend.
+    pub keys: Bytes,
+    /// The bytes that contain the values.
+    pub data: Bytes,
+    /// Where the value of each key is in `data`.
+    pub values: Vec<Range<u32>>,
+}
+
+impl PackedPuts {
+    fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let values = self.values.iter().map(|at| &self.data[at.start as usize..at.end as usize]);
+        self.keys.chunks_exact(self.keys.len() / self.values.len()).zip(values)
+    }
 }
 
 /// What happens to one bucket, in this order: delete, create, changes.
@@ -71,13 +112,23 @@ impl Batch {
         self.buckets.entry(Bytes::copy_from_slice(name)).or_default()
     }
 
+    /// About the size of the pages that its [`PackedPuts`] need.
+    pub(crate) fn packed_bytes(&self) -> usize {
+        let packed =
+            self.buckets.values().flat_map(|bucket| &bucket.changes).filter_map(|(_, op)| op.packed());
+        packed.map(|puts| puts.keys.len() + puts.data.len() + puts.values.len() * ELEMENT).sum()
+    }
+
     /// Lengths come from outside, so a wrong one is an error. The order is the caller's promise, so it is
     /// asserted.
     pub(crate) fn check(&self) -> Result<()> {
         for (name, change) in &self.buckets {
             check_key(name)?;
             let changes = &change.changes;
-            assert!(changes.is_sorted_by(|a, b| a.0 < b.0), "changes not sorted by unique keys");
+            assert!(
+                changes.is_sorted_by(|a, b| *a.1.last_key(&a.0) < *b.0),
+                "changes not sorted by unique keys"
+            );
             assert!(!change.delete || change.create || changes.is_empty(), "changes to a deleted bucket");
             for (key, op) in changes {
                 match op {
@@ -85,6 +136,16 @@ impl Batch {
                         return Err(Error::ValueLength { len: value.len() });
                     }
                     Op::Put(_) => check_key(key)?,
+                    Op::Append(puts) => {
+                        check_key(key)?;
+                        assert!(
+                            puts.keys.starts_with(key) && puts.keys.len() == puts.values.len() * key.len(),
+                            "packed keys do not match their change"
+                        );
+                        if puts.data.len() > VALUE_MAX {
+                            return Err(Error::ValueLength { len: puts.data.len() });
+                        }
+                    }
                     Op::Delete | Op::Touch => {}
                 }
             }

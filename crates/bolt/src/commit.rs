@@ -18,17 +18,17 @@ use planted::Fault;
 
 use crate::alloc::Extent;
 use crate::batch::{Batch, Op};
-use crate::checksums::Durability;
+use crate::checksums::{Durability, NewChecksums};
 use crate::db::{Db, SyncMode};
 use crate::directory::Directory;
 use crate::error::{Error, Result};
 use crate::meta::{META_PAGE_USED, Meta, NO_FREELIST};
-use crate::new_pages::{Finished, NewPages};
+use crate::new_pages::{Finished, NewPages, Output};
 use crate::page::{BUCKET_HEADER, BucketValue, HEADER, Header, Page, Pages, RawPage, Root};
 use crate::read::Bucket;
 use crate::rebuild::{NewRoot, Rebuild};
 use crate::view::{Sizes, State};
-use crate::writeback::Pacing;
+use crate::writeback::{Pacing, PageWriter};
 
 /// A buffer that has grown beyond this is kept only while commits are large. To fault its pages in again for each would
 /// slow down a database that is already behind.
@@ -78,25 +78,56 @@ impl Db {
         batch.check()?;
         self.release_pending();
         let state = self.state.clone();
-        let free = std::mem::take(&mut self.free);
-        let buffer = self.take_buffer_for(batch);
-        let mut new = NewPages::new(free, buffer, state.meta.high_water, state.pages.page_size);
-        if long_runs {
-            new.seek_long_runs();
+        let new_pages = |free, buffer, output| {
+            let mut new = NewPages::new(free, buffer, state.meta.high_water, state.pages.page_size);
+            new.output = output;
+            if long_runs {
+                new.seek_long_runs();
+            }
+            new
+        };
+        let (mut output, part_bytes) = (Output::Buffer, self.options.stream_bytes);
+        if batch.packed_bytes() > part_bytes {
+            // The caller cannot bound the size of one deletion, so its pages are written while they are built. A dry run
+            // finds the space that they need (invariant 4).
+            let mut dry_run = new_pages(self.free.clone(), Vec::new(), Output::Discard);
+            self.plan_and_reserve(&state, batch, &mut dry_run)?;
+            output = Output::Stream { writer: self.page_writer(), part_bytes };
         }
-        let plan = self.plan(&state, batch, &mut new).and_then(|plan| {
-            self.reserve(new.high_water(), batch.reserve, &|| new.free_in_runs())?;
-            Ok(plan)
-        });
+        let mut new = new_pages(std::mem::take(&mut self.free), self.take_buffer_for(batch), output);
+        let plan = self.plan_and_reserve(&state, batch, &mut new);
+        let writer = match std::mem::take(&mut new.output) {
+            Output::Stream { writer, .. } => writer,
+            Output::Buffer | Output::Discard => self.page_writer(),
+        };
         match plan {
             Ok(plan) => {
                 built();
-                self.write(&state, plan, new.finish(self.lowering))
+                self.write(&state, plan, new.finish(self.lowering), writer)
             }
             Err(error) => {
                 (self.free, self.buffer) = new.abandon();
+                writer.result.inspect_err(|_| self.broken = true)?;
                 Err(error)
             }
+        }
+    }
+
+    fn plan_and_reserve(&mut self, state: &State, batch: &Batch, new: &mut NewPages) -> Result<Plan> {
+        let plan = self.plan(state, batch, new)?;
+        self.reserve(new.high_water(), batch.reserve, &|| new.free_in_runs())?;
+        Ok(plan)
+    }
+
+    fn page_writer(&self) -> PageWriter {
+        PageWriter {
+            file: self.shared.file.clone(),
+            pacing: Pacing {
+                page_size: self.state.pages.page_size,
+                slice_bytes_min: self.options.pace_bytes as usize,
+            },
+            checksums: self.checksums.is_some().then(NewChecksums::default),
+            result: Ok(()),
         }
     }
 
@@ -236,7 +267,13 @@ impl Db {
         Ok(Plan { root, directory: directory.unwrap_or_else(|| state.directory.clone()) })
     }
 
-    fn write(&mut self, state: &State, plan: Plan, finished: Finished) -> Result<Committed> {
+    fn write(
+        &mut self,
+        state: &State,
+        plan: Plan,
+        finished: Finished,
+        mut writer: PageWriter,
+    ) -> Result<Committed> {
         let Finished { free, high_water, buffer, mut built, mut freed } = finished;
         if Fault::LosePages.is_on() {
             freed.pop();
@@ -245,17 +282,16 @@ impl Db {
             Meta { root: plan.root, freelist: NO_FREELIST, high_water, txid: self.next_txid(), ..state.meta };
         assert!((2..high_water).contains(&meta.root), "root {} of {high_water} pages", meta.root);
         self.free = free;
-        let pacing =
-            Pacing { page_size: state.pages.page_size, slice_bytes_min: self.options.pace_bytes as usize };
-        pacing.write(&*self.shared.file, &buffer, &mut built).inspect_err(|_| self.broken = true)?;
+        writer.write(&buffer, &mut built);
+        writer.result.inspect_err(|_| self.broken = true)?;
         if !Fault::SkipDataSync.is_on() {
             self.sync()?;
         }
         // The sync covered the previous meta too, because that was written before it.
         self.durable = state.meta.txid;
         self.record_checksums(Durability::Unsynced);
-        if let Some(checksums) = &mut self.checksums {
-            checksums.add_commit(&state.meta, &mut meta, &buffer, &built, &freed);
+        if let Some((checksums, written)) = self.checksums.as_mut().zip(writer.checksums) {
+            checksums.add_commit(&state.meta, &mut meta, written, &freed);
         }
         self.write_meta(&meta)?;
         if self.options.sync == SyncMode::Full {

@@ -52,6 +52,8 @@ pub struct Options {
     pub sync: SyncMode,
     /// Pages are written in slices of at least this many bytes, each waited for; 0 writes all at once.
     pub pace_bytes: u64,
+    /// A commit with more bytes of [`crate::PackedPuts`] keeps only so many bytes of new pages in memory.
+    pub stream_bytes: usize,
     /// The file grows by up to this much at once; small files by less.
     pub grow_bytes: u64,
     /// Open for reading only; the file must exist.
@@ -74,6 +76,7 @@ impl Default for Options {
             leaf_pages: 4,
             sync: SyncMode::Full,
             pace_bytes: 256 << 10,
+            stream_bytes: 4 << 20,
             grow_bytes: 64 << 20,
             read_only: false,
             directory_bucket: None,

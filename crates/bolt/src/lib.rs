@@ -40,7 +40,7 @@ mod writeback;
 #[cfg(test)]
 mod tests;
 
-pub use batch::{Batch, BucketChange, Op, Reserve};
+pub use batch::{Batch, BucketChange, Op, PackedPuts, Reserve};
 pub use checksums::{Rescan, RescanReason};
 pub use commit::Committed;
 pub use db::{Db, Options, SyncMode, read_value};

@@ -1,6 +1,7 @@
-//! Pages that a commit makes: where they go and what their bytes are, before anything is written.
+//! Pages that a commit makes: where they go and what their bytes are.
 
 use crate::alloc::{Extent, FreePages};
+use crate::writeback::PageWriter;
 
 /// Pages taken from the allocator at once; what is left of a run goes back when the commit is built.
 const RUN: u64 = 256;
@@ -13,9 +14,22 @@ pub(crate) struct Built {
     pub(crate) at: usize,
 }
 
-/// The pages of one commit under construction. Nothing outside changes until the commit is written, so a
-/// commit that cannot be built or has no room is dropped with [`NewPages::abandon`].
+/// What happens to the bytes of new pages.
+#[derive(Default)]
+pub(crate) enum Output {
+    /// They stay in the buffer.
+    #[default]
+    Buffer,
+    /// They are not made, because only the space that they need is of interest.
+    Discard,
+    /// They are written whenever the buffer holds `part_bytes`.
+    Stream { writer: PageWriter, part_bytes: usize },
+}
+
+/// The pages of one commit under construction. No page in use changes, so a commit that cannot be built or has no room
+/// is dropped with [`NewPages::abandon`].
 pub(crate) struct NewPages {
+    pub(crate) output: Output,
     page_size: usize,
     free: FreePages,
     /// High-water mark of the old state. Like Go, a commit does not lower it, unless asked to.
@@ -53,6 +67,7 @@ impl NewPages {
         free.rewind();
         buffer.clear();
         NewPages {
+            output: Output::Buffer,
             page_size,
             free,
             old_high_water: high_water,
@@ -157,6 +172,15 @@ impl NewPages {
         assert!(pages > 0 && pages <= self.run.pages, "{pages} pages of a run of {}", self.run.pages);
         let id = self.run.start;
         self.run = Extent { start: id + pages, pages: self.run.pages - pages };
+        match &mut self.output {
+            Output::Discard => return id,
+            Output::Stream { writer, part_bytes } if self.buffer.len() >= *part_bytes => {
+                writer.write(&self.buffer, &mut self.built);
+                self.buffer.clear();
+                self.built.clear();
+            }
+            Output::Buffer | Output::Stream { .. } => {}
+        }
         let at = self.buffer.len();
         let end = at + pages as usize * self.page_size;
         write(&mut self.buffer, id);

@@ -165,11 +165,9 @@ impl<'n, 'a> Rebuild<'n, 'a> {
     /// Passes a corrupt leaf on unchanged, and starts a new leaf for the puts that follow its keys.
     fn keep_leaf(&mut self, (key, id): Child<'a>, changes: &'a [(Bytes, Op)]) -> Result<()> {
         self.unchanged(0, key, id)?;
-        for (key, op) in changes {
-            if let Op::Put(value) = op {
-                self.push(Element { bucket: self.puts_are_buckets, key, value })?;
-                self.last_is_new = true;
-            }
+        for (key, value) in changes.iter().flat_map(|(key, op)| op.puts(key)) {
+            self.push(Element { bucket: self.puts_are_buckets, key, value })?;
+            self.last_is_new = true;
         }
         Ok(())
     }
@@ -183,7 +181,11 @@ impl<'n, 'a> Rebuild<'n, 'a> {
             let (key, child) = page.child(i)?;
             let mine = if i + 1 < page.count() {
                 let next = page.key(i + 1)?;
-                changes.partition_point(|change| change.0[..] < *next)
+                let mine = changes.partition_point(|change| change.0[..] < *next);
+                if changes[..mine].last().is_some_and(|(key, op)| op.last_key(key) >= next) {
+                    return Err(self.unsorted());
+                }
+                mine
             } else {
                 changes.len()
             };
@@ -207,27 +209,42 @@ impl<'n, 'a> Rebuild<'n, 'a> {
     fn merge_leaf(&mut self, page: &Page<'a>, changes: &'a [(Bytes, Op)]) -> Result<()> {
         let mut next = 0;
         for (key, op) in changes {
-            let found = next + self.copy_below(page, next, key)?;
-            next = found;
-            let here = found < page.count() && page.key(found)? == key;
-            if matches!(op, Op::Touch) {
-                continue;
-            }
-            if here {
-                if !self.puts_are_buckets && page.element(found)?.bucket {
-                    return Err(Error::IncompatibleValue { key: key.clone() });
+            match op {
+                Op::Put(value) => next = self.merge_key(page, next, key, Some(value))?,
+                Op::Delete => next = self.merge_key(page, next, key, None)?,
+                Op::Touch => next += self.copy_below(page, next, key)?,
+                Op::Append(_) => {
+                    for (key, value) in op.puts(key) {
+                        next = self.merge_key(page, next, key, Some(value))?;
+                    }
                 }
-                next += 1;
-            }
-            if let Op::Put(value) = op {
-                self.push(Element { bucket: self.puts_are_buckets, key, value })?;
-                self.last_is_new = true;
             }
         }
         for i in next..page.count() {
             self.push(page.element(i)?)?;
         }
         Ok(())
+    }
+
+    /// Copies the elements from `from` up to `key`, and puts or deletes that. Returns the index of the next old element.
+    #[inline]
+    fn merge_key(
+        &mut self,
+        page: &Page<'a>,
+        from: usize,
+        key: &'a [u8],
+        value: Option<&'a [u8]>,
+    ) -> Result<usize> {
+        let found = from + self.copy_below(page, from, key)?;
+        let exists = found < page.count() && page.key(found)? == key;
+        if exists && !self.puts_are_buckets && page.element(found)?.bucket {
+            return Err(Error::IncompatibleValue { key: Bytes::copy_from_slice(key) });
+        }
+        if let Some(value) = value {
+            self.push(Element { bucket: self.puts_are_buckets, key, value })?;
+            self.last_is_new = true;
+        }
+        Ok(found + usize::from(exists))
     }
 
     /// Copies elements from `from` on while their keys are below `key`; returns how many.

@@ -5,9 +5,11 @@
 //! extents as it takes, and grows with the commit: a database that has fallen behind must be able to catch up.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use disk::File;
 
+use crate::checksums::NewChecksums;
 use crate::new_pages::Built;
 
 /// A commit is written in about this many slices, unless they would be shorter or longer than allowed.
@@ -36,7 +38,7 @@ pub(crate) struct Pacing {
 
 impl Pacing {
     /// Writes the pages in file order. The caller's sync waits for the last slice.
-    pub(crate) fn write(self, file: &dyn File, buffer: &[u8], built: &mut [Built]) -> disk::Result<()> {
+    fn write(self, file: &dyn File, buffer: &[u8], built: &mut [Built]) -> disk::Result<()> {
         built.sort_unstable_by_key(|page| page.extent.start);
         self.steps(buffer.len(), built).into_iter().try_for_each(|step| match step {
             Step::Write { offset, bytes } => file.write_all_at(&buffer[bytes], offset),
@@ -70,6 +72,27 @@ impl Pacing {
             }
         }
         steps
+    }
+}
+
+/// Writes the pages of one commit, in one part or several.
+pub(crate) struct PageWriter {
+    pub(crate) file: Arc<dyn File>,
+    pub(crate) pacing: Pacing,
+    /// Those of the pages so far, if the database has checksums.
+    pub(crate) checksums: Option<NewChecksums>,
+    /// After an error, nothing more is written.
+    pub(crate) result: disk::Result<()>,
+}
+
+impl PageWriter {
+    pub(crate) fn write(&mut self, buffer: &[u8], built: &mut [Built]) {
+        if self.result.is_ok() {
+            self.result = self.pacing.write(&*self.file, buffer, built);
+        }
+        if let Some(checksums) = &mut self.checksums {
+            checksums.add(buffer, built, self.pacing.page_size);
+        }
     }
 }
 

@@ -11,6 +11,9 @@
 use crate::kv::{KeyValue, put_varint, varint_len};
 use bytes::{BufMut, Bytes, BytesMut};
 
+/// How the event of a deletion begins: its type, and the tag of its record.
+pub(crate) const DELETE_PREFIX: [u8; 3] = [0x08, 0x01, 0x12];
+
 /// What happened to the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {
@@ -98,19 +101,29 @@ impl Event {
         }
     }
 
-    /// A deletion at `main`, and the tombstone to store: the key alone.
-    pub(crate) fn delete(arena: &mut Arena, key: &[u8], main: i64) -> (Event, Bytes) {
+    /// A deletion at `main`.
+    pub(crate) fn delete(arena: &mut Arena, key: &[u8], main: i64) -> Event {
         let kv = KeyValue { key, mod_revision: main, ..KeyValue::default() };
+        Event::of_delete(
+            arena.alloc(Event::delete_len(&kv), |out| Event::encode_delete(&kv, out)),
+            kv.encoded_len(),
+        )
+    }
+
+    pub(crate) fn delete_len(kv: &KeyValue<'_>) -> usize {
         let len = kv.encoded_len();
-        let encoded = arena.alloc(3 + varint_len(len as u64) + len, |out| {
-            out.put_slice(&[0x08, 0x01, 0x12]);
-            put_varint(out, len as u64);
-            kv.encode(out);
-        });
-        let record_at = header_len(&encoded, len);
-        let start = usize::from(record_at);
-        let tombstone = encoded.slice(start..start + KeyValue { key, ..KeyValue::default() }.encoded_len());
-        (Event { kind: EventKind::Delete, created: false, lease: 0, encoded, record_at }, tombstone)
+        DELETE_PREFIX.len() + varint_len(len as u64) + len
+    }
+
+    pub(crate) fn encode_delete(kv: &KeyValue<'_>, out: &mut impl BufMut) {
+        out.put_slice(&DELETE_PREFIX);
+        put_varint(out, kv.encoded_len() as u64);
+        kv.encode(out);
+    }
+
+    pub(crate) fn of_delete(encoded: Bytes, record_len: usize) -> Event {
+        let record_at = header_len(&encoded, record_len);
+        Event { kind: EventKind::Delete, created: false, lease: 0, encoded, record_at }
     }
 }
 
@@ -187,7 +200,9 @@ mod tests {
 
     #[test]
     fn a_deletion_carries_its_revision_but_its_record_does_not() {
-        let (event, tombstone) = Event::delete(&mut Arena::default(), b"b", 300);
+        let event = Event::delete(&mut Arena::default(), b"b", 300);
+        let tombstone =
+            event.encoded.slice(crate::tombstones::spans(&event.encoded).next().unwrap().tombstone);
         assert_eq!(tombstone, b"\x0a\x01b"[..]);
         let decoded = mvccpb::Event::decode(event.encoded.clone()).unwrap();
         assert_eq!(decoded.encode_to_vec(), event.encoded);

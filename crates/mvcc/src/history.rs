@@ -81,7 +81,7 @@ pub(crate) fn of_key(
     let (mut batches, mut bytes) = (Vec::with_capacity(changes.len()), 0);
     for &(revision, is_deletion) in changes {
         let event = if is_deletion {
-            Event::delete(arena, key, revision.main).0
+            Event::delete(arena, key, revision.main)
         } else {
             let record = records.must_get(revision)?;
             Event::stored_put(arena, record, &decode(record, revision)?)
@@ -123,7 +123,7 @@ impl Reader {
             return Ok(());
         }
         let event = if tombstone {
-            Event::delete(&mut self.arena, key, revision.main).0
+            Event::delete(&mut self.arena, key, revision.main)
         } else {
             Event::stored_put(&mut self.arena, value, &decode(value, revision)?)
         };

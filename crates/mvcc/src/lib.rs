@@ -31,6 +31,7 @@ pub mod revision;
 pub mod schema;
 mod side;
 mod store;
+mod tombstones;
 mod view;
 pub mod watch;
 mod write_buf;

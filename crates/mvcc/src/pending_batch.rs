@@ -3,7 +3,7 @@
 //! Listing them takes time in proportion to their number, and one deletion can leave millions. So the thread that
 //! writes the database file does it, and apply continues.
 
-use bolt::{Batch, Op, Reserve};
+use bolt::{Batch, Op, PackedPuts, Reserve};
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::schema::{Bucket, FINISHED_COMPACT_REV};
@@ -71,21 +71,15 @@ pub(crate) struct KeyChanges {
 }
 
 impl KeyChanges {
-    fn written(&self) -> impl Iterator<Item = &Record> {
-        let mut unwritten = self.unwritten.iter().peekable();
-        self.records
-            .iter()
-            .filter(move |record| unwritten.next_if(|dead| dead.revision() == record.revision()).is_none())
-    }
-
     /// Whether a record other than a tombstone is written.
     pub(crate) fn has_puts(&self) -> bool {
-        self.written().any(|record| !record.tombstone)
+        let dead_puts = self.unwritten.iter().filter(|dead| !dead.tombstone).count();
+        self.records.iter().filter(|record| !record.tombstone).nth(dead_puts).is_some()
     }
 
     /// The changes in key order: the deletes are of older records, so they come first.
     fn list(&self) -> Vec<(Bytes, Op)> {
-        let count = self.deletes.len() + self.records.len() - self.unwritten.len();
+        let count = self.deletes.len() + self.records.len();
         let mut keys = BytesMut::with_capacity(count * revision::TOMBSTONE_KEY_LEN);
         let mut key = |revision: Revision, tombstone: bool| {
             if tombstone {
@@ -99,10 +93,30 @@ impl KeyChanges {
         for dead in &self.deletes {
             changes.push((key(dead.revision(), dead.tombstone), Op::Delete));
         }
-        for record in self.written() {
-            changes.push((key(record.revision(), record.tombstone), Op::Put(record.value.clone())));
+        let mut unwritten = self.unwritten.iter().peekable();
+        let mut is_written =
+            |revision: Revision| unwritten.next_if(|dead| dead.revision() == revision).is_none();
+        for record in self.records.iter() {
+            if record.count > 1 {
+                changes.extend(pack(record, &mut is_written));
+            } else if is_written(record.revision()) {
+                changes.push((key(record.revision(), record.tombstone), Op::Put(record.value.clone())));
+            }
         }
-        assert_eq!(changes.len(), count, "a dead record that is nowhere");
+        assert!(unwritten.next().is_none(), "a dead record that is nowhere");
         changes
     }
+}
+
+/// The change that writes the selected tombstones of a run; `None` if there are none.
+fn pack(run: &Record, mut is_written: impl FnMut(Revision) -> bool) -> Option<(Bytes, Op)> {
+    let count = usize::from(run.count);
+    let (mut keys, mut values) =
+        (Vec::with_capacity(count * revision::TOMBSTONE_KEY_LEN), Vec::with_capacity(count));
+    for (revision, value) in run.changes().filter(|(revision, _)| is_written(*revision)) {
+        keys.extend_from_slice(&revision.tombstone_key());
+        values.push(value.start as u32..value.end as u32);
+    }
+    let first = Bytes::copy_from_slice(keys.get(..revision::TOMBSTONE_KEY_LEN)?);
+    Some((first, Op::Append(Box::new(PackedPuts { keys: keys.into(), data: run.value.clone(), values }))))
 }

@@ -145,9 +145,10 @@ impl<'a> Records<'a> {
         for buffer in self.frozen.into_iter().chain([self.active]) {
             for at in buffer.lower_bound(from)..buffer.records.len() {
                 let record = buffer.records.get(at);
-                let (revision, tombstone) = (record.revision(), record.tombstone);
-                if !visit(Stored { revision, tombstone, value: &record.value }) {
-                    return Ok(());
+                for (revision, value) in record.changes().filter(|(revision, _)| *revision >= from) {
+                    if !visit(Stored { revision, tombstone: record.tombstone, value: &record.value[value] }) {
+                        return Ok(());
+                    }
                 }
             }
         }

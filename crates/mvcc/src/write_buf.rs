@@ -22,10 +22,12 @@
 use crate::Revision;
 use crate::pending_batch::{KeyChanges, PendingBatch};
 use crate::schema::{self, Bucket};
+use crate::tombstones;
 use bolt::{Batch, Op, Reserve};
 use bytes::Bytes;
 use planted::Fault;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 /// Entries in the first segment of a log; each further one has twice as many.
@@ -95,17 +97,31 @@ impl<T> Log<T> {
     }
 }
 
-/// One applied change of a key.
+/// One applied change of a key, or a run of tombstones.
 #[derive(Clone, Debug)]
 pub(crate) struct Record {
     main: i64,
     sub: u32,
     pub(crate) tombstone: bool,
-    /// Encoded `mvccpb.KeyValue`.
+    /// The number of changes. More than one are a run.
+    pub(crate) count: u16,
+    /// Encoded `mvccpb.KeyValue`, or the run.
     pub(crate) value: Bytes,
 }
 
 impl Record {
+    /// The revision of each change, and where its stored bytes are in `value`.
+    pub(crate) fn changes(&self) -> impl Iterator<Item = (Revision, Range<usize>)> {
+        let (single, run) =
+            if self.count == 1 { (Some(0..self.value.len()), &[][..]) } else { (None, &self.value[..]) };
+        let values = single.into_iter().chain(tombstones::spans(run).map(|span| span.tombstone));
+        (i64::from(self.sub)..).map(|sub| Revision::new(self.main, sub)).zip(values)
+    }
+
+    pub(crate) fn last_revision(&self) -> Revision {
+        Revision::new(self.main, i64::from(self.sub) + i64::from(self.count) - 1)
+    }
+
     pub(crate) fn revision(&self) -> Revision {
         Revision::new(self.main, i64::from(self.sub))
     }
@@ -151,7 +167,7 @@ impl BufView {
         (self.records.len() > 0).then(|| self.records.get(0).revision())
     }
 
-    /// Number of records below `revision`.
+    /// Number of records that are entirely below `revision`.
     pub(crate) fn lower_bound(&self, revision: Revision) -> usize {
         let len = self.records.len();
         let Some(first) = self.first() else { return 0 };
@@ -167,7 +183,7 @@ impl BufView {
         }
         // All records before the guess are below `revision`; usually the guess is the place itself.
         let (mut low, mut step) = (guess, 1);
-        let below = |at: usize| self.records.get(at).revision() < revision;
+        let below = |at: usize| self.records.get(at).last_revision() < revision;
         while low < len && below(low) {
             let next = low + step;
             if next >= len || !below(next) {
@@ -183,14 +199,14 @@ impl BufView {
         low
     }
 
-    /// The stored bytes at exactly `revision`.
+    /// The stored bytes at exactly `revision`, unless it is in a run.
     pub(crate) fn get(&self, revision: Revision) -> Option<&Bytes> {
         let at = self.lower_bound(revision);
         if at == self.records.len() {
             return None;
         }
         let record = self.records.get(at);
-        (record.revision() == revision).then_some(&record.value)
+        (record.revision() == revision && record.count == 1).then_some(&record.value)
     }
 }
 
@@ -204,6 +220,8 @@ pub(crate) struct WriteBuf {
     side: Side,
     bytes: usize,
     records_bytes: usize,
+    /// The changes in all records.
+    changes: usize,
 }
 
 /// What is on its way to the file.
@@ -221,18 +239,29 @@ pub(crate) struct Frozen {
 
 impl WriteBuf {
     pub(crate) fn append(&mut self, revision: Revision, tombstone: bool, value: Bytes) {
-        let log = &self.view.records;
+        self.append_record(Record { main: revision.main, sub: sub_of(revision), tombstone, count: 1, value });
+    }
+
+    /// Appends a run of at least two tombstones.
+    pub(crate) fn append_run(&mut self, first: Revision, count: u16, value: Bytes) {
+        self.append_record(Record { main: first.main, sub: sub_of(first), tombstone: true, count, value });
+    }
+
+    fn append_record(&mut self, record: Record) {
+        let (log, revision) = (&self.view.records, record.revision());
         if log.len() > 0 {
-            let last = log.get(log.len() - 1).revision();
+            let last = log.get(log.len() - 1).last_revision();
             let follows = self.view.has_gaps || revision.main <= last.main + 1;
             assert!(last < revision && follows, "{revision} after {last}");
         }
-        self.push(Record { main: revision.main, sub: sub_of(revision), tombstone, value });
+        self.push(record);
     }
 
     fn push(&mut self, record: Record) {
-        self.bytes += record.value.len() + ENTRY_OVERHEAD;
-        self.records_bytes += record.value.len() + ENTRY_OVERHEAD;
+        let bytes = record.value.len() + usize::from(record.count) * ENTRY_OVERHEAD;
+        self.bytes += bytes;
+        self.records_bytes += bytes;
+        self.changes += usize::from(record.count);
         self.view.records.push(record);
     }
 
@@ -263,13 +292,13 @@ impl WriteBuf {
 
     /// Number of changes.
     pub(crate) fn ops(&self) -> usize {
-        self.view.records.len() + self.view.deletes.len() + self.side.len()
+        self.changes + self.view.deletes.len() + self.side.len()
     }
 
     /// Empties the buffer. Returns what readers keep seeing, and the batch for the file. The batch deletes at
     /// most `deletes_max` older records; the other deletes wait in the buffer.
     pub(crate) fn freeze(&mut self, create: Vec<Bucket>, deletes_max: usize) -> (Frozen, PendingBatch) {
-        let WriteBuf { view, mut side, bytes, records_bytes } = std::mem::take(self);
+        let WriteBuf { view, mut side, bytes, records_bytes, .. } = std::mem::take(self);
         let mut batch = Batch::default();
         for bucket in &create {
             batch.bucket(bucket.name()).create = true;
@@ -428,6 +457,7 @@ mod tests {
                 match op {
                     Op::Put(value) => file.insert(key.clone(), value.clone()),
                     Op::Delete | Op::Touch => file.remove(key),
+                    Op::Append(_) => unreachable!("these tests append no run"),
                 };
             }
         }

@@ -8,6 +8,7 @@ use crate::event::{Event, EventBatch};
 use crate::key_index::{KeyState, RangeEnd};
 use crate::kv::KeyValue;
 use crate::range::{RangeQuery, RangeSummary, Source, Visit, decode};
+use crate::tombstones::OpenRun;
 use crate::{Budget, Counts, Revision, Store, View};
 use bolt::VerifiedLeaves;
 use bytes::Bytes;
@@ -23,6 +24,8 @@ const PULSE_KEYS: usize = 4_096;
 pub struct WriteTxn<'a> {
     store: &'a mut Store,
     events: Vec<Event>,
+    /// The changes after `events`.
+    run: OpenRun,
     /// What this transaction did so far; its `txns` stays 0.
     counts: Counts,
     /// Counted separately, because reading needs only a shared reference to the transaction.
@@ -62,6 +65,7 @@ impl<'a> WriteTxn<'a> {
         WriteTxn {
             store,
             events: Vec::new(),
+            run: OpenRun::default(),
             counts: Counts::default(),
             ranges: Cell::new(0),
             verified: VerifiedLeaves::default(),
@@ -70,7 +74,7 @@ impl<'a> WriteTxn<'a> {
 
     /// The revision that reads of this transaction see: the store's, and one more once something was changed.
     pub fn revision(&self) -> i64 {
-        self.store.revision + i64::from(!self.events.is_empty())
+        self.store.revision + i64::from(self.changes() > 0)
     }
 
     /// The store's compact revision.
@@ -81,8 +85,23 @@ impl<'a> WriteTxn<'a> {
         self.store.compact_revision
     }
 
+    /// How many keys it has put or deleted so far.
+    pub fn changes(&self) -> usize {
+        self.events.len() + self.run.count()
+    }
+
+    fn close_run(&mut self) {
+        let Store { revision, arena, active, .. } = &mut *self.store;
+        self.run.close(*revision + 1, arena, active, &mut self.events);
+    }
+
     fn next_revision(&self) -> Revision {
-        Revision::new(self.store.revision + 1, self.events.len() as i64)
+        Revision::new(self.store.revision + 1, self.changes() as i64)
+    }
+
+    /// Makes space for so many further changes. A list that grows step by step needs up to twice the memory.
+    pub fn reserve(&mut self, changes: usize) {
+        self.events.reserve(self.run.count() + changes);
     }
 
     /// Counts a range that is answered by other means.
@@ -177,6 +196,7 @@ impl<'a> WriteTxn<'a> {
     /// Writes a key. With `want_previous` the replaced record is returned.
     pub fn put(&mut self, key: &[u8], value: &[u8], lease: i64, want_previous: bool) -> Result<Put> {
         let previous = if want_previous { self.current(key)? } else { None };
+        self.close_run();
         let revision = self.next_revision();
         self.counts.puts += 1;
         self.counts.put_bytes += (key.len() + value.len()) as u64;
@@ -214,18 +234,19 @@ impl<'a> WriteTxn<'a> {
         if want_previous {
             self.count_range();
         }
-        let (first, before) = (self.next_revision(), self.events.len());
+        let (first, before) = (self.next_revision(), self.changes());
         let Store { index, arena, active, .. } = &mut *self.store;
-        let events = &mut self.events;
-        events.reserve(index.count(key, end, i64::MAX));
+        let (events, run) = (&mut self.events, &mut self.run);
+        events.reserve(run.count() + index.count(key, end, i64::MAX));
         let mut replaced = Vec::new();
         let mut deleted = |key: &[u8], modified: Revision| {
-            if events.len() % PULSE_KEYS == PULSE_KEYS - 1 {
+            if (events.len() + run.count()) % PULSE_KEYS == PULSE_KEYS - 1 {
                 pulse();
             }
-            let (event, tombstone) = Event::delete(arena, key, first.main);
-            active.append(Revision::new(first.main, events.len() as i64), true, tombstone);
-            events.push(event);
+            run.push(key, first.main);
+            if run.is_full() {
+                run.close(first.main, arena, active, events);
+            }
             replaced.extend(want_previous.then_some(modified));
         };
         match end {
@@ -246,12 +267,13 @@ impl<'a> WriteTxn<'a> {
                 previous.push(self.store.record(*modified, &self.verified)?);
             }
         }
-        Ok(Deleted { count: self.events.len() - before, previous })
+        Ok(Deleted { count: self.changes() - before, previous })
     }
 
     /// Ends the transaction. If anything was changed, the store's revision rises and the changes are
     /// returned.
     pub fn end(mut self) -> Option<Arc<EventBatch>> {
+        self.close_run();
         let events = std::mem::take(&mut self.events);
         if events.is_empty() {
             return None;
@@ -266,10 +288,7 @@ impl Drop for WriteTxn<'_> {
         self.settle_counts();
         // The index and the buffer hold changes beyond the store's revision. The next transaction would use
         // that revision again.
-        assert!(
-            self.events.is_empty() || std::thread::panicking(),
-            "a transaction with changes was not ended"
-        );
+        assert!(self.changes() == 0 || std::thread::panicking(), "a transaction with changes was not ended");
     }
 }
 

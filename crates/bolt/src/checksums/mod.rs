@@ -122,20 +122,19 @@ impl Checksums {
         &mut self,
         old: &Meta,
         new: &mut Meta,
-        buffer: &[u8],
-        built: &[Built],
+        mut written: NewChecksums,
         freed: &[Extent],
     ) {
         assert!(self.unrecorded.is_none(), "the previous commit is durable, so it has been recorded");
-        let page_size = new.page_size as usize;
         self.table.grow(new.high_water);
         let mut runs = Runs::default();
         for extent in freed {
             runs.push(extent.start, std::iter::repeat_n(table::NONE, extent.pages as usize));
         }
-        for Built { extent, at } in built {
+        written.extents.sort_unstable();
+        for (extent, at) in written.extents {
             let pages = extent.pages as usize;
-            self.table.compute(extent.start, &buffer[*at..][..pages * page_size], page_size);
+            self.table.set_changed(extent.start, written.checksums[at..][..pages].iter().copied());
             runs.push(extent.start, (0..pages).map(|i| self.table.get(extent.start + i as u64)));
             self.digest.add((extent.start..extent.end()).map(|page| self.table.get(page)));
         }
@@ -146,6 +145,24 @@ impl Checksums {
             previous_root: self.table.get(old.root),
         };
         self.unrecorded = Some(runs);
+    }
+}
+
+/// The checksums of the pages that a commit has written. They enter the table only once the previous commit is recorded.
+#[derive(Default)]
+pub(crate) struct NewChecksums {
+    /// Each leaf or branch, with the index of its first checksum.
+    extents: Vec<(Extent, usize)>,
+    checksums: Vec<u32>,
+}
+
+impl NewChecksums {
+    pub(crate) fn add(&mut self, buffer: &[u8], built: &[Built], page_size: usize) {
+        for Built { extent, at } in built {
+            self.extents.push((*extent, self.checksums.len()));
+            let pages = buffer[*at..].chunks_exact(page_size).take(extent.pages as usize);
+            self.checksums.extend(pages.map(table::checksum));
+        }
     }
 }
 

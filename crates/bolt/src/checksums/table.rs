@@ -100,8 +100,13 @@ impl Table {
 
     /// Stores the checksums of the pages in `bytes`, the first of which is `start`.
     pub(crate) fn compute(&self, start: u64, bytes: &[u8], page_size: usize) {
-        for (id, page) in (start..).zip(bytes.chunks_exact(page_size)) {
-            self.entry(id).store(checksum(page), Relaxed);
+        self.set_changed(start, bytes.chunks_exact(page_size).map(checksum));
+    }
+
+    /// The same for checksums that are known.
+    pub(super) fn set_changed(&self, start: u64, checksums: impl Iterator<Item = u32>) {
+        for (id, checksum) in (start..).zip(checksums) {
+            self.entry(id).store(checksum, Relaxed);
             let (word, bit) = self.changed_bit(id);
             word.fetch_or(bit, Relaxed);
         }

@@ -7,6 +7,7 @@ mod checksums;
 mod faults;
 mod hostile;
 mod model;
+mod packed;
 mod ping_pong;
 mod power_loss;
 pub(crate) mod support;

@@ -37,6 +37,7 @@ impl Applier {
         self.require(at, [Need::LeaseKeys(request.id)])?;
         let keys = self.lessor.revoke(request.id)?;
         let mut txn = self.store.write();
+        txn.reserve(keys.len());
         for part in keys.chunks(PULSE_KEYS) {
             (out.pulse)();
             for key in part {

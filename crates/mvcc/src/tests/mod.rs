@@ -12,6 +12,7 @@ mod property;
 mod reclaimable;
 mod regressions;
 mod script;
+mod tombstones;
 mod txn;
 mod vectors;
 
