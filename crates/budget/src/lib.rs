@@ -8,10 +8,12 @@
 //! - A client that holds nothing always gets [`SMALL_BYTES`].
 //! - Memory is taken from a client only while another one lacks it (`stall.rs`), or replicated writes do (`process.rs`).
 //!
-//! Reading order: this file, `process.rs`, `blocks.rs`, `stall.rs`.
+//! Reading order: this file, `levels.rs`, `responses.rs`, `process.rs`, `blocks.rs`, `stall.rs`.
 
 mod blocks;
+mod levels;
 mod process;
+mod responses;
 mod stall;
 
 use std::sync::Arc;
@@ -19,19 +21,16 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 pub use blocks::SHARED_BYTES_MIN;
+use levels::Level;
+pub use levels::Pressure;
 pub use process::{Process, WriteReservation};
+pub use responses::GrowingResponse;
 pub use stall::{Holder, StallDetector};
 
 /// What each client may hold under any pressure.
 pub const SMALL_BYTES: usize = 32 << 10;
-/// The capacity is at least this fraction of the memory.
-const CAPACITY_SHARE_MIN: usize = 8;
 /// Under pressure, one client may hold this fraction of what is left.
 const HOLDER_SHARE: usize = 4;
-/// One response can exceed the capacity. Each further client then gets this fraction of what the process has to spare.
-const SPARE_SHARE: usize = 16;
-/// The same for a client that has read all its responses.
-const READER_SPARE_SHARE: usize = 2;
 /// A response of this size is admitted whatever its client holds, because waiting would take about as much.
 pub const TINY_BYTES: usize = 1 << 10;
 
@@ -58,17 +57,6 @@ impl Use {
             Use::Watches => "watches",
         }
     }
-}
-
-/// How much of the capacity is in use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Pressure {
-    /// Up to three quarters.
-    None,
-    /// The rest is for clients that hold little.
-    High,
-    /// More than all of it.
-    Exhausted,
 }
 
 /// What was done to a client for lack of memory.
@@ -103,6 +91,8 @@ pub struct Budget {
     capacity: AtomicUsize,
     /// The memory of the process that was not charged to clients when it was last measured.
     uncharged: AtomicUsize,
+    /// See [`Budget::set_socket_bytes`].
+    sockets: AtomicUsize,
     process: Process,
     purging: parking_lot::Mutex<Option<process::EagerPurging>>,
     is_overdrawn: AtomicBool,
@@ -133,10 +123,10 @@ impl Budget {
     pub fn resize(&self, limit: u64, resident: u64) {
         let [limit, resident] = [limit, resident].map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
         let uncharged = resident.saturating_sub(self.used());
-        let left = (limit / 4 * 3).saturating_sub(uncharged);
         self.limit.store(limit, Relaxed);
         self.uncharged.store(uncharged, Relaxed);
-        self.capacity.store(left.clamp(limit / CAPACITY_SHARE_MIN, limit / 2), Relaxed);
+        let left = self.threshold(Level::Scarce).saturating_sub(uncharged);
+        self.capacity.store(left.max(self.capacity_min()).min(self.capacity_max()), Relaxed);
     }
 
     /// The memory that the whole process may use.
@@ -165,61 +155,22 @@ impl Budget {
         self.capacity().saturating_sub(self.used())
     }
 
-    /// How much the process can grow before it uses so many bytes, by the last measurement.
-    fn left_of(&self, bytes: usize) -> usize {
-        bytes.saturating_sub(self.uncharged.load(Relaxed) + self.used())
-    }
-
-    /// How much it can grow before its memory is critical.
-    fn headroom(&self) -> usize {
-        self.left_of(self.limit() / 8 * 7)
-    }
-
-    /// What is left of the quarter of the capacity that other kinds of traffic cannot take, as far as the process has it.
+    /// What is left of the fair share, which other kinds of traffic cannot take, as far as the process has it.
     pub fn reserved_for(&self, purpose: Use) -> usize {
-        (self.capacity() / 4).saturating_sub(self.used_for(purpose)).min(self.headroom())
-    }
-
-    /// The current pressure.
-    #[inline]
-    pub fn pressure(&self) -> Pressure {
-        match (self.used(), self.capacity()) {
-            (used, capacity) if used <= capacity / 4 * 3 => Pressure::None,
-            (used, capacity) if used <= capacity => Pressure::High,
-            _ => Pressure::Exhausted,
-        }
+        self.fair_share().saturating_sub(self.used_for(purpose)).min(self.left_below(Level::Critical))
     }
 
     /// How many more bytes a client may have that holds so many.
     pub fn allowance(&self, held: usize) -> usize {
         let (used, capacity) = (self.used(), self.capacity());
         let share = (capacity.saturating_sub(used) / HOLDER_SHARE).max(SMALL_BYTES);
-        (capacity / 4 * 3).saturating_sub(used).max(share.saturating_sub(held))
+        Pressure::onset(capacity).saturating_sub(used).max(share.saturating_sub(held))
     }
 
     /// Whether such a client may have `bytes` more. Without pressure it may, so nothing is too large to ever be admitted.
     #[inline]
     pub fn admits(&self, held: usize, bytes: usize) -> bool {
         self.pressure() == Pressure::None || bytes <= self.allowance(held)
-    }
-
-    /// The largest response for a client that has so many bytes unread; `None` for any size.
-    #[inline]
-    pub fn response_allowance(&self, unread: usize) -> Option<usize> {
-        let least = match self.pressure() {
-            Pressure::None => return None,
-            Pressure::High => SMALL_BYTES,
-            Pressure::Exhausted => TINY_BYTES,
-        };
-        let spare = match unread {
-            // One large response can use up the first figure, and must not stop the pages of others.
-            0 if self.must_leave_room_for_peers() => (self.left_of(self.limit() / 16 * 11)
-                / READER_SPARE_SHARE)
-                .max(self.left_of(self.limit() / 16 * 13) / SPARE_SHARE),
-            0 => self.headroom() / READER_SPARE_SHARE,
-            _ => self.left_of(self.limit() / 4 * 3) / SPARE_SHARE,
-        };
-        Some(self.allowance(unread).max(spare.saturating_sub(unread)).max(least))
     }
 
     /// Whether a client may keep so many bytes of requests. Unread responses stop them only if the process has no memory.
@@ -231,20 +182,15 @@ impl Budget {
             self.purge_eagerly();
         }
         bytes <= SMALL_BYTES
-            || (self.used_for(Use::Requests) <= self.capacity() / 2
+            || (!self.is_most_of_capacity(self.used_for(Use::Requests))
                 && (!is_major || self.admits(0, bytes))
                 && self.has_room_for_requests())
-    }
-
-    /// Whether this purpose takes more than a quarter of the capacity. Under pressure, at least one does.
-    pub fn is_major(&self, purpose: Use) -> bool {
-        self.used_for(purpose) > self.capacity() / 4
     }
 
     /// Lets a response that holds so many bytes grow beyond its allowance, unless there is pressure even without it. Only
     /// one may at a time, so that it completes while the others wait.
     pub fn try_overdraft(self: &Arc<Budget>, held: usize) -> Option<Overdraft> {
-        let is_own_pressure = self.used().saturating_sub(held) <= self.capacity() / 4 * 3;
+        let is_own_pressure = self.used().saturating_sub(held) <= Pressure::onset(self.capacity());
         (is_own_pressure && !self.is_overdrawn.swap(true, Relaxed)).then(|| Overdraft(self.clone()))
     }
 

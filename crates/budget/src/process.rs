@@ -4,13 +4,13 @@ use std::ffi::c_long;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::{Action, Budget, CAPACITY_SHARE_MIN, SMALL_BYTES, Use};
+use crate::levels::Level;
+use crate::{Action, Budget, SMALL_BYTES, Use};
 
 /// Purging stays eager for this many calls of [`Budget::refresh`] after memory was last scarce.
 const EAGER_ROUNDS: u32 = 3;
-/// Neither reads nor large requests may take the last sixteenth of the memory. It is for raft, small requests and the kernel.
-const RESERVE_SHARE: usize = 16;
-const RESERVE_BYTES_MAX: usize = 256 << 20;
+/// Commits above this fraction of the memory can free enough buffers to fill it before the allocator returns any.
+const LARGE_COMMIT_SHARE: usize = 32;
 /// Clients may hold this fraction of the memory even if the process has none left, so that large writes continue in turn.
 const GUARANTEED_SHARE: usize = 64;
 /// See [`Budget::growth_for_entries`].
@@ -43,7 +43,7 @@ pub(crate) struct EagerPurging {
 impl Budget {
     /// Measures the process, and adapts to it and to the limit. To be called about once a second.
     pub fn refresh(&self, limit: u64) {
-        if self.used() > self.capacity() / 2 || self.is_major(Use::Requests) {
+        if self.is_most_of_capacity(self.used()) || self.is_major(Use::Requests) {
             self.purge_eagerly();
         } else {
             let mut purging = self.purging.lock();
@@ -56,20 +56,37 @@ impl Budget {
     }
 
     /// Keeps memory that has been freed from counting against clients, for a while.
-    pub fn purge_eagerly(&self) {
+    pub(crate) fn purge_eagerly(&self) {
         let mut purging = self.purging.lock();
         let usual_delay =
             purging.take().map_or_else(|| (self.process.replace_purge_delay)(0), |it| it.usual_delay);
         *purging = Some(EagerPurging { usual_delay, rounds_left: EAGER_ROUNDS });
     }
 
+    /// Prepares for a commit of so many bytes to the database.
+    pub fn prepare_commit(&self, bytes: usize) {
+        if bytes > self.limit() / LARGE_COMMIT_SHARE {
+            self.purge_eagerly();
+        }
+    }
+
+    /// Whether the allocator may be keeping enough freed memory to hide the growth of a large response.
+    pub fn may_hide_growth(&self) -> bool {
+        self.resident() > self.write_margin()
+    }
+
+    /// Notes the socket buffers that the kernel charges against the limit.
+    pub fn set_socket_bytes(&self, bytes: usize) {
+        self.sockets.store(bytes, Relaxed);
+    }
+
     /// The memory that the process uses now. This asks the kernel.
     pub fn resident(&self) -> usize {
-        (self.process.resident)().unwrap_or(0) as usize
+        (self.process.resident)().unwrap_or(0) as usize + self.sockets.load(Relaxed)
     }
 
     /// Whether the process needs more than so many bytes, not counting what it has freed.
-    pub fn exceeds(&self, bytes: usize) -> bool {
+    pub(crate) fn exceeds(&self, bytes: usize) -> bool {
         self.resident() > bytes && {
             self.purge_eagerly();
             self.resident() > bytes
@@ -78,17 +95,7 @@ impl Budget {
 
     /// Whether the process is about to be killed, perhaps for memory that the budget does not know.
     pub fn is_critical(&self) -> bool {
-        self.exceeds(self.limit() / 8 * 7)
-    }
-
-    /// The most memory that the process may reach for the sake of a client.
-    pub fn ceiling(&self) -> usize {
-        self.limit() - (self.limit() / RESERVE_SHARE).min(RESERVE_BYTES_MAX)
-    }
-
-    /// The same for what cannot be requested again, which gets half of the reserve.
-    pub fn hard_ceiling(&self) -> usize {
-        self.ceiling().midpoint(self.limit())
+        self.would_reach(Level::Critical, 0)
     }
 
     /// Notes whether other members can admit writes, which this one then cannot reject.
@@ -96,24 +103,23 @@ impl Budget {
         self.has_peers.store(has_peers, Relaxed);
     }
 
-    /// Whether further reads must leave a quarter of the memory to the writes of peers, which this member applies before it
-    /// can disconnect anybody: apply pauses at a sixteenth, and its last transaction can add an eighth. While clients hold
-    /// little, those writes may already be what fills the memory.
-    pub fn must_leave_room_for_peers(&self) -> bool {
-        self.has_peers.load(Relaxed) && self.used() > self.limit() / 4
+    /// Whether further reads must leave the write margin to peers, whose writes this member applies before it can
+    /// disconnect anybody. While clients hold little, those writes may already be what fills the memory.
+    pub(crate) fn must_leave_room_for_peers(&self) -> bool {
+        self.has_peers.load(Relaxed) && self.used() > self.write_margin()
     }
 
     /// Whether clients hold memory that raft entries of so many bytes need for their remaining copies. A single member has
     /// admitted each write itself, and rejects those that do not fit.
     pub fn crowds_out_entries(&self, bytes: usize) -> bool {
-        self.used() > self.limit() / CAPACITY_SHARE_MIN
+        self.used() > self.capacity_min()
             && self.has_peers.load(Relaxed)
             && self.exceeds(self.hard_ceiling().saturating_sub(self.growth_for_entries(bytes)))
     }
 
     /// Large entries tend to come in bursts, of which more arrives while clients are disconnected.
     fn growth_for_entries(&self, bytes: usize) -> usize {
-        let burst = (BURST_FACTOR * bytes).min(2 * (self.limit() - self.ceiling()));
+        let burst = (BURST_FACTOR * bytes).min(self.burst_margin());
         burst.max((WRITE_COPIES - 1) * bytes)
     }
 
@@ -130,7 +136,7 @@ impl Budget {
     /// Whether further entries should wait at the leader, because those that have arrived may need the remaining memory.
     /// That counts as a delay.
     pub fn delays_entries(&self) -> bool {
-        let is_short = self.exceeds(self.limit() - 3 * (self.limit() - self.ceiling()));
+        let is_short = self.would_reach(Level::Full, self.burst_margin());
         if is_short {
             self.record(Action::Delayed);
         }
@@ -146,7 +152,7 @@ impl Budget {
 
     /// Whether less than half of the memory is left, which is what the buffers of writes can take.
     pub fn is_tight(&self) -> bool {
-        self.left_of(self.limit() / 2) <= self.reserved_for_writes()
+        self.left_below(Level::Tight) <= self.reserved_for_writes()
     }
 
     /// Notes the copies that a proposed write will need. They are not part of [`Budget::used`], because the measurements
@@ -167,11 +173,19 @@ impl Budget {
         let (copies, unread) = (requests + self.reserved_for_writes(), self.used().saturating_sub(requests));
         // The write path bounds its copies. If it has filled the memory itself, most of them exist already.
         // Peers add their own writes, which this member learns of only later.
-        let least = if self.has_peers.load(Relaxed) { limit / 4 } else { limit / 8 };
-        let growth = copies.min(unread.clamp(least, limit / 4));
+        let least = if self.has_peers.load(Relaxed) { self.write_margin() } else { self.write_bytes_max() };
+        let growth = copies.min(unread.max(least).min(self.write_margin()));
         !self.is_tight()
             || copies + unread <= limit / GUARANTEED_SHARE
-            || !self.exceeds(self.ceiling().saturating_sub(growth))
+            || !self.would_reach(Level::Full, growth)
+    }
+
+    /// Whether all pending writes fit into memory together. The write path bounds only the size of raft entries, and apply
+    /// does not pause while the disk is full.
+    pub fn can_apply_at_once(&self) -> bool {
+        let needed = self.reserved_for_writes();
+        needed <= self.reserve()
+            || (needed <= self.threshold(Level::Full) && !self.would_reach(Level::Full, needed))
     }
 }
 

@@ -68,7 +68,7 @@ impl Budget {
     /// Whether closing holders of this kind would help. It stays true somewhat longer than the pressure lasts, so that
     /// closing is rare.
     pub fn is_worth_reclaiming(&self, purpose: Use) -> bool {
-        (purpose != Use::Watches || self.used() > self.capacity() / 2) && self.is_major(purpose)
+        (purpose != Use::Watches || self.is_most_of_capacity(self.used())) && self.is_major(purpose)
     }
 }
 
@@ -110,7 +110,7 @@ impl<K: Copy + Ord> StallDetector<K> {
                 holder.transferred.wrapping_sub(mark.transferred) < holder.held as u64 / EMERGENCY_CHECKS
             };
             let is_cause =
-                is_emergency && holder.held > budget.limit() / 2 && before.get(&key).is_some_and(is_slow);
+                is_emergency && holder.held > budget.capacity_max() && before.get(&key).is_some_and(is_slow);
             if is_cause || (now_ms < self.wanted_until_ms && now_ms >= mark.at_ms + pace.ms) {
                 stalled.push((holder.transferred != mark.transferred, holder));
             }

@@ -45,6 +45,7 @@ pub(crate) async fn follow_memory(shared: Arc<Shared>) {
         }
         let before = budget.limit() as u64;
         let limit = files.read().unwrap_or(before);
+        budget.set_socket_bytes(files.socket_bytes(limit).unwrap_or(0) as usize);
         budget.refresh(limit);
         shared.transport.set_memory_limit(budget.limit());
         if budget.limit() as u64 != before {

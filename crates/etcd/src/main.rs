@@ -36,6 +36,7 @@ use telemetry::system::output::{complain, print};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    system::memory::disable_huge_pages();
     posix::signals::init(posix::signals::Discard::InKernel);
     posix::file_limit::raise();
     let code = run();

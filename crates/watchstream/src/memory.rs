@@ -71,7 +71,7 @@ impl WatchMemory {
 
     /// Whether streams may exceed their allowance by an [`Overdraft`].
     pub(crate) fn is_plentiful(&self) -> bool {
-        self.budget.used() < self.budget.capacity() / 3
+        self.budget.is_plentiful()
     }
 
     /// The bytes that are available to a response of this size. It must leave some for smaller ones, so the largest wait first.
@@ -83,12 +83,12 @@ impl WatchMemory {
 
     /// Whether a response may wait in vain, because it can lack memory while no stalled client is disconnected.
     pub(crate) fn is_large(&self, bytes: usize) -> bool {
-        bytes > self.budget.capacity() / 4
+        bytes > self.budget.fair_share()
     }
 
     /// Whether a response would not fit even if the member held nothing else.
     pub(crate) fn is_too_large(&self, bytes: usize) -> bool {
-        bytes + self.common_allowance() > self.budget.limit() / 2
+        bytes + self.common_allowance() > self.budget.capacity_max()
     }
 }
 

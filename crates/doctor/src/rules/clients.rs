@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use budget::Pressure;
 use gotext::quantity;
 use usage::report::{Limit, Watcher};
 
@@ -63,8 +64,7 @@ fn memory(budget: MemoryBudget) -> Option<Finding> {
         (budget.watches, "watch events", "read their events faster, or watch without prev_kv"),
     ];
     let used = uses.iter().map(|(bytes, ..)| *bytes).fold(0, u64::saturating_add);
-    // The member's own threshold for pressure.
-    if !budget.has_shortages || used <= budget.capacity / 4 * 3 {
+    if !budget.has_shortages || Pressure::of(used as usize, budget.capacity as usize) == Pressure::None {
         return None;
     }
     let (_, purpose, change) = uses.into_iter().max()?;

@@ -173,7 +173,7 @@ impl Services {
             }
             (Ok(reply), _) if !self.admits_reply(&reply, to.connection, client.connection.replies()) => {
                 self.report_shortage(Action::Rejected, Use::Responses, &client.source_of(to.stream).remote);
-                Err(super::memory::TXN_RESPONSE_TOO_LARGE)
+                Err(super::memory::dropped_reply_status(&reply))
             }
             (Ok(Reply::Deferred(txn)), _) => {
                 if client.connection.replies().is_open(to.stream) {

@@ -22,7 +22,7 @@ use prost::Message;
 
 use super::client::{Calls, Client};
 use super::offload::{Class, Work};
-use super::reads::{Request, may_be_long, reads_lists};
+use super::reads::{Request, lists_exceed, may_be_long, reads_lists};
 use super::{Clients, Handler, Read, Services, Waiting};
 use crate::member::handle::State;
 
@@ -99,12 +99,20 @@ impl Handler<'_> {
         if txn.is_read_only() {
             return self.read(state, replies, call, Method::KvTxn, message, txn.is_serializable());
         }
-        // Its answer is made when it is applied, which cannot wait for others to read theirs.
-        if reads_lists(&txn) && !self.services.admits_list_in_write(self.connection, replies) {
+        let proposal = self.proposal(call, field::TXN, to_propose::<TxnRequest>(message, txn.odd)?)?;
+        // Its response cannot wait for memory, and a rejection is better than a write whose result is lost.
+        if reads_lists(&txn)
+            && let Some(bytes) = self.services.write_allowance(self.connection, replies)
+            && lists_exceed(
+                &txn,
+                &state.store,
+                caller_of(&proposal),
+                &self.services.offload.budget(false, Some(bytes)),
+            )
+        {
             self.services.report_shortage(Action::Rejected, Use::Responses, &self.attribution.source.remote);
             return Err(ErrorCode::TooManyRequests.into());
         }
-        let proposal = self.proposal(call, field::TXN, to_propose::<TxnRequest>(message, txn.odd)?)?;
         let kept_bytes = kept_by_txn(&txn, &|put| kept_by_put(state, caller_of(&proposal), put));
         self.propose_at_cost(state, cost, call, proposal, kept_bytes)?;
         self.count_write(state, accounting::first_key(&txn), |check| for_each_need(&txn, check));

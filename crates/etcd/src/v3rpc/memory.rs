@@ -12,7 +12,8 @@ use std::time::Duration;
 use api::Status;
 use api::error::{Code, ErrorCode};
 use budget::{
-    Action, Budget, Charge, Holder, Overdraft, Pressure, SMALL_BYTES, StallDetector, TINY_BYTES, Use,
+    Action, Budget, Charge, GrowingResponse, Holder, Overdraft, Pressure, SMALL_BYTES, StallDetector,
+    TINY_BYTES, Use,
 };
 use etcdserver::apply::reply::Reply;
 use grpc::Replies;
@@ -27,9 +28,6 @@ use crate::mail::Door;
 
 /// A read that has taken less is never rejected, so that paging works on a member at its limit.
 const GROWTH_BYTES_MIN: usize = 4 << 20;
-/// One transaction may copy stored values of this fraction of the memory. Every member must apply it in one piece, also
-/// while its write buffers are full, so what is free on this one does not matter.
-const KEPT_SHARE: usize = 8;
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(1);
 /// The time in which other threads close their larger holders.
 const EVICTION_PAUSE: Duration = Duration::from_millis(10);
@@ -47,6 +45,11 @@ pub(super) const TXN_RESPONSE_TOO_LARGE: Status = Status::fixed(
     Code::ResourceExhausted,
     "etcdserver: the transaction was applied, but its response does not fit into the memory of this member; read its ranges with paging",
 );
+
+/// The error for a reply that is dropped because clients have not read their responses.
+pub(super) fn dropped_reply_status(reply: &Reply) -> Status {
+    if reply.is_no_op() { ErrorCode::TooManyRequests.into() } else { TXN_RESPONSE_TOO_LARGE }
+}
 
 fn describe(action: Action, purpose: Use) -> &'static str {
     match (action, purpose) {
@@ -145,7 +148,7 @@ impl Handler<'_> {
     /// The most bytes of stored values that one write may copy.
     pub(super) fn kept_bytes_max(&self) -> usize {
         let shared = &self.services.shared;
-        (shared.budget.limit() / KEPT_SHARE).max(shared.config.max_request_bytes as usize)
+        shared.budget.write_bytes_max().max(shared.config.max_request_bytes as usize)
     }
 
     /// Reserves memory for a write with a request of `sent` bytes, which also copies `kept` bytes of stored values.
@@ -168,7 +171,7 @@ impl Handler<'_> {
         };
         let error = if kept > self.kept_bytes_max() {
             ErrorCode::RequestTooLarge
-        } else if (has_room && (kept == 0 || can_apply_at_once(budget))) || is_exempt() {
+        } else if (has_room && (kept == 0 || budget.can_apply_at_once())) || is_exempt() {
             self.calls.insert(call, Waiting::Proposed(reservation));
             return Ok(());
         } else {
@@ -177,14 +180,6 @@ impl Handler<'_> {
         self.services.report_shortage(Action::Rejected, Use::Requests, &self.attribution.source.remote);
         Err(error.into())
     }
-}
-
-/// Whether all pending writes fit into memory together. The write path bounds only the size of raft entries, and apply
-/// does not pause while the disk is full.
-fn can_apply_at_once(budget: &Budget) -> bool {
-    let needed = budget.reserved_for_writes();
-    needed <= budget.limit() - budget.ceiling()
-        || budget.ceiling().checked_sub(needed).is_some_and(|others| !budget.exceeds(others))
 }
 
 impl Services {
@@ -232,10 +227,16 @@ impl Services {
             .or((replies.unpaced_bytes() > QUEUED_MAX_BYTES).then_some(SMALL_BYTES))
     }
 
-    /// Whether a transaction that writes may also read a range of keys.
-    pub(super) fn admits_list_in_write(&self, connection: u32, replies: &Replies) -> bool {
-        self.budget_allowance(connection, replies).is_none_or(|bytes| bytes > SMALL_BYTES)
-            && !self.offload.is_backlogged()
+    /// The size above which the response to a write would be dropped, or wait in a full queue; `None` if there is none.
+    pub(super) fn write_allowance(&self, connection: u32, replies: &Replies) -> Option<usize> {
+        if self.offload.is_backlogged() {
+            return Some(TINY_BYTES);
+        }
+        let budget = &self.shared.budget;
+        let allowance = self.budget_allowance(connection, replies)?;
+        // The cost of a larger response cannot be found on a network thread.
+        (allowance <= SMALL_BYTES && budget.drops_response(usize::MAX))
+            .then(|| if budget.drops_response(SMALL_BYTES) { allowance } else { SMALL_BYTES })
     }
 
     /// Counts a response of this turn. Its connection is charged only after the write, and a turn can make gigabytes.
@@ -252,10 +253,8 @@ impl Services {
         if bytes <= TINY_BYTES {
             return true;
         }
-        let budget = &self.shared.budget;
-        let is_admitted = budget.pressure() < Pressure::Exhausted
-            || self.allowance(connection, replies).is_none_or(|allowance| bytes <= allowance)
-            || !budget.exceeds(budget.limit() / 4 * 3);
+        let is_admitted = self.allowance(connection, replies).is_none_or(|allowance| bytes <= allowance)
+            || !self.shared.budget.drops_response(bytes);
         if is_admitted {
             self.count_response(bytes);
         }
@@ -417,27 +416,6 @@ impl ReadGuard {
         ReadGuard { budget: budget.clone(), copies, lowest, charge, overdraft: OnceCell::new(), need }
     }
 
-    /// The memory that the process may reach for a response of this size.
-    fn ceiling(&self, size: usize) -> usize {
-        let budget = &self.budget;
-        let must_leave_room = match self.need {
-            Some(_) if budget.must_leave_room_for_peers() => true,
-            // Several large responses wait for each other instead of taking the memory of writes.
-            Some(_) => size > budget.capacity() / 6 && self.other_responses() > budget.capacity() / 2,
-            // `admits_response` would drop such a response anyway.
-            None => {
-                budget.used().saturating_sub(size) > budget.capacity() / 2
-                    && budget.pressure() == Pressure::Exhausted
-            }
-        };
-        match self.need {
-            _ if must_leave_room => budget.limit() / 4 * 3,
-            Some(_) => budget.ceiling(),
-            // The result of a write cannot be requested again.
-            None => budget.hard_ceiling(),
-        }
-    }
-
     fn other_responses(&self) -> usize {
         self.budget.used_for(Use::Responses).saturating_sub(self.charge.borrow().bytes())
     }
@@ -454,7 +432,7 @@ impl mvcc::MemoryGuard for ReadGuard {
     fn allows_more(&self, bytes: u64) -> bool {
         let budget = &self.budget;
         // Freed memory that the allocator keeps would hide the growth.
-        if self.lowest.get() == usize::MAX && budget.resident() > budget.limit() / 4 {
+        if self.lowest.get() == usize::MAX && budget.may_hide_growth() {
             memory::give_back(true);
         }
         let resident = budget.resident();
@@ -463,12 +441,13 @@ impl mvcc::MemoryGuard for ReadGuard {
         let growth = (resident - self.lowest.get()).min(bytes as usize);
         let size = (1 + self.copies) * growth;
         self.charge.borrow_mut().set(size);
-        let fits =
-            growth < GROWTH_BYTES_MIN || !budget.exceeds(self.ceiling(size).saturating_sub(size - growth));
+        let response =
+            GrowingResponse { bytes: size, unallocated: size - growth, is_repeatable: self.need.is_some() };
+        let fits = growth < GROWTH_BYTES_MIN || budget.fits(response);
         let is_allowed = self.is_allowed(size);
         match &self.need {
             Some(need) if !is_allowed => need.get_or_init(|| Need::MoreThan(size)),
-            Some(need) if !fits && self.other_responses() > budget.capacity() / 4 => {
+            Some(need) if !fits && self.other_responses() > budget.fair_share() => {
                 need.get_or_init(|| Need::FewerResponses)
             }
             _ => return fits,

@@ -32,7 +32,7 @@ use tokio::task::{JoinError, JoinSet};
 
 use super::client::{Calls, Client};
 use super::faults::Fault;
-use super::memory::{Need, RESPONSE_TOO_LARGE, ReadGuard, TXN_RESPONSE_TOO_LARGE};
+use super::memory::{Need, RESPONSE_TOO_LARGE, ReadGuard, TXN_RESPONSE_TOO_LARGE, dropped_reply_status};
 use super::reads::{self, Request, Response};
 use super::thread::{Connections, Thread};
 use super::{Clients, Read, Services, Waiting, range_stream};
@@ -167,7 +167,8 @@ pub(super) enum Output {
     },
     /// The read needs more than its budget allows.
     Interrupted(Work),
-    Encoded([Bytes; 2]),
+    /// The response to a write, and the error if it must be dropped.
+    Encoded([Bytes; 2], Status),
     Stream(Box<RangeStream>, Option<Bytes>),
 }
 
@@ -219,8 +220,11 @@ impl Work {
     }
 
     fn run_within_memory(self, shared: &Shared, Job { budget, yielded, .. }: &Job) -> Result<Output, Status> {
-        let too_large =
-            if matches!(self, Work::Txn { .. }) { TXN_RESPONSE_TOO_LARGE } else { RESPONSE_TOO_LARGE };
+        let too_large = if matches!(&self, Work::Txn { txn, .. } if !txn.is_no_op()) {
+            TXN_RESPONSE_TOO_LARGE
+        } else {
+            RESPONSE_TOO_LARGE
+        };
         let output = self.run(shared, budget);
         if budget.interruption() != Some(Interruption::OutOfMemory) {
             return output;
@@ -257,7 +261,11 @@ impl Work {
                 }
                 Ok(Output::Stream(stream, has_message?.then(|| message.into())))
             }
-            Work::Txn { txn, .. } => Ok(Output::Encoded(txn.finish(budget)?.into_pieces(&state.ids))),
+            Work::Txn { txn, .. } => {
+                let reply = txn.finish(budget)?;
+                let if_dropped = dropped_reply_status(&reply);
+                Ok(Output::Encoded(reply.into_pieces(&state.ids), if_dropped))
+            }
         }
     }
 }
@@ -463,10 +471,12 @@ impl Services {
                 let stream = range_stream::send(stream, message, to.stream, replies, &mut client.calls);
                 stream.map_or(Ok(()), |stream| self.feed_range(stream, to, replies, &mut client.calls))
             }
-            Output::Encoded([_, body]) if !self.admits_response(body.len(), to.connection, replies) => {
-                Err(TXN_RESPONSE_TOO_LARGE)
+            Output::Encoded([_, body], status)
+                if !self.admits_response(body.len(), to.connection, replies) =>
+            {
+                Err(status)
             }
-            Output::Encoded(pieces) => {
+            Output::Encoded(pieces, _) => {
                 replies.reply_pieces(to.stream, pieces);
                 Ok(())
             }

@@ -63,6 +63,19 @@ pub(super) fn reads_lists(txn: &Txn<'_>) -> bool {
     has_range_of(txn, Size::List)
 }
 
+/// Whether the lists of a transaction exhaust the budget in this state. Both branches count, because either may run.
+pub(super) fn lists_exceed(txn: &Txn<'_>, state: &Published, caller: Caller<'_>, budget: &Budget) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|op| match op {
+        // Apply reports any other error.
+        Op::Range(range) if is_list(range) => {
+            read::range_in_pieces(state, caller, range, budget, &mut Vec::new(), &mut Vec::clear).is_err()
+                && budget.interruption() == Some(mvcc::Interruption::Exhausted)
+        }
+        Op::Txn(nested) => lists_exceed(nested, state, caller, budget),
+        Op::Empty | Op::Range(_) | Op::Put(_) | Op::DeleteRange(_) => false,
+    })
+}
+
 /// Whether a read may have a long response. Any transaction may: it can read many keys one by one.
 pub(super) fn may_be_long(method: Method, request: &[u8]) -> bool {
     match method {

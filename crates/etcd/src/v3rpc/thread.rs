@@ -228,6 +228,7 @@ impl Thread {
             return;
         }
         self.serving.update(|count| count + 1);
+        stream.limit_unsent(shared.budget.socket_allowance(self.serving.get() * shared.networks.len()));
         match greeting {
             _ if self.stopping.get() => {}
             Some((Greeting::Http2, first)) => self.serve(stream, first, serves).await,

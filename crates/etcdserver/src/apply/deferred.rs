@@ -25,9 +25,12 @@ pub(super) fn may_defer(error: &mvcc::Error) -> bool {
 }
 
 /// The write has been applied, so the code is never `Unavailable`, after which some clients repeat it.
-fn status(failure: Failure) -> Status {
+fn status(failure: Failure, is_no_op: bool) -> Status {
     match failure {
         Failure::Refused(error) => error.into(),
+        Failure::Fatal(error) if is_no_op => {
+            Status::unknown(format!("the request changed nothing, and its response cannot be read: {error}"))
+        }
         Failure::Fatal(error) => {
             Status::unknown(format!("the request was applied, but its response cannot be read: {error}"))
         }
@@ -98,12 +101,19 @@ impl Deferred {
         Reply::Deferred(Box::new(Deferred { reply, ranges: ranges.into() }))
     }
 
+    /// See [`Reply::is_no_op`].
+    pub fn is_no_op(&self) -> bool {
+        self.reply.is_no_op()
+    }
+
     /// Reads the records, and returns the complete response.
     pub fn finish(self, budget: &Budget) -> Result<Reply, Status> {
+        let is_no_op = self.is_no_op();
+        let status = |failure| status(failure, is_no_op);
         let (mut out, mut ranges) = (Vec::new(), self.ranges.into_iter());
-        if let Reply::Txn { revision, succeeded, responses } = self.reply {
+        if let Reply::Txn { revision, succeeded, has_written, responses } = self.reply {
             fill_txn(&responses, &mut ranges, budget, &mut out).map_err(status)?;
-            return Ok(Reply::Txn { revision, succeeded, responses: out.into() });
+            return Ok(Reply::Txn { revision, succeeded, has_written, responses: out.into() });
         }
         self.reply.encode_body(&mut out);
         let response = if matches!(self.reply, Reply::Put { .. }) { RESPONSE_PUT } else { RESPONSE_DELETE };

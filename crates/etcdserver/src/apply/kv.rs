@@ -120,11 +120,12 @@ impl Applier {
             }
         };
         let ranges = run.deferred;
+        let has_written = txn.changes() > 0;
         self.response_work += budget.spent();
         Self::finish(txn, &mut self.lessor, out);
         self.after_quota(room, out)?;
         let (revision, succeeded, responses) = (done.revision, done.succeeded, responses.into());
-        Ok(Deferred::wrap(Reply::Txn { revision, succeeded, responses }, ranges))
+        Ok(Deferred::wrap(Reply::Txn { revision, succeeded, has_written, responses }, ranges))
     }
 
     pub(super) fn compaction(&mut self, at: Context<'_>, out: &mut Turn<'_>) -> Result<Reply, Failure> {

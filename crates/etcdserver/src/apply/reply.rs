@@ -58,6 +58,8 @@ pub enum Reply {
         revision: i64,
         /// Whether its comparisons held, without those of nested transactions.
         succeeded: bool,
+        /// Whether it has put or deleted a key.
+        has_written: bool,
         /// The answers of the operations: the encoded `responses` fields, one after the other.
         responses: Bytes,
     },
@@ -205,6 +207,12 @@ impl Reply {
     /// The reply without the records that are still to be read, if there are any.
     pub fn known_part(&self) -> &Reply {
         if let Reply::Deferred(deferred) = self { &deferred.reply } else { self }
+    }
+
+    /// Whether it is the reply to a transaction or a deletion that has changed nothing, and so may be repeated.
+    pub fn is_no_op(&self) -> bool {
+        matches!(self, Reply::Txn { has_written: false, .. } | Reply::DeleteRange { deleted: 0, .. })
+            || matches!(self, Reply::Deferred(deferred) if deferred.is_no_op())
     }
 
     /// The bytes of records that it holds.

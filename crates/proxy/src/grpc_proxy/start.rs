@@ -397,10 +397,12 @@ fn listen_for_metrics(
 /// Accepts connections for as long as the process runs.
 async fn accept(proxy: Rc<Proxy>, listener: Listener, tls: Option<ServerTls>, serves: Serves) -> Failure {
     let mut acceptor = Acceptor::new(listener, &proxy.logger);
-    let room = Arc::new(Semaphore::new(tcp::connections_max(1)));
+    let connections_max = tcp::connections_max(1);
+    let room = Arc::new(Semaphore::new(connections_max));
     loop {
         let place = room.clone().acquire_owned().await.expect("it is never closed");
         let socket = acceptor.next().await;
+        let unsent_max = proxy.backlog.budget.socket_allowance(connections_max - room.available_permits());
         let pass = match &tls {
             Some(tls) => Some((tls.clone(), tls.enter().await)),
             None => None,
@@ -412,6 +414,7 @@ async fn accept(proxy: Rc<Proxy>, listener: Listener, tls: Option<ServerTls>, se
                 None => Some(Stream::plain(socket)),
             };
             if let Some(stream) = stream {
+                stream.limit_unsent(unsent_max);
                 greet(proxy, stream, serves).await;
             }
             drop(place);

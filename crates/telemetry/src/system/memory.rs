@@ -1,6 +1,6 @@
 //! How much memory this process may use, and returning what it no longer needs.
 
-use std::ffi::{c_int, c_long};
+use std::ffi::{c_int, c_long, c_ulong};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -22,10 +22,35 @@ pub fn limit() -> u64 {
 pub struct LimitFiles {
     membership: Option<File>,
     machine: Option<File>,
-    groups: Vec<File>,
+    groups: Vec<GroupLimit>,
     /// The text of `membership` for which `groups` were opened.
     own: String,
     reads_left: u32,
+}
+
+/// One file that may hold the limit of a control group.
+#[derive(Debug)]
+struct GroupLimit {
+    file: File,
+    /// The group's `memory.stat`.
+    statistics: PathBuf,
+    /// The limit when it was last read.
+    bytes: Option<u64>,
+}
+
+impl GroupLimit {
+    fn open(path: &Path) -> Option<GroupLimit> {
+        Some(GroupLimit {
+            file: File::open(path).ok()?,
+            statistics: path.with_file_name("memory.stat"),
+            bytes: None,
+        })
+    }
+
+    fn read(&mut self) -> Option<u64> {
+        self.bytes = text_of(&self.file).and_then(|text| text.trim().parse().ok());
+        self.bytes
+    }
 }
 
 impl LimitFiles {
@@ -40,9 +65,16 @@ impl LimitFiles {
         self.of_groups(own, Path::new(GROUPS)).into_iter().chain(machine).min()
     }
 
+    /// The socket buffers that are charged against the limit that was last read; `None` unless it is that of a cgroup v2.
+    pub fn socket_bytes(&self, limit: u64) -> Option<u64> {
+        let group = self.groups.iter().find(|group| group.bytes == Some(limit))?;
+        let text = text_of(&File::open(&group.statistics).ok()?)?;
+        text.lines().find_map(|line| line.strip_prefix("sock ")?.parse().ok())
+    }
+
     fn of_groups(&mut self, own: String, root: &Path) -> Option<u64> {
         if own != self.own || self.reads_left == 0 || self.groups.is_empty() {
-            let files: Vec<File> = limits_of(&own, root).filter_map(|path| File::open(path).ok()).collect();
+            let files: Vec<_> = limits_of(&own, root).filter_map(|path| GroupLimit::open(&path)).collect();
             // A lack of file descriptors must not lift the limit.
             if own != self.own || files.len() >= self.groups.len() {
                 self.groups = files;
@@ -50,7 +82,7 @@ impl LimitFiles {
             (self.own, self.reads_left) = (own, READS_PER_LOOKUP);
         }
         self.reads_left -= 1;
-        self.groups.iter().filter_map(|file| text_of(file)?.trim().parse().ok()).min()
+        self.groups.iter_mut().filter_map(GroupLimit::read).min()
     }
 }
 
@@ -99,6 +131,21 @@ fn limits_of(own: &str, groups: &Path) -> impl Iterator<Item = PathBuf> {
         }
     }
     files.into_iter()
+}
+
+/// Exempts the process from transparent huge pages, with which every thread's heap and stack would take megabytes. An operator
+/// who sets the allocator's own variable decides instead.
+#[allow(unsafe_code, reason = "a system call")]
+pub fn disable_huge_pages() {
+    const PR_SET_THP_DISABLE: c_int = 41;
+    unsafe extern "C" {
+        fn prctl(option: c_int, ...) -> c_int;
+    }
+    if std::env::var_os("MIMALLOC_ALLOW_THP").is_none() {
+        let [on, unused]: [c_ulong; 2] = [1, 0];
+        // SAFETY: no pointers. If a sandbox rejects the call, the process only needs more memory.
+        unsafe { prctl(PR_SET_THP_DISABLE, on, unused, unused, unused) };
+    }
 }
 
 /// Returns freed memory to the system: `all` of it, or only what has been free for a second. The allocator
@@ -179,6 +226,22 @@ mod tests {
         write("a/memory.high", "3\n");
         assert_eq!(read("0::/a"), Some(5));
         assert!((0..READS_PER_LOOKUP).any(|_| read("0::/a") == Some(3)));
+    }
+
+    #[test]
+    fn socket_buffers_are_those_of_the_group_that_sets_the_limit() {
+        let (root, mut files) = (tempfile::tempdir().unwrap(), LimitFiles::default());
+        std::fs::create_dir(root.path().join("a")).unwrap();
+        for (name, text) in [
+            ("a/memory.max", "max"),
+            ("a/memory.stat", "sock 1"),
+            ("memory.max", "9"),
+            ("memory.stat", "anon 5\nsock 2\n"),
+        ] {
+            std::fs::write(root.path().join(name), text).unwrap();
+        }
+        assert_eq!(files.of_groups("0::/a".into(), root.path()), Some(9));
+        assert_eq!([9, 8].map(|limit| files.socket_bytes(limit)), [Some(2), None]);
     }
 
     #[test]

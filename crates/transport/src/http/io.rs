@@ -12,8 +12,8 @@ use tokio::time::Sleep;
 use super::unread::Share;
 use crate::net::io::{LINGER, LINGER_CHUNK_BYTES, Stream};
 
-/// hyper doubles its buffer whenever a read fills it, and keeps it while the connection is idle.
-const CLIENT_READ_BYTES_MAX: usize = 30 << 10;
+/// hyper doubles its buffer of 8 KiB whenever a read fills it, and keeps it while the connection is idle.
+const CLIENT_READ_BYTES_MAX: usize = (8 << 10) - 1;
 
 /// A connection that begins with bytes that were read already.
 pub struct Prefixed {
@@ -45,6 +45,9 @@ impl AsyncRead for Prefixed {
             let n = (self.first.len() - self.at).min(buf.remaining());
             buf.put_slice(&self.first[self.at..self.at + n]);
             self.at += n;
+            if self.at == self.first.len() {
+                (self.first, self.at) = (Vec::new(), 0);
+            }
             return Poll::Ready(Ok(()));
         }
         let wanted =

@@ -265,6 +265,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for Normalized<S> {
         }
         let count = normalizer.output.len().min(buf.remaining());
         buf.put_slice(&normalizer.output.split_to(count));
+        if normalizer.output.is_empty() {
+            // An idle connection must not keep the buffer.
+            normalizer.output = BytesMut::new();
+        }
         Poll::Ready(Ok(()))
     }
 }

@@ -17,6 +17,8 @@ use crate::net::session::Session;
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 const KEEPALIVE_EACH: Duration = Duration::from_secs(15);
 const KEEPALIVE_PROBES: u32 = 9;
+/// The size to which Linux grows a send buffer by default (`net.ipv4.tcp_wmem`).
+const SEND_BUFFER_BYTES: usize = 4 << 20;
 /// How long the other side may take to read why its connection ends.
 pub(crate) const LINGER: Duration = Duration::from_millis(200);
 /// Bytes of each read from it in the meantime.
@@ -197,6 +199,21 @@ impl Stream {
     /// A connection without TLS.
     pub fn plain(socket: Socket) -> Stream {
         Stream { socket, session: None }
+    }
+
+    /// Limits the bytes that wait in the kernel, and those that wait in the TLS session. Unlike `SO_SNDBUF`, this does not
+    /// limit the bytes in flight, which a distant client needs.
+    pub fn limit_unsent(&self, bytes: usize) {
+        if let Some(session) = &self.session {
+            session.borrow_mut().limit_unsent(bytes);
+        }
+        // Sandboxes such as gVisor lack the option. Their clients must be served all the same.
+        let _unsupported = match &self.socket {
+            Socket::Tcp(stream, _) if bytes < SEND_BUFFER_BYTES => {
+                socket2::SockRef::from(stream).set_tcp_notsent_lowat(bytes as u32)
+            }
+            Socket::Tcp(..) | Socket::Unix(_) => Ok(()),
+        };
     }
 
     /// A connection with TLS, after the handshake.

@@ -38,6 +38,11 @@ impl Session {
         Session { tls, pending, common_name, was_full: true }
     }
 
+    /// Lowers the number of encrypted bytes that may wait for the socket.
+    pub(crate) fn limit_unsent(&mut self, bytes: usize) {
+        self.tls.set_buffer_limit(Some(bytes.min(WRITE_BYTES)));
+    }
+
     /// Whether there may be something to read without waiting for the socket.
     pub fn has_input(&self) -> bool {
         self.was_full

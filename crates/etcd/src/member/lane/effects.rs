@@ -16,8 +16,6 @@ use crate::member::{commit, log, space};
 
 /// Entries of a batch that takes much less time to apply than to write.
 const SHORT_BATCH: usize = 8;
-/// Commits above this fraction of the memory can free enough buffers to fill it before the allocator returns any.
-const LARGE_COMMIT_SHARE: usize = 32;
 
 impl Lane {
     pub(super) fn effect(&mut self, effect: Effect) {
@@ -97,9 +95,7 @@ impl Lane {
 
     fn commit(&self, job: commit::Job) {
         let (budget, bytes) = (&self.shared.budget, self.member.applier().store().unflushed_bytes());
-        if bytes > budget.limit() / LARGE_COMMIT_SHARE {
-            budget.purge_eagerly();
-        }
+        budget.prepare_commit(bytes);
         if self.claim_memory(bytes) {
             self.shared.commit.push(commit::Job::AwaitMemory(bytes));
         }
