@@ -143,6 +143,18 @@ jobs:
       - run: rustup default 1.95
       - run: ulimit -n 1024 && MAINSTAY_NETWORK_THREADS=8 cargo xtask test
 
+  stock-kernel:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    # The guest's kernel is downloaded from the repositories of this Debian 12.
+    container:
+      image: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v4
+      - run: git config --global --add safe.directory "$PWD"
+      - run: apt-get update -q && apt-get install -y -q --no-install-recommends qemu-system-x86 e2fsprogs iproute2
+      - run: cargo xtask test e2e/stock_kernel
+
   instructions:
     runs-on: ubuntu-24.04
     timeout-minutes: 90

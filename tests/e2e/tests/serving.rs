@@ -19,7 +19,7 @@ pub(crate) fn put(key: &str, bytes: usize) -> pb::PutRequest {
     pb::PutRequest { key: key.to_owned().into(), value: vec![b'v'; bytes].into(), ..Default::default() }
 }
 
-fn range(key: &str, end: &str) -> pb::RangeRequest {
+pub(crate) fn range(key: &str, end: &str) -> pb::RangeRequest {
     pb::RangeRequest { key: key.to_owned().into(), range_end: end.to_owned().into(), ..Default::default() }
 }
 
@@ -218,7 +218,7 @@ fn unread_gets_and_incomplete_puts_stay_within_the_memory() {
 }
 
 /// Starts a JSON request of `length` bytes. The server may close the connection before it has read the text.
-fn post(endpoint: &str, path: &str, length: usize, text: &str) -> std::io::Result<TcpStream> {
+pub(crate) fn post(endpoint: &str, path: &str, length: usize, text: &str) -> std::io::Result<TcpStream> {
     let mut socket = TcpStream::connect(endpoint).unwrap();
     let request =
         format!("POST /v3/{path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n{text}");
@@ -267,7 +267,7 @@ fn unread_keys_of_a_lease_stay_within_the_memory() {
     crate::limits::until("the rejections", || metric(member, REJECTIONS) >= 180.0);
 }
 
-fn metric(member: &Member, series: &str) -> f64 {
+pub(crate) fn metric(member: &Member, series: &str) -> f64 {
     let (_, page) = member.http("/metrics").unwrap();
     page.lines().find_map(|line| line.strip_prefix(series)).unwrap().trim().parse().unwrap()
 }
@@ -376,7 +376,7 @@ fn nothing_is_rejected_while_memory_is_plentiful() {
     assert!(metric(member, r#"mainstay_memory_used_bytes{use="watches"}"#) < 100e6);
 }
 
-const WATCH_KEY: &str = r#"{"create_request":{"key":"a2V5"}}"#;
+pub(crate) const WATCH_KEY: &str = r#"{"create_request":{"key":"a2V5"}}"#;
 
 /// Opens 60 watchers that stop reading in the middle of a large event, and then lets one of them read it.
 fn assert_shared_text<R: Read>(open: impl Fn(&str) -> R) {

@@ -39,6 +39,7 @@ pub(super) const NOT_QUICK: &[&str] = &[
 pub(super) const NIGHTLY: &[&str] = &[
     "e2e/kubelet",
     "e2e/setup_hosts",
+    "e2e/stock_kernel",
     // Need two more upstream releases.
     "e2e/cluster_mixed::superseded",
     // Needs a release build.
