@@ -1,6 +1,7 @@
 //! The checks. Those of safety fail at once. The others fail only if a disagreement lasts, so a busy machine delays them.
 
 mod advice;
+mod backup;
 mod doctor;
 mod offline;
 mod rules;
@@ -11,6 +12,7 @@ use std::time::{Duration, Instant};
 use self::survey::Survey;
 use crate::exemption::Exemption;
 use crate::ledger::{self, Doubt};
+use crate::log_pipe::LogPipe;
 use crate::machine::{Harm, Machine, Release};
 use crate::plan::{Action, MACHINES, Setting};
 use crate::runner::Subject;
@@ -40,10 +42,10 @@ impl World<'_> {
     fn has_inherited_damage(&self, i: usize) -> bool {
         // An intact member has no reason to request a repair.
         let messages = &RECEIVED_DATABASE[..if self.machines[i].harm == Harm::Intact { 1 } else { 2 }];
+        let machine = &self.machines[i];
+        let has_logged = |message: &&str| machine.log().rfind(message) >= Some(machine.log_len_before_damage);
         self.circulating > self.shared.lock().ledger.doubts[i]
-            && messages.iter().any(|message| {
-                self.machines[i].log().rfind(message) >= Some(self.machines[i].log_len_before_damage)
-            })
+            && (messages.iter().any(has_logged) || machine.log_pipe.as_ref().is_some_and(LogPipe::is_stalled))
     }
 
     pub(crate) fn check_safety(&mut self) -> Checked {
@@ -127,8 +129,7 @@ impl World<'_> {
             |i: usize| self.plan.has(Setting::WalDir) && self.machines[i].file("data/member/wal").exists();
         // Such a copy cannot be told from a WAL that has lost entries.
         let has_newer_copy = |i: usize| {
-            self.plan.steps.iter().any(|step| step.action == Action::CloneDb)
-                && self.machines[i].log().contains(r#""error":"applied("#)
+            self.plan.has_step(Action::CloneDb) && self.machines[i].log().contains(r#""error":"applied("#)
         };
         if let Some(exemption) = exemption.filter(|_| !has_quorum) {
             Comparison::Exempt(exemption)

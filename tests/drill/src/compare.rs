@@ -1,8 +1,10 @@
 //! `--compare`: runs a sequence on Mainstay and on upstream etcd at the same time, and compares what clients experience.
 //!
-//! Reading order: `generate.rs`, `measures.rs`, and for the process of one side `side.rs`, `clients.rs` and `faults.rs`.
+//! Reading order: `generate.rs`, `measures.rs`, and for the process of one side `side.rs`, `clients.rs`, `faults.rs` and
+//! `excuses.rs`.
 
 mod clients;
+mod excuses;
 mod faults;
 pub(crate) mod generate;
 mod measures;
@@ -15,7 +17,7 @@ use crate::plan::{Plan, Setting};
 use crate::runner::{Job, Runner, Subject};
 use crate::verdict::{Check, Checked};
 
-/// How often Mainstay must be worse in the same measure.
+/// How often Mainstay must be worse in the same measure. A wrong answer needs no confirmation.
 const RUNS: usize = 3;
 /// The directories of the two sides of a run.
 const SIDES: [&str; 2] = ["mainstay", "upstream"];
@@ -51,6 +53,7 @@ impl Comparer {
         let mut findings: Vec<Finding> = Vec::new();
         for run in 0..RUNS {
             let [ours, theirs] = self.run_both(runner, plan, &logs.join(format!("run-{run}")))?;
+            ours.check_answers()?;
             let mut worse = ours.worse_than(&theirs);
             worse.retain(|finding| !self.options.untimed || !finding.measure.depends_on_timing());
             if run > 0 {

@@ -27,13 +27,17 @@ const DATA_FAULTS: &[&[Action]] = &[
     &[ChangeUnchecked, ChangeUnchecked, LoseDb, LoseChecksums],
     &[DamageDb, DamageDb, DamageWal, BadBlock, BadBlock],
     &[LoseDb, LoseWal, LoseDir],
+    &[DeleteDb, DeleteWal, DeleteDir],
 ];
 const OUTAGES: &[&[Action]] = &[
     &[Kill, Kill, Pause],
     &[Kill, Isolate, Isolate, Cut],
     &[FillDisk, HangDisk, HangDisk, FailSyncs],
     &[SlowWatcher, StalledWatcher],
+    &[StallLog, StallLog, DropCaches],
 ];
+/// The outages that can last until their member needs a snapshot.
+const LASTING: &[Action] = &[FillDisk, FillDisk, FillDisk, FillDisk, Kill, Pause, Isolate, HangDisk];
 /// What happens in any cluster from time to time.
 const BETWEEN: &[Action] = &[Wait, Wait, Compact, Compact, Toggle, Heal, Heal, Check];
 
@@ -64,7 +68,11 @@ pub(crate) fn plan(seed: u64) -> Plan {
     let mut generator = Generator { random, plan, members: (0..voters).collect() };
     generator.choose_settings();
     generator.choose_origin();
-    generator.choose_steps();
+    if voters > 1 && generator.random.random_bool(0.25) {
+        generator.choose_lasting_outage(voters);
+    } else {
+        generator.choose_steps();
+    }
     generator.plan
 }
 
@@ -130,6 +138,35 @@ impl Generator {
         }
     }
 
+    /// One voter stays away, and the operator continues to work on the cluster.
+    fn choose_lasting_outage(&mut self, voters: usize) {
+        let away = self.random.random_range(0..voters);
+        let other = (away + self.random.random_range(1..voters)) % voters;
+        let outage = self.pick(LASTING);
+        // Outgrowing the default log takes much more CPU time.
+        self.plan.settings.extend(self.random.random_bool(0.8).then_some(Setting::SnapshotCount));
+        self.plan.steps.extend([Step::new(outage, vec![away]), Step::new(Age, Vec::new())]);
+        match self.random.random_range(0..4) {
+            0 => match self.pick(&[Add, AddLearner, Remove, Replace]) {
+                change @ (Remove | Replace) => self.plan.steps.push(Step::new(change, vec![other])),
+                change => self.push(change),
+            },
+            // The operator stops the faulty member while another one reboots.
+            1 => self.plan.steps.extend([
+                Step::new(Kill, vec![other]),
+                Step::new(Wait, Vec::new()),
+                Step::new(Check, Vec::new()),
+                Step::new(Kill, vec![away]),
+                Step::new(Restart, vec![other]),
+            ]),
+            2 => {
+                let action = self.pick(&[Save, Compact, Defrag, MoveLeader, DropCaches, StallLog]);
+                self.push(action);
+            }
+            _ => self.choose_steps(),
+        }
+    }
+
     fn choose_members(&mut self, action: Action) -> Vec<usize> {
         let chance_of_all = match action {
             Add | AddLearner | Join => {
@@ -139,7 +176,7 @@ impl Generator {
             }
             Save | Promote | Compact | Wait | Heal | Check => 1.0,
             Restore | RestoreBumped | RestoreKeepingWal | ToCurrent => 0.7,
-            Restart | Toggle | RotateCertificate | Defrag => 0.5,
+            Restart | Toggle | RotateCertificate | Defrag | StallLog | DropCaches => 0.5,
             ToUpstream | CopyDir | RollBack | HangDisk | Kill | FillDisk | LoseChecksums => 0.15,
             _ => 0.0,
         };
@@ -185,6 +222,11 @@ impl Generator {
             step.seed = self.random.random_range(1..100);
         }
         self.plan.steps.push(step);
+        // A quiet member logs nothing.
+        if action == StallLog {
+            let logged = self.pick(&[Compact, Compact, Defrag]);
+            self.push(logged);
+        }
     }
 }
 

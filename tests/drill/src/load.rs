@@ -16,6 +16,8 @@ use crate::ledger::{self, Ledger};
 use crate::plan::MACHINES;
 
 pub(crate) const REQUEST_LIMIT: Duration = Duration::from_secs(3);
+/// The key whose values only take up disk space. Reads and watches end before it.
+pub(crate) const BALLAST: &str = "~ballast";
 const PACE: Duration = Duration::from_millis(250);
 const WRITES_PER_READ: usize = 3;
 /// So small that a watcher that does not read soon blocks the member's stream.
@@ -61,7 +63,7 @@ pub(crate) struct Client {
 }
 
 pub(crate) fn all_keys() -> pb::RangeRequest {
-    pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() }
+    pb::RangeRequest { key: "\0".into(), range_end: BALLAST.into(), ..Default::default() }
 }
 
 fn puts(write: u64) -> Vec<pb::RequestOp> {
@@ -166,7 +168,7 @@ impl Client {
 
     async fn watch(&self, link: &Link, pace: WatchPace) -> Result<(), Status> {
         let opened = Instant::now();
-        let (_requests, mut responses) = link.watch_all(0).await?;
+        let (_requests, mut responses) = link.watch_below(BALLAST, 0).await?;
         let at = {
             let watches = &mut self.shared.lock().watches;
             watches.push(WatchLog { member: self.member, opened, pace, events: Vec::new() });

@@ -8,6 +8,7 @@ use harness::{Binaries, Member, Options};
 use serde::{Deserialize, Serialize};
 
 use crate::load::Client;
+use crate::log_pipe::LogPipe;
 use crate::plan::Setting;
 use crate::verdict::{Check, Checked};
 use crate::volume::Volume;
@@ -82,6 +83,8 @@ pub(crate) enum Outage {
     Paused,
     Partitioned,
     MismatchedKey,
+    /// The process has outlived its database or its WAL.
+    DeletedFiles,
 }
 
 /// The worst that steps have done to a member's files since they were created.
@@ -102,6 +105,8 @@ pub(crate) struct Machine {
     pub(crate) address: String,
     pub(crate) process: Member,
     pub(crate) volume: Volume,
+    /// Only in sequences that stall a log.
+    pub(crate) log_pipe: Option<LogPipe>,
     pub(crate) client: Client,
     pub(crate) release: Release,
     pub(crate) settings: BTreeSet<Setting>,
@@ -205,6 +210,16 @@ impl Machine {
 
     pub(crate) fn wal(&self) -> PathBuf {
         self.file(if self.has(Setting::WalDir) { "wal" } else { "data/member/wal" })
+    }
+
+    pub(crate) fn has_files(&self) -> bool {
+        self.database().exists() && self.wal().exists()
+    }
+
+    pub(crate) fn resume_log(&self) {
+        if let Some(pipe) = &self.log_pipe {
+            pipe.resume();
+        }
     }
 
     /// Where the operator keeps a copy of the member's directories.

@@ -11,6 +11,7 @@ mod exemption;
 mod generate;
 mod ledger;
 mod load;
+mod log_pipe;
 mod machine;
 mod plan;
 mod runner;

@@ -103,12 +103,19 @@ pub(crate) enum Action {
     LoseWal,
     LoseDir,
     LoseChecksums,
+    DeleteDb,
+    DeleteWal,
+    DeleteDir,
+    StallLog,
+    DropCaches,
+    Age,
     SlowWatcher,
     StalledWatcher,
     Wait,
     Heal,
     Check,
     Idle,
+    Recover,
     Stall,
     Blip,
     Unplug,
@@ -126,6 +133,7 @@ pub(crate) enum Action {
     SlowFanOut,
     Mirror,
     Poll,
+    Contend,
 }
 
 /// Written as `ACTION[-interrupted][:MEMBER,...][@FLAG or NUMBER]`.
@@ -165,8 +173,12 @@ impl Plan {
         [Tls, Auth, Kubeadm, Talos, Rke2].into_iter().any(|setting| self.has(setting))
     }
 
+    pub(crate) fn has_step(&self, action: Action) -> bool {
+        self.steps.iter().any(|step| step.action == action)
+    }
+
     pub(crate) fn uses_upstream(&self) -> bool {
-        self.has(Setting::FromUpstream) || self.steps.iter().any(|step| step.action == Action::ToUpstream)
+        self.has(Setting::FromUpstream) || self.has_step(Action::ToUpstream)
     }
 }
 

@@ -1,7 +1,9 @@
 //! Performs a step. Any step is valid in any state, so that shrinking can remove others: what cannot be done is left out.
 
+mod age;
 mod damage;
 mod files;
+mod host;
 mod membership;
 
 use std::time::Duration;
@@ -53,6 +55,10 @@ impl World<'_> {
             ChangeUnchecked | DamageWal | LoseDb | LoseWal | LoseDir | LoseChecksums => {
                 self.damage_stopped(step, &members)
             }
+            DeleteDb | DeleteWal | DeleteDir => each.try_for_each(|i| self.delete_files(step.action, i)),
+            StallLog => each.try_for_each(|i| self.stall_log(i)),
+            DropCaches => each.try_for_each(|i| self.drop_caches(i)),
+            Age => self.age(),
             Wait => self.pass(BACKGROUND_CHECKS),
             Heal => self.heal(),
             Check => self.check().map(drop),
@@ -92,7 +98,11 @@ impl World<'_> {
             self.fabric.heal();
         }
         self.shared.lock().watches.iter_mut().for_each(|watch| watch.pace = WatchPace::Prompt);
+        for i in self.select(|machine| machine.outages.contains(&Outage::DeletedFiles)) {
+            self.stop(i)?;
+        }
         for machine in &mut self.machines {
+            machine.resume_log();
             machine.volume.set_fault(None)?;
             // Its last attempt may be failing right now, because of the outage.
             machine.restarts_left = crate::world::RESTARTS;

@@ -19,6 +19,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 const BLOCK: u64 = 4096;
+/// A network volume with 1,000 IOPS.
+const COLD_READ: Duration = Duration::from_millis(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DiskFault {
@@ -34,6 +36,8 @@ pub(crate) enum DiskFault {
 struct Faults {
     current: Option<DiskFault>,
     sync_delay: Duration,
+    /// The inode whose reads take [`COLD_READ`].
+    cold_file: Option<u64>,
     /// The ids of hung requests, and when they arrived. There is at most one for each thread of the member.
     held: Vec<(u64, Instant)>,
     /// Inode and block numbers. As with a bad sector, a write makes the block readable again.
@@ -104,6 +108,20 @@ impl Volume {
     /// Drops the cached names below a top-level directory, so that moved and removed backing files show.
     pub(crate) fn refresh(&self, dir: &str) -> io::Result<()> {
         fuse::invalidate_tree(&self.device, dir)
+    }
+
+    /// Evicts a file from the page cache, and makes reading it as slow as on a real device.
+    pub(crate) fn make_cold(&self, file: &Path) -> io::Result<()> {
+        self.faults.lock().cold_file = Some(file.metadata()?.ino());
+        self.evict(file)
+    }
+
+    /// Deletes a backing path through the mount point, so that open files lose their links as on any file system.
+    pub(crate) fn delete(&self, path: &Path) -> io::Result<()> {
+        let path = self.mount_point.join(path.strip_prefix(&self.backing).map_err(io::Error::other)?);
+        let delete = || run(Command::new("rm").arg("-rf").arg(&path));
+        // The member may create a file meanwhile.
+        delete().or_else(|_| delete()).or_else(|_| delete())
     }
 
     /// Evicts a file from the page cache, so that a change to its backing file shows.

@@ -15,8 +15,9 @@ use tonic::{Code, Status};
 
 use crate::ledger::{BackupContents, Doubt, INITIAL_WRITES};
 use crate::load::{self, Client, Shared, WatchPace};
+use crate::log_pipe::LogPipe;
 use crate::machine::{Harm, LIMITS_FILE, Machine, Outage, Release, Role, remove};
-use crate::plan::{MACHINES, Plan, Setting};
+use crate::plan::{Action, MACHINES, Plan, Setting};
 use crate::runner::{Job, Subject};
 use crate::tools::{Pki, ROOT_PASSWORD};
 use crate::verdict::{Check, Checked, Outcomes};
@@ -99,11 +100,13 @@ impl<'a> World<'a> {
             release => release,
         };
         let binaries = self.job.releases.binaries(release);
+        let log = self.job.dir.join(format!("{name}.log"));
         let _runtime = self.runtime.enter();
         Ok(Machine {
             address: room.address().to_owned(),
             process: Member::place_in(room, &binaries, &self.job.dir.join(&name), Options::default()),
             volume: Volume::mount(Path::new(SCRATCH).join(&name))?,
+            log_pipe: self.plan.has_step(Action::StallLog).then(|| LogPipe::to_file(&log)).transpose()?,
             client: Client::new(i, endpoint.map_err(std::io::Error::other)?, self.shared.clone()),
             name,
             release,
@@ -206,6 +209,10 @@ impl<'a> World<'a> {
         self.select(|machine| machine.role == Role::Voter)
     }
 
+    pub(crate) fn runs_only_current_release(&self) -> bool {
+        self.members().into_iter().all(|i| self.machines[i].release == Release::Current)
+    }
+
     pub(crate) fn is_quorum(&self, members: &[usize]) -> bool {
         let voters = self.voters();
         voters.iter().filter(|i| members.contains(i)).count() > voters.len() / 2
@@ -297,7 +304,11 @@ impl<'a> World<'a> {
 
     pub(crate) fn supervise(&mut self) -> Checked {
         for i in 0..MACHINES {
-            let process = &mut self.machines[i].process;
+            let machine = &mut self.machines[i];
+            if machine.outages.contains(&Outage::DeletedFiles) && machine.has_files() {
+                machine.outages.remove(&Outage::DeletedFiles);
+            }
+            let process = &mut machine.process;
             if process.is_running() && process.has_exited() {
                 let code = process.wait(PATIENCE);
                 self.note_exit(i);
@@ -315,7 +326,8 @@ impl<'a> World<'a> {
     fn note_exit(&mut self, i: usize) {
         let mut shared = self.shared.lock();
         (shared.is_running[i], shared.has_checksums[i]) = (false, false);
-        self.machines[i].outages.remove(&Outage::Paused);
+        self.machines[i].outages.retain(|outage| !matches!(outage, Outage::Paused | Outage::DeletedFiles));
+        self.machines[i].resume_log();
     }
 
     fn launch(&mut self, i: usize) {
@@ -326,7 +338,10 @@ impl<'a> World<'a> {
             options.environment.extend(TUNING.map(|(name, value)| (name.into(), value.into())));
         }
         machine.process.swap(&self.job.releases.binaries(machine.release), options);
-        machine.process.launch();
+        match &machine.log_pipe {
+            Some(pipe) => machine.process.launch_logging_to(pipe.input()),
+            None => machine.process.launch(),
+        }
         self.shared.lock().is_running[i] = true;
     }
 

@@ -172,10 +172,19 @@ impl Link {
         &self,
         start_revision: i64,
     ) -> Result<(mpsc::Sender<pb::WatchRequest>, Answers<pb::WatchResponse>), Status> {
+        self.watch_below("\0", start_revision).await
+    }
+
+    /// Like [`Link::watch_all`], for the keys before `end`.
+    pub async fn watch_below(
+        &self,
+        end: &'static str,
+        start_revision: i64,
+    ) -> Result<(mpsc::Sender<pb::WatchRequest>, Answers<pb::WatchResponse>), Status> {
         let (requests, queue) = mpsc::channel(4);
         let create = pb::WatchCreateRequest {
             key: "\0".into(),
-            range_end: "\0".into(),
+            range_end: end.into(),
             start_revision,
             prev_kv: true,
             progress_notify: true,

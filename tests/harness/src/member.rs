@@ -134,9 +134,14 @@ impl Member {
 
     /// Starts the process on its directory and ports, without waiting for it.
     pub fn launch(&mut self) {
+        let log = File::options().create(true).append(true).open(&self.log).expect("scratch is writable");
+        self.launch_logging_to(log);
+    }
+
+    /// Like [`Member::launch`], with another destination for its output, such as a pipe.
+    pub fn launch_logging_to(&mut self, log: File) {
         assert!(self.child.is_none(), "one process per member");
         let (client, peer) = (self.client_url(), self.peer_url());
-        let log = File::options().create(true).append(true).open(&self.log).expect("scratch is writable");
         let mut command = Command::new(&self.binaries.etcd);
         command
             .arg("--name=m0")

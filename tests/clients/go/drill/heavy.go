@@ -31,6 +31,7 @@ var workloads = map[string]func(r *run, recorder *recorder, size int){
 	"slow-fan-out": (*run).slowFanOut,
 	"mirror":       (*run).mirror,
 	"poll":         (*run).poll,
+	"contend":      (*run).contend,
 }
 
 func concurrently(count int, work func(i int)) {
@@ -109,8 +110,9 @@ func (r *run) lists(recorder *recorder, count int) {
 
 // readSlowly measures only a failure, because the link decides how long it takes.
 func readSlowly(recorder *recorder, read func() error) {
+	sent := time.Now()
 	if err := read(); err != nil {
-		recorder.fail("read", err)
+		recorder.fail("read", sent, err)
 	}
 }
 

@@ -3,7 +3,7 @@
 // The arguments are the members' addresses. Each line of the input names a workload and its size. The program prints
 // an empty line whenever it is ready for the next one, and its measurements as JSON once the input is closed.
 //
-// Reading order: run.go and steady.go (what always runs), heavy.go (the workloads), record.go and watch.go (what is measured),
+// Reading order: run.go and steady.go (what always runs), heavy.go and contend.go (the workloads), record.go and watch.go (what is measured),
 // and grpc.go, json.go and network.go (how requests are sent).
 package main
 

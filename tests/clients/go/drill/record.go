@@ -20,6 +20,7 @@ const (
 	failedCalls   measure = "failed-calls"
 	rejectedCalls measure = "rejected-calls"
 	wrongAnswers  measure = "wrong-answers"
+	plantedValues measure = "planted-values"
 	longestWait   measure = "longest-wait"
 	revivedWrites measure = "revived-writes"
 	missedEvents  measure = "missed-events"
@@ -30,32 +31,60 @@ const (
 
 var errWrong = errors.New("wrong answer")
 
-type reading struct {
-	Value   int64  `json:"value"`
-	Example string `json:"example"`
+// errPlanted is a wrong answer that consists of nothing but a value that a step has changed on disk.
+var errPlanted = errors.New("planted value")
+
+// A period has the Unix times, in seconds, by which the drill decides whether an exemption applies.
+type period struct {
+	Began int64 `json:"began"`
+	Ended int64 `json:"ended"`
+}
+
+type sample struct {
+	period
+	Client  string  `json:"client"`
+	Measure measure `json:"measure"`
+	Value   int64   `json:"value"`
+	Example string  `json:"example"`
+}
+
+// Measurements with the same key are merged into one sample.
+type sampleKey struct {
+	period
+	what measure
+	// Counts are kept apart by their error.
+	example string
 }
 
 // A recorder collects what one client experiences.
 type recorder struct {
-	name     string
-	mutex    sync.Mutex
-	readings map[measure]reading
+	name    string
+	mutex   sync.Mutex
+	samples map[sampleKey]sample
 	// When the earliest failed call was sent that no success has followed yet.
 	failingSince time.Time
 }
 
-func (r *recorder) count(what measure, example string) {
+// count records something that has happened between since and now.
+func (r *recorder) count(what measure, since time.Time, example string) {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
-	r.readings[what] = reading{r.readings[what].Value + 1, example}
+	key := sampleKey{period{since.Unix(), time.Now().Unix()}, what, example}
+	r.samples[key] = sample{key.period, r.name, what, r.samples[key].Value + 1, example}
 }
 
-func (r *recorder) longest(what measure, duration time.Duration, example string) {
+// longest records a duration that has accrued between began and ended.
+func (r *recorder) longest(what measure, began, ended time.Time, duration time.Duration, example string) {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
-	if duration.Milliseconds() > r.readings[what].Value {
-		r.readings[what] = reading{duration.Milliseconds(), example}
+	key := sampleKey{period: period{began.Unix(), ended.Unix()}, what: what}
+	if duration.Milliseconds() > r.samples[key].Value {
+		r.samples[key] = sample{key.period, r.name, what, duration.Milliseconds(), example}
 	}
+}
+
+func (r *recorder) wait(what measure, began, ended time.Time, example string) {
+	r.longest(what, began, ended, ended.Sub(began), example)
 }
 
 // isRejection is false for the errors that a slow machine or an election can cause.
@@ -74,14 +103,16 @@ func isRejection(err error) bool {
 	return isResponse && code != codes.Unavailable && code != codes.DeadlineExceeded && code != codes.Canceled
 }
 
-func (r *recorder) fail(operation string, err error) {
+func (r *recorder) fail(operation string, sent time.Time, err error) {
 	example := operation + ": " + err.Error()
 	log.Println(r.name, example)
-	r.count(failedCalls, example)
+	r.count(failedCalls, sent, example)
 	if errors.Is(err, errWrong) {
-		r.count(wrongAnswers, example)
+		r.count(wrongAnswers, sent, example)
+	} else if errors.Is(err, errPlanted) {
+		r.count(plantedValues, sent, example)
 	} else if isRejection(err) {
-		r.count(rejectedCalls, example)
+		r.count(rejectedCalls, sent, example)
 	}
 }
 
@@ -89,7 +120,8 @@ func (r *recorder) fail(operation string, err error) {
 func (r *recorder) call(operation string, limit time.Duration, send func(context.Context) error) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
-	since := time.Now()
+	sent := time.Now()
+	since := sent
 	err := send(ctx)
 	r.mutex.Lock()
 	if !r.failingSince.IsZero() && r.failingSince.Before(since) {
@@ -100,9 +132,9 @@ func (r *recorder) call(operation string, limit time.Duration, send func(context
 		r.failingSince = since
 	}
 	r.mutex.Unlock()
-	r.longest(longestWait, time.Since(since), operation)
+	r.wait(longestWait, since, time.Now(), operation)
 	if err != nil {
-		r.fail(operation, err)
+		r.fail(operation, sent, err)
 	}
 	return err == nil
 }

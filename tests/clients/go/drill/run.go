@@ -30,6 +30,8 @@ type run struct {
 	clients   []*client
 	watchers  []*watcher
 	calls     sync.WaitGroup
+	// Cancelled when no more calls are to be sent.
+	active    context.Context
 	stopCalls context.CancelFunc
 	// For the setup, the workloads and the evaluation.
 	shared goConnection
@@ -44,7 +46,7 @@ type run struct {
 
 func (r *run) recorder(name string) *recorder {
 	if r.recorders[name] == nil {
-		r.recorders[name] = &recorder{name: name, readings: map[measure]reading{}}
+		r.recorders[name] = &recorder{name: name, samples: map[sampleKey]sample{}}
 	}
 	return r.recorders[name]
 }
@@ -90,14 +92,13 @@ func start(members []string) *run {
 	for _, c := range r.clients {
 		c.prepare()
 	}
-	var until context.Context
-	until, r.stopCalls = context.WithCancel(r.ctx)
+	r.active, r.stopCalls = context.WithCancel(r.ctx)
 	for _, c := range r.clients {
-		r.calls.Go(func() { c.keepBusy(until) })
+		r.calls.Go(func() { c.keepBusy(r.active) })
 	}
 	scan := &client{recorder: r.recorder("scan"), run: r, interval: time.Second}
 	scan.connections = []connection{dialGo(unlimited, members...)}
-	r.calls.Go(func() { scan.keepScanning(until) })
+	r.calls.Go(func() { scan.keepScanning(r.active) })
 	return r
 }
 
@@ -117,13 +118,13 @@ func (r *run) writeFixtures(ctx context.Context) error {
 	return err
 }
 
-func (r *run) finish() map[string]map[measure]reading {
+func (r *run) finish() []sample {
 	r.stopCalls()
 	r.calls.Wait()
-	cluster := r.recorder("cluster")
+	cluster, began := r.recorder("cluster"), time.Now()
 	if err := retry(finishLimit, func(ctx context.Context) error { return r.evaluate(ctx, cluster) }); err != nil {
-		cluster.fail("final read", err)
-		cluster.longest(longestWait, finishLimit, "final read")
+		cluster.fail("final read", began, err)
+		cluster.longest(longestWait, began, time.Now(), finishLimit, "final read")
 	}
 	for end := time.Now().Add(finishLimit); time.Now().Before(end) && slices.ContainsFunc(r.watchers, (*watcher).isBehind); {
 		time.Sleep(retryPause)
@@ -131,10 +132,10 @@ func (r *run) finish() map[string]map[measure]reading {
 	for _, w := range r.watchers {
 		w.evaluate()
 	}
-	report := map[string]map[measure]reading{}
-	for name, recorder := range r.recorders {
+	report := []sample{}
+	for _, recorder := range r.recorders {
 		recorder.mutex.Lock()
-		report[name] = maps.Clone(recorder.readings)
+		report = slices.AppendSeq(report, maps.Values(recorder.samples))
 		recorder.mutex.Unlock()
 	}
 	return report
@@ -152,9 +153,9 @@ func (r *run) evaluate(ctx context.Context, cluster *recorder) error {
 	}
 	// The TTL is rounded down.
 	elapsed := time.Duration(longTTL-ttl) * time.Second
-	cluster.longest(leaseOverrun, sent.Sub(r.longLease.requested)-elapsed, "a long lease")
+	cluster.longest(leaseOverrun, r.longLease.requested, sent, sent.Sub(r.longLease.requested)-elapsed, "a long lease")
 	if elapsed > time.Since(r.longLease.requested)+time.Second {
-		cluster.count(lostLeases, "a long lease has lost time")
+		cluster.count(lostLeases, r.longLease.requested, "a long lease has lost time")
 	}
 	stored := map[string]int64{}
 	for _, kv := range response.Kvs {

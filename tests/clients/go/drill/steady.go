@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"iter"
 	"maps"
+	"regexp"
 	"sync"
 	"time"
 )
@@ -138,10 +139,19 @@ func (c *client) read(ctx context.Context, via connection, prefix string, expect
 		return err
 	case result.revision < acknowledged:
 		return fmt.Errorf("%w: revision %d after %d", errWrong, result.revision, acknowledged)
-	case !maps.Equal(result.values, expected):
+	case !maps.EqualFunc(result.values, expected, isEqualOrPlanted):
 		return fmt.Errorf("%w: %s has changed", errWrong, prefix)
+	case !maps.Equal(result.values, expected):
+		return fmt.Errorf("%w in %s", errPlanted, prefix)
 	}
 	return nil
+}
+
+// A step replaces the first byte of one of the first three values with a letter for the machine.
+var planted = regexp.MustCompile(`^[A-F]alue-00000[0-2]`)
+
+func isEqualOrPlanted(value, expected string) bool {
+	return value == expected || planted.MatchString(value) && "v"+value[1:] == expected
 }
 
 func (c *client) get(ctx context.Context, via connection, _ string) error {
@@ -203,7 +213,7 @@ func (c *client) queryLease(ctx context.Context, via connection, _ string) error
 	lease := c.run.newestLease.Load()
 	ttl, err := via.timeToLive(ctx, lease.id)
 	if err == nil && ttl < 0 && time.Since(lease.requested) < abandonedTTL*time.Second {
-		c.count(lostLeases, "a live lease was reported as expired")
+		c.count(lostLeases, time.Now(), "a live lease was reported as expired")
 	}
 	return err
 }
@@ -212,7 +222,7 @@ func (c *client) queryLease(ctx context.Context, via connection, _ string) error
 func (c *client) evaluate(stored map[string]int64, listed time.Time) {
 	for _, key := range c.heldLocks {
 		if stored[key] == 0 {
-			c.count(lostLeases, "a lock was lost although its lease was being renewed")
+			c.count(lostLeases, c.run.longLease.requested, "a lock was lost although its lease was being renewed")
 		}
 	}
 	// One client has so few of them that luck would decide whether an election renews one.
@@ -220,21 +230,21 @@ func (c *client) evaluate(stored map[string]int64, listed time.Time) {
 	for _, grant := range c.expiring {
 		const ttl = abandonedTTL * time.Second
 		if stored[grant.key] != 0 {
-			leases.longest(leaseOverrun, listed.Sub(grant.returned)-ttl, "a short lease has not expired")
+			leases.longest(leaseOverrun, grant.sent, listed, listed.Sub(grant.returned)-ttl, "a short lease has not expired")
 		} else if seen, ok := c.run.watched.deleted.Load(grant.key); ok {
-			leases.longest(leaseOverrun, seen.(time.Time).Sub(grant.returned)-ttl, "a short lease")
+			leases.longest(leaseOverrun, grant.sent, seen.(time.Time), seen.(time.Time).Sub(grant.returned)-ttl, "a short lease")
 			if seen.(time.Time).Sub(grant.sent) < ttl {
-				c.count(lostLeases, "a lease expired before its TTL")
+				c.count(lostLeases, grant.sent, "a lease expired before its TTL")
 			}
 		}
 	}
 	for i, put := range c.puts {
 		if put.revision != 0 && stored[put.key] != put.revision {
-			c.fail("put", fmt.Errorf("%w: %s was lost or applied twice", errWrong, put.key))
+			c.fail("put", put.sent, fmt.Errorf("%w: %s was lost or applied twice", errWrong, put.key))
 		}
 		for _, later := range c.puts[i:] {
 			if later.sent.After(put.returned) && later.revision != 0 && later.revision < stored[put.key] {
-				c.count(revivedWrites, put.key+" was applied after "+later.key)
+				c.count(revivedWrites, put.sent, put.key+" was applied after "+later.key)
 				break
 			}
 		}

@@ -98,7 +98,7 @@ func (w *watcher) receive(response watchResponse) bool {
 	}
 	// The first events can be older than the header of the response to the creation.
 	if len(w.arrived) > 0 && len(response.events) > 0 && response.events[0].revision < w.next {
-		w.recorder.fail("watch", fmt.Errorf("%w: revision %d is out of order", errWrong, response.events[0].revision))
+		w.recorder.fail("watch", time.Now(), fmt.Errorf("%w: revision %d is out of order", errWrong, response.events[0].revision))
 	}
 	for _, event := range response.events {
 		w.arrived[event.revision], w.next = time.Now(), event.revision+1
@@ -129,17 +129,21 @@ func (w *watcher) evaluate() {
 	defer w.feed.mutex.Unlock()
 	for revision, acknowledged := range w.feed.acknowledged {
 		example := fmt.Sprintf("revision %d of %s", revision, w.feed.prefix)
+		due := acknowledged
+		if due.Before(w.opened) {
+			due = w.opened
+		}
 		arrived, ok := w.arrived[revision]
 		switch {
 		case revision < w.from:
 		case ok:
-			w.recorder.longest(eventDelay, min(arrived.Sub(acknowledged), arrived.Sub(w.opened)), example)
+			w.recorder.wait(eventDelay, due, arrived, example)
 		case revision < w.compacted:
-			w.recorder.count(missedEvents, example+" was compacted")
+			w.recorder.count(missedEvents, due, example+" was compacted")
 		case revision < w.next:
-			w.recorder.count(missedEvents, example+" was skipped")
+			w.recorder.count(missedEvents, due, example+" was skipped")
 		default:
-			w.recorder.longest(eventDelay, min(time.Since(acknowledged), time.Since(w.opened)), example+" has not arrived")
+			w.recorder.wait(eventDelay, due, time.Now(), example+" has not arrived")
 		}
 	}
 }

@@ -22,6 +22,7 @@ impl World<'_> {
                 self.check_membership(view)?;
                 self.check_divergence(survey, view)?;
                 self.check_probes(view)?;
+                self.check_backup(survey, view)?;
             }
         }
         self.check_alarms(survey)?;
@@ -96,6 +97,16 @@ impl World<'_> {
 
     /// No step raises an alarm, so none may outlive its cause.
     fn check_alarms(&self, survey: &Survey) -> Checked {
+        let is_alarmed = |view: &View| {
+            view.write.as_ref().is_err_and(|error| error.message() == ErrorCode::NoSpace.message())
+        };
+        if survey.views.iter().any(is_alarmed)
+            && self.has_sound_quorum()
+            && self.runs_only_current_release()
+            && self.select(|machine| machine.process.is_running()) == self.select(Machine::is_sound)
+        {
+            return Check::Alarm.fail("every running member has disk space, but NOSPACE rejects writes");
+        }
         let is_repaired = |view: &View| view.is_correct && self.machines[view.member].is_up();
         let is_cause_gone =
             survey.views.iter().all(is_repaired) && !self.is_forked() && !self.plan.uses_upstream();

@@ -43,6 +43,8 @@ impl<'a> Network<'a> {
             set Everybody { type ipv4_addr; flags timeout; }
             chain loss { type filter hook forward priority 0; }
             chain peers { type filter hook forward priority 0; ip saddr @Peers drop; ip daddr @Peers drop; }
+            counter traffic { }
+            chain count { type filter hook forward priority 1; counter name traffic; }
             chain sent { type filter hook prerouting priority 0; ip saddr @Everybody drop; }
             chain received { type filter hook postrouting priority 0; ip daddr @Everybody drop; }
         }")
@@ -56,6 +58,14 @@ impl<'a> Network<'a> {
         // A timeout of 0 would never expire.
         let (address, millis) = (self.fabric.room(i).address(), time.as_millis().max(1));
         nft(&format!("add element bridge drill {from:?} {{ {address} timeout {millis}ms }}"))
+    }
+
+    /// The bytes that members have received from each other. The traffic of clients ends at the bridge.
+    pub(super) fn peer_bytes() -> io::Result<u64> {
+        let output = Command::new("nft").arg("list counter bridge drill traffic").output()?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        let bytes = text.split_whitespace().skip_while(|word| *word != "bytes").nth(1);
+        bytes.and_then(|bytes| bytes.parse().ok()).ok_or_else(|| io::Error::other(format!("nft: {output:?}")))
     }
 
     pub(super) fn lose_packets(&self, i: usize, percent: u64) -> io::Result<()> {

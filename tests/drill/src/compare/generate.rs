@@ -9,20 +9,23 @@ use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 
+use super::side::HASH_CHECK_SECONDS;
 use crate::plan::Action::{self, *};
 use crate::plan::{Plan, Setting, Step, name};
 
 /// The steps that the clients perform.
 pub(super) const WORKLOADS: &[Action] =
-    &[LargePuts, BulkLoad, BulkDelete, Lists, SlowLists, Watchers, SlowFanOut, Mirror, Poll];
+    &[LargePuts, BulkLoad, BulkDelete, Lists, SlowLists, Watchers, SlowFanOut, Mirror, Poll, Contend];
 pub(super) const HICCUPS: &[Action] = &[Stall, Blip, Unplug];
 /// An action that is listed twice is twice as likely.
 const CONDITIONS: &[Action] = &[LimitBandwidth, LimitBandwidth, LosePackets, SlowSyncs, StopDns];
 const OUTAGES: &[Action] = &[Kill, Pause, Isolate, Cut, FillDisk, FillDisk, HangDisk, FailSyncs];
-const DAMAGE: &[Action] = &[ChangeValue, ChangeHistory, ChangeHistory, BadBlock, ChangeUnchecked, LoseDb];
+const DAMAGE: &[Action] =
+    &[ChangeValue, ChangeHistory, ChangeHistory, BadBlock, ChangeUnchecked, LoseDb, DeleteDb];
 const PROCEDURES: &[Action] = &[Restart, Compact, Defrag, MoveLeader];
-const OWN_STEPS: &[&[Action]] = &[WORKLOADS, HICCUPS, CONDITIONS, &[LimitMemory, Idle]];
-const SHARED_STEPS: &[&[Action]] = &[OUTAGES, DAMAGE, PROCEDURES, &[Heal]];
+const OWN_STEPS: &[&[Action]] = &[WORKLOADS, HICCUPS, CONDITIONS, &[LimitMemory, Idle, Recover]];
+const SHARED_STEPS: &[&[Action]] =
+    &[OUTAGES, DAMAGE, PROCEDURES, &[Heal, Age, StallLog, DropCaches, Save, AddLearner, Remove]];
 const SETTINGS: &[Setting] =
     &[Setting::Restored, Setting::Names, Setting::SmallMemory, Setting::Peer35, Setting::Peer36];
 
@@ -30,7 +33,8 @@ const SETTINGS: &[Setting] =
 pub(super) fn unsupported(plan: &Plan) -> Option<String> {
     let known = [OWN_STEPS, SHARED_STEPS].concat().concat();
     let step = plan.steps.iter().find(|step| !known.contains(&step.action)).map(Step::to_string);
-    step.or_else(|| plan.settings.iter().find(|setting| !SETTINGS.contains(setting)).map(name))
+    let known = [SETTINGS, &[Setting::SnapshotCount]].concat();
+    step.or_else(|| plan.settings.iter().find(|setting| !known.contains(setting)).map(name))
 }
 
 /// Whether it has a setting or step that only comparisons have.
@@ -86,13 +90,23 @@ impl Generator {
 
     fn cluster(&mut self) {
         let condition = self.random.random_bool(0.45).then(|| self.push_one_of(CONDITIONS));
-        match self.random.random_range(0..20) {
+        if self.random.random_bool(0.2) {
+            self.push(Contend);
+        }
+        match self.random.random_range(0..25) {
+            // Upstream 3.5 keeps far more entries.
+            21.. => return self.lasting_outage(),
             // Limited bandwidth matters only under load.
             _ if condition == Some(LimitBandwidth) => self.heavy_use(),
             0..7 => self.hiccups(),
             7..12 => self.outage(),
             // Upstream peers would not take part in a repair.
             12..15 => return self.damage(DAMAGE),
+            20 => {
+                self.push(StallLog);
+                self.push(Compact);
+                self.idle(3000..5000);
+            }
             15..18 => self.heavy_use(),
             _ => {
                 self.push_one_of(PROCEDURES);
@@ -127,12 +141,28 @@ impl Generator {
         }
     }
 
+    /// A member stays away until it needs a snapshot, and receives it while the mild faults continue.
+    fn lasting_outage(&mut self) {
+        // Outgrowing the default log takes much more CPU time.
+        self.plan.settings.extend(self.random.random_bool(0.7).then_some(Setting::SnapshotCount));
+        self.push_one_of(&[FillDisk, FillDisk, Kill]);
+        self.push_one_of(&[LargePuts, BulkLoad]);
+        self.idle(1000..3000);
+        self.push(Age);
+        self.push_one_of(&[Save, Save, Compact, DropCaches, AddLearner]);
+        self.push(Recover);
+        self.idle(2000..4000);
+        if self.random.random_bool(0.2) {
+            self.push(Remove);
+        }
+    }
+
     fn damage(&mut self, kinds: &[Action]) {
         self.plan.settings.extend(self.random.random_bool(0.6).then_some(Setting::Restored));
         let kind = self.push_one_of(kinds);
         self.push_one_of(&[Compact, Compact, Defrag]);
-        // Members first compare their hashes a minute after they start.
-        let millis = if kind == ChangeUnchecked { 70_000..75_000 } else { 3000..5000 };
+        let overdue = (HASH_CHECK_SECONDS + 2) * 1000;
+        let millis = if kind == ChangeUnchecked { overdue..overdue + 3000 } else { 3000..5000 };
         self.idle(millis.clone());
         // Upstream's member cannot restart without DNS, so its wrong answers only begin when that returns.
         if kind == ChangeUnchecked && self.plan.steps[0].action == StopDns {
@@ -154,6 +184,9 @@ impl Generator {
         after.shuffle(&mut self.random);
         before.into_iter().for_each(|reader| self.push(reader));
         self.push_one_of(&[LargePuts, BulkLoad]);
+        if self.random.random_bool(0.3) {
+            self.push(DropCaches);
+        }
         after.into_iter().for_each(|reader| self.push(reader));
         if self.random.random_bool(0.6) {
             self.push_one_of(&[LargePuts, BulkDelete, Compact]);
@@ -175,7 +208,10 @@ impl Generator {
         let voters = self.plan.voters;
         let member = if self.random.random_bool(0.4) { 0 } else { self.random.random_range(0..voters) };
         let members = match action {
-            LimitBandwidth | StopDns | LimitMemory | Compact => Vec::new(),
+            LimitBandwidth | StopDns | LimitMemory | Compact | Age | Recover | Save | DropCaches => {
+                Vec::new()
+            }
+            AddLearner => vec![voters],
             _ if WORKLOADS.contains(&action) => Vec::new(),
             SlowSyncs | LosePackets | Restart if self.random.random() => Vec::new(),
             Cut => vec![member, (member + 1) % voters],
@@ -190,6 +226,7 @@ impl Generator {
             LimitMemory => self.pick(&[512, 1024, 2048]),
             LargePuts => self.size(if voters == 1 { 6..60 } else { 3..7 }),
             BulkLoad => self.size(if voters == 1 { 4000..20_000 } else { 2000..6000 }),
+            Contend => self.size(2..6),
             Lists => self.size(1..5),
             SlowLists => self.size(3..16),
             Watchers | SlowFanOut => self.size(200..900),
@@ -207,8 +244,10 @@ mod tests {
 
     #[test]
     fn a_changed_value_is_also_observed_after_a_dns_outage() {
-        let actions = Vec::from_iter(plan(28005).steps.iter().map(|step| step.action));
-        assert_eq!(actions, [StopDns, ChangeUnchecked, Compact, Idle, Heal, Idle]);
+        let actions = |seed| Vec::from_iter(plan(seed).steps.iter().map(|step| step.action));
+        let found =
+            (0..30_000).map(actions).find(|all| all.starts_with(&[StopDns, ChangeUnchecked, Compact]));
+        assert_eq!(found.unwrap()[3..], [Idle, Heal, Idle]);
     }
 
     #[test]

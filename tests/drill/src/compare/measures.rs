@@ -8,14 +8,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::exemption::Exemption;
 use crate::plan::name;
+use crate::verdict::{Check, Checked};
 
-/// A count, or a time in milliseconds. Less is better. `docs/drills.md` describes each.
+/// A count, a size in kB, or a time in milliseconds. Less is better. `docs/drills.md` describes each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Measure {
     FailedCalls,
     RejectedCalls,
     WrongAnswers,
+    PlantedValues,
     LongestWait,
     RevivedWrites,
     MissedEvents,
@@ -23,6 +25,7 @@ pub(super) enum Measure {
     LostLeases,
     LeaseOverrun,
     Elections,
+    PeerTraffic,
 }
 
 /// A value is clearly worse if it exceeds this many times upstream's by more than the measure's margin.
@@ -38,6 +41,7 @@ impl Measure {
             Self::FailedCalls => 4,
             Self::LongestWait | Self::EventDelay => 700,
             Self::LeaseOverrun => 2000,
+            Self::PeerTraffic => 4000,
             _ => 0,
         }
     }
@@ -47,7 +51,7 @@ impl Measure {
     }
 
     pub(super) fn depends_on_timing(self) -> bool {
-        !matches!(self, Self::RejectedCalls | Self::WrongAnswers | Self::MissedEvents)
+        !matches!(self, Self::RejectedCalls | Self::WrongAnswers | Self::PlantedValues | Self::MissedEvents)
     }
 }
 
@@ -84,6 +88,16 @@ impl Experience {
         } else if reading.value > total.value {
             *total = reading;
         }
+    }
+
+    /// What upstream etcd does is no excuse for a wrong answer.
+    pub(super) fn check_answers(&self) -> Checked {
+        self.0.iter().try_for_each(|(client, readings)| match readings.get(&Measure::WrongAnswers) {
+            Some(Reading { value, example, .. }) => {
+                Check::Data.fail(format!("{client} wrong-answers {value}: {example}"))
+            }
+            None => Ok(()),
+        })
     }
 
     pub(super) fn exemptions(&self) -> BTreeSet<Exemption> {
@@ -154,7 +168,11 @@ impl Finding {
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Finding { client, measure, example, ours, theirs } = self;
-        let unit = if measure.is_time() { " ms" } else { "" };
+        let unit = match measure {
+            Measure::PeerTraffic => " kB",
+            _ if measure.is_time() => " ms",
+            _ => "",
+        };
         write!(f, "{client} {} {ours:?} against {theirs:?}{unit}: {example}", name(measure))
     }
 }
@@ -173,6 +191,12 @@ mod tests {
 
     fn findings(measure: Measure, ours: &[u64], theirs: &[u64]) -> Vec<Finding> {
         experience(measure, ours, None).worse_than(&experience(measure, theirs, None))
+    }
+
+    #[test]
+    fn one_wrong_answer_fails() {
+        assert!(experience(Measure::WrongAnswers, &[1], None).check_answers().is_err());
+        assert!(experience(Measure::PlantedValues, &[1], None).check_answers().is_ok());
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Runs a sequence on one side of a comparison.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -9,14 +9,16 @@ use harness::{Manner, PATIENCE};
 
 use super::SIDES;
 use super::clients::Clients;
+use super::excuses::{Excuse, Sample, Scope, Second};
 use super::faults::{MemoryLimit, Network, Unreachable};
 use super::generate::{HICCUPS, WORKLOADS};
 use super::measures::{Experience, Measure, Reading};
 use crate::exemption::Exemption;
-use crate::machine::{Harm, Machine};
+use crate::machine::{Machine, Release};
 use crate::plan::Action::{self, *};
 use crate::plan::{Setting, Step, name};
 use crate::verdict::Checked;
+use crate::volume::DiskFault;
 use crate::world::World;
 
 const POLL: Duration = Duration::from_millis(100);
@@ -25,6 +27,10 @@ const WARM_UP: Duration = Duration::from_secs(2);
 /// After the last step, the clients go on for as long as an election can take.
 const COOL_DOWN: Duration = Duration::from_secs(2);
 const SMALL_MEMORY_MIB: u64 = 128;
+/// A member first compares hashes a minute after its start, and confirms a difference within seconds.
+pub(super) const HASH_CHECK_SECONDS: u64 = 70;
+/// A page that has been verified once is read again by the daily scrub.
+const SCRUB_SECONDS: u64 = 24 * 3600;
 
 struct Side<'a, 'b> {
     world: &'b mut World<'a>,
@@ -33,15 +39,15 @@ struct Side<'a, 'b> {
     memory: MemoryLimit,
     /// The machine that each member number of a step stands for.
     machines: Vec<usize>,
-    /// The last step that has stopped or damaged a machine.
-    faulted: BTreeMap<usize, Action>,
-    /// Why the leader may have had to step down on one side only.
-    leader_exemption: Option<Exemption>,
-    /// Whether a brief outage has left no quorum without the members whose disk is full.
-    has_needed_full_member: bool,
+    /// The machines that a step has stopped or damaged.
+    faulted: BTreeSet<usize>,
+    excuses: Vec<Excuse>,
+    /// When the last value that a step has changed must have been detected.
+    detection_due: Option<Second>,
     /// The duration of the bulk writes since the first `mirror` step, if there was one.
     mirrored_write_ms: Option<u64>,
-    /// Each of these requires an election. A side that has lost quorum has no leader to restart, and is no better for it.
+    /// Restarts and exempt faults of a leader. Each requires an election.
+    /// A side that has lost quorum has no leader to restart, and is no better for it.
     leader_restarts: u64,
 }
 
@@ -67,9 +73,9 @@ pub(crate) fn run(world: &mut World<'_>, program: &Path) -> Checked<Experience> 
         network,
         memory,
         machines,
-        faulted: BTreeMap::new(),
-        leader_exemption: None,
-        has_needed_full_member: false,
+        faulted: BTreeSet::new(),
+        excuses: Vec::new(),
+        detection_due: None,
         mirrored_write_ms: None,
         leader_restarts: 0,
     }
@@ -79,7 +85,7 @@ pub(crate) fn run(world: &mut World<'_>, program: &Path) -> Checked<Experience> 
 /// Why the step may make a member leave service on one side only.
 fn exemption_of(action: Action) -> Option<Exemption> {
     match action {
-        ChangeValue | ChangeHistory | BadBlock | LoseDb => Some(Exemption::Repair),
+        ChangeValue | ChangeHistory | BadBlock | LoseDb | DeleteDb => Some(Exemption::Repair),
         ChangeUnchecked => Some(Exemption::Differs),
         FillDisk => Some(Exemption::FullDisk),
         _ => None,
@@ -94,7 +100,7 @@ impl Side<'_, '_> {
     fn run(mut self) -> Checked<Experience> {
         self.await_clients()?;
         self.idle(WARM_UP)?;
-        let first_term = self.term();
+        let (first_term, first_bytes) = (self.term(), Network::peer_bytes()?);
         for step in &self.world.plan.steps {
             self.perform(step)?;
         }
@@ -102,49 +108,108 @@ impl Side<'_, '_> {
         self.idle(COOL_DOWN)?;
         let last_term = self.term();
         self.clients.request_report();
-        let mut report: Experience =
-            serde_json::from_str(&self.await_clients()?).map_err(std::io::Error::from)?;
+        let samples = serde_json::from_str(&self.await_clients()?).map_err(std::io::Error::from)?;
+        let mut experience = self.summarize(samples);
+        let value = (Network::peer_bytes()? - first_bytes) / 1000;
+        let traffic = Reading { value, example: "between all members".into(), ..Reading::default() };
+        experience.add("cluster", Measure::PeerTraffic, traffic);
         if let (Some(first), Some(last)) = (first_term, last_term) {
             let value = last.saturating_sub(first + self.leader_restarts);
             let example =
                 format!("from term {first} to {last}, with {} restarts of a leader", self.leader_restarts);
-            report.add("cluster", Measure::Elections, Reading { value, example, ..Reading::default() });
+            experience.add("cluster", Measure::Elections, Reading { value, example, ..Reading::default() });
         }
-        let experience = self.summarize(report);
         std::fs::write("measures.json", format!("{:#}\n", serde_json::json!(experience)))?;
         self.world.trace("END");
         Ok(experience)
     }
 
-    /// Groups the clients that have one endpoint by what has happened to it, and marks what is exempt.
-    fn summarize(&self, report: Experience) -> Experience {
+    /// Groups the clients that have one endpoint by what has happened to it, and sets apart what is exempt.
+    fn summarize(&self, samples: Vec<Sample>) -> Experience {
         let mut experience = Experience::default();
-        let has_source = !self.world.select(Machine::is_sound).is_empty();
-        let has_corrupt_keys = !self.world.select(|machine| machine.harm > Harm::History).is_empty();
-        for (client, readings) in report.0 {
-            let machine = client.strip_prefix("go-one-").and_then(|i| i.parse::<usize>().ok());
-            let fault = machine.and_then(|i| self.faulted.get(&i).copied());
+        for sample in samples {
+            let exemption =
+                self.excuses.iter().find(|excuse| excuse.covers(&sample)).map(|excuse| excuse.exemption);
+            let client = match sample.only_endpoint() {
+                Some(i) if self.faulted.contains(&i) => "go-one-faulted",
+                Some(_) => "go-one",
+                None => &sample.client,
+            };
             let client =
-                machine.map_or(&*client, |_| if fault.is_some() { "go-one-faulted" } else { "go-one" });
-            for (measure, reading) in readings {
-                let exemption = match measure {
-                    Measure::WrongAnswers => None,
-                    Measure::RejectedCalls if self.has_needed_full_member => Some(Exemption::NeededWhileFull),
-                    // An old revision shares its page with keys that only this client reads.
-                    _ if !has_source => {
-                        (has_corrupt_keys || client == "scan").then_some(Exemption::NoRepairSource)
-                    }
-                    _ if self.machines.len() == 1 => self.leader_exemption,
-                    // A new leader renews every lease.
-                    Measure::Elections | Measure::LeaseOverrun => self.leader_exemption,
-                    _ => fault.and_then(exemption_of),
-                };
-                let is_on_slow_link = measure == Measure::EventDelay && client.starts_with(&name(&Mirror));
-                let write_ms = self.mirrored_write_ms.filter(|_| is_on_slow_link).unwrap_or(0);
-                experience.add(client, measure, Reading { exemption, write_ms, ..reading });
-            }
+                exemption.map_or_else(|| client.to_owned(), |why| format!("{client} ({})", name(&why)));
+            let measure = match sample.measure {
+                Measure::PlantedValues if self.detection_due < Some(sample.began) => Measure::WrongAnswers,
+                measure => measure,
+            };
+            let is_on_slow_link = measure == Measure::EventDelay && client.starts_with(&name(&Mirror));
+            let write_ms = self.mirrored_write_ms.filter(|_| is_on_slow_link).unwrap_or(0);
+            let Sample { value, example, .. } = sample;
+            experience.add(&client, measure, Reading { value, example, exemption, write_ms });
         }
         experience
+    }
+
+    /// The other side is the yardstick, so all of its calls count.
+    fn excuse(&mut self, exemption: Exemption, machine: usize, scope: Scope) {
+        if self.world.job.dir.ends_with(SIDES[0]) {
+            self.leader_restarts += u64::from(scope == Scope::LeaseOverrun);
+            self.excuses.push(Excuse { exemption, machine, scope, began: Second::now(), ended: None });
+        }
+    }
+
+    fn excuse_fault(&mut self, action: Action, targets: &[usize], leader: Option<usize>) {
+        let Some(exemption) = exemption_of(action) else { return };
+        let mut intact = self.world.select(Machine::is_sound);
+        intact.retain(|i| !targets.contains(i));
+        for &i in targets {
+            match action {
+                _ if !intact.is_empty() => self.excuse(exemption, i, Scope::OwnClient),
+                FillDisk => self.excuse(exemption, i, Scope::AllClients),
+                ChangeHistory => self.excuse(Exemption::NoRepairSource, i, Scope::Scan),
+                _ => self.excuse(Exemption::NoRepairSource, i, Scope::AllClients),
+            }
+            if leader == Some(i) && !(intact.is_empty() && action == ChangeHistory) {
+                self.excuse(exemption, i, Scope::LeaseOverrun);
+            }
+        }
+    }
+
+    /// Excuses the alarm if an outage leaves no quorum without the members whose disk is full.
+    fn excuse_alarm(&mut self, targets: &[usize]) {
+        let mut left = self.world.select(|machine| machine.outages.is_empty());
+        left.retain(|i| !targets.contains(i));
+        let has_quorum = self.world.is_quorum(&left);
+        left.retain(|i| self.world.machines[*i].volume.fault() != Some(DiskFault::Full));
+        if has_quorum && !self.world.is_quorum(&left) {
+            targets.iter().for_each(|i| self.excuse(Exemption::NeededWhileFull, *i, Scope::NoSpaceErrors));
+        }
+    }
+
+    /// Ends the excuses whose member has recovered.
+    fn expire_excuses(&mut self) {
+        for excuse in self.excuses.iter_mut().filter(|excuse| excuse.ended.is_none()) {
+            let machine = &self.world.machines[excuse.machine];
+            let is_intact = match excuse.exemption {
+                Exemption::FullDisk | Exemption::NeededWhileFull => true,
+                _ => machine.log().rfind("repaired the database") >= Some(machine.log_len_before_damage),
+            };
+            // A longer wait would stretch the steps of this side only.
+            let client = machine.client.with_limit(POLL);
+            let read = client.call(pb::RangeRequest { key: "probe".into(), ..Default::default() });
+            if is_intact && machine.is_up() && self.world.runtime.block_on(read).is_ok() {
+                excuse.ended = Some(Second::now());
+            }
+        }
+    }
+
+    fn plant_value(&mut self, step: &Step) -> Checked {
+        self.world.perform(step)?;
+        let compares_hashes = step.action == ChangeUnchecked
+            && self.world.has_sound_quorum()
+            && step.members.iter().all(|i| self.world.machines[*i].release == Release::Current);
+        let due = Second::now().plus(if compares_hashes { HASH_CHECK_SECONDS } else { SCRUB_SECONDS });
+        self.detection_due = self.detection_due.max(Some(due));
+        Ok(())
     }
 
     fn status(&self, i: usize) -> Option<pb::StatusResponse> {
@@ -187,21 +252,13 @@ impl Side<'_, '_> {
             (0..self.machines.len()).filter(|i| step.members.is_empty() || step.members.contains(i));
         let targets: Vec<usize> = numbers.map(|number| self.machines[number]).collect();
         let is_outage = matches!(step.action, Kill | Pause | Isolate | HangDisk | FailSyncs | Restart);
-        if exemption.is_some() {
-            self.faulted.extend(targets.iter().map(|i| (*i, step.action)));
-        } else if is_outage {
-            for i in &targets {
-                self.faulted.entry(*i).or_insert(step.action);
-            }
+        if exemption.is_some() || is_outage || step.action == Remove {
+            self.faulted.extend(&targets);
         }
         if is_outage || HICCUPS.contains(&step.action) {
-            let full = self.faulted.iter().filter(|(i, action)| **action == FillDisk && !targets.contains(i));
-            let (left, minority) = (self.machines.len() - targets.len(), self.machines.len() / 2);
-            self.has_needed_full_member |= left > minority && left - full.count() <= minority;
+            self.excuse_alarm(&targets);
         }
-        if leader.is_some_and(|leader| targets.contains(&leader)) {
-            self.leader_exemption = self.leader_exemption.or(exemption);
-        }
+        self.excuse_fault(step.action, &targets, leader);
         targets
     }
 
@@ -210,7 +267,11 @@ impl Side<'_, '_> {
         self.world.trace(&format!("STEP {step}, on the machines {targets:?}"));
         let (mut each, time) = (targets.iter().copied(), Duration::from_millis(step.seed));
         match step.action {
+            // The clients do not know the new member, so it keeps its number.
+            AddLearner => self.world.perform(step)?,
             _ if targets.is_empty() => {}
+            ChangeValue | ChangeUnchecked => self.plant_value(&Step { members: targets, ..step.clone() })?,
+            Recover => self.world.heal()?,
             Idle => self.idle(time)?,
             Restart => each.try_for_each(|i| self.restart(step, i))?,
             Stall => self.stall(&targets, time),
@@ -262,6 +323,7 @@ impl Side<'_, '_> {
 
     fn supervise(&mut self) -> Checked {
         self.world.supervise()?;
+        self.expire_excuses();
         for i in self.world.select(Machine::can_respond) {
             if self.memory.is_exceeded_by(self.world.machines[i].process.pid())? {
                 self.world.trace(&format!("m{i} has exceeded its memory limit"));

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use api::etcdserverpb as pb;
 
-use crate::machine::{Machine, Release, Role};
+use crate::machine::{Harm, Machine, Release, Role};
 use crate::plan::{Action, Setting, Step};
-use crate::verdict::Checked;
+use crate::verdict::{Check, Checked};
+use crate::volume::DiskFault;
 use crate::world::{MAY_HAPPEN, MUST_HAPPEN, World};
 
 impl Machine {
@@ -41,8 +42,41 @@ impl World<'_> {
         if is_sound { MUST_HAPPEN } else { MAY_HAPPEN + MAY_HAPPEN / 2 }
     }
 
+    /// Whether adding or removing this voter would make the quorum depend on a member that is stopped or out of space.
+    /// etcd's strict reconfiguration check rejects that.
+    fn would_cost_quorum(&self, i: usize, role: Role) -> bool {
+        let (sound, faulty): (Vec<usize>, Vec<usize>) =
+            self.voters().into_iter().partition(|i| self.machines[*i].is_sound());
+        let is_out = |i: &usize| {
+            let machine = &self.machines[*i];
+            !machine.process.is_running()
+                || (machine.volume.fault() == Some(DiskFault::Full) && !self.serves(*i))
+        };
+        let is_adverse = match role {
+            Role::Absent => sound.contains(&i),
+            _ => role == Role::Voter && self.machines[i].role == Role::Absent,
+        };
+        is_adverse
+            && !faulty.is_empty()
+            && sound.len() == faulty.len() + 1
+            && !self.is_forked()
+            && self.runs_only_current_release()
+            && self
+                .machines
+                .iter()
+                .all(|machine| machine.requested_role.is_none() && machine.harm == Harm::Intact)
+            && sound.iter().all(|i| self.serves(*i))
+            && faulty.iter().all(is_out)
+    }
+
     /// Returns whether the member has the role now.
     fn request_role(&mut self, i: usize, role: Role) -> Checked<bool> {
+        let mut must_be_rejected = self.would_cost_quorum(i, role);
+        if must_be_rejected {
+            // Peers need a moment to notice that a member has left.
+            self.pass(MAY_HAPPEN / 2)?;
+            must_be_rejected = self.would_cost_quorum(i, role);
+        }
         let is_done = self.wait(self.change_limit(), |world| {
             let Some(contact) = world.contact(Some(i)) else { return Ok(false) };
             let Some(list) = world.member_list(contact) else { return Ok(false) };
@@ -68,6 +102,10 @@ impl World<'_> {
             world.machines[i].requested_role = Some(role);
             Ok(error.is_none())
         })?;
+        if is_done && must_be_rejected {
+            return Check::Quorum
+                .fail(format!("m{i} was made {role:?}, which leaves no quorum of working voters"));
+        }
         if is_done {
             self.set_role(i, role)?;
         }

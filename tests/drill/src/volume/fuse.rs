@@ -16,7 +16,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
-use super::{BLOCK, DiskFault, Faults};
+use super::{BLOCK, COLD_READ, DiskFault, Faults};
 
 const LOOKUP: u32 = 1;
 const FORGET: u32 = 2;
@@ -306,6 +306,9 @@ impl Server {
         let blocks = (node, offset / BLOCK)..(node, (offset + u64::from(len)).div_ceil(BLOCK));
         if self.faults.lock().bad_blocks.range(blocks).next().is_some() {
             return errno(libc::EIO);
+        }
+        if self.faults.lock().cold_file == Some(node) {
+            std::thread::sleep(COLD_READ);
         }
         let mut bytes = vec![0; len as usize];
         let len = self.nodes[&node].file.read_at(&mut bytes, offset)?;
