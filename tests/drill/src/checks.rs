@@ -34,6 +34,9 @@ impl World<'_> {
             None if code.is_none() => {
                 Check::Crash.fail(format!("m{i} died of a signal that no step has sent"))
             }
+            None if self.plan.has(Setting::Stress) && self.machines[i].harm == Harm::Intact => {
+                Check::Crash.fail(format!("m{i} has exited although its files are intact"))
+            }
             None => Ok(()),
         }
     }

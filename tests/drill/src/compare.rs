@@ -13,7 +13,7 @@ pub(crate) mod side;
 use std::path::{Path, PathBuf};
 
 use self::measures::{Experience, Finding};
-use crate::plan::{Plan, Setting};
+use crate::plan::Plan;
 use crate::runner::{Job, Runner, Subject};
 use crate::verdict::{Check, Checked};
 
@@ -72,10 +72,7 @@ impl Comparer {
     }
 
     fn run_both(&self, runner: &Runner, plan: &Plan, dir: &Path) -> Checked<[Experience; 2]> {
-        let releases = match plan.settings.iter().copied().find_map(Setting::peer_version) {
-            Some(version) => runner.releases.with_upstream(version)?,
-            None => runner.releases.clone(),
-        };
+        let releases = runner.releases.for_plan(plan)?;
         let run = |subject, name: &str| {
             let clients = Some(self.clients.clone());
             Job { plan: plan.to_string(), releases: releases.clone(), subject, dir: dir.join(name), clients }

@@ -143,9 +143,15 @@ impl Generator {
         let away = self.random.random_range(0..voters);
         let other = (away + self.random.random_range(1..voters)) % voters;
         let outage = self.pick(LASTING);
-        // Outgrowing the default log takes much more CPU time.
-        self.plan.settings.extend(self.random.random_bool(0.8).then_some(Setting::SnapshotCount));
-        self.plan.steps.extend([Step::new(outage, vec![away]), Step::new(Age, Vec::new())]);
+        // A member that needs a snapshot cannot help the quorum, so some are only a little behind. Outgrowing the
+        // default log takes much more CPU time than outgrowing a short one.
+        let mut age = Step::new(Age, Vec::new());
+        match self.random.random_range(0..10) {
+            0..5 => self.plan.settings.extend([Setting::SnapshotCount]),
+            5..9 => age.seed = 50,
+            _ => {}
+        }
+        self.plan.steps.extend([Step::new(outage, vec![away]), age]);
         match self.random.random_range(0..4) {
             0 => match self.pick(&[Add, AddLearner, Remove, Replace]) {
                 change @ (Remove | Replace) => self.plan.steps.push(Step::new(change, vec![other])),
@@ -155,7 +161,7 @@ impl Generator {
             1 => self.plan.steps.extend([
                 Step::new(Kill, vec![other]),
                 Step::new(Wait, Vec::new()),
-                Step::new(Check, Vec::new()),
+                Step::new(Wait, Vec::new()),
                 Step::new(Kill, vec![away]),
                 Step::new(Restart, vec![other]),
             ]),
@@ -238,8 +244,11 @@ mod tests {
 
     #[test]
     fn three_hundred_seeds_use_every_action_and_setting() {
-        let plans: Vec<Plan> =
-            (0..300).map(plan).chain((0..300).map(crate::compare::generate::plan)).collect();
+        let plans: Vec<Plan> = (0..300)
+            .map(plan)
+            .chain((0..300).map(crate::compare::generate::plan))
+            .chain(crate::named::samples())
+            .collect();
         assert_eq!(plans[7], plan(7));
         for action in Action::value_variants() {
             assert!(

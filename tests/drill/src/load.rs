@@ -56,7 +56,7 @@ pub(crate) struct Shared {
 #[derive(Clone)]
 pub(crate) struct Client {
     member: usize,
-    endpoint: Endpoint,
+    pub(crate) endpoint: Endpoint,
     link: Link,
     limit: Duration,
     shared: Arc<Mutex<Shared>>,

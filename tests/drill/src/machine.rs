@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::load::Client;
 use crate::log_pipe::LogPipe;
-use crate::plan::Setting;
+use crate::plan::{Plan, Setting};
 use crate::verdict::{Check, Checked};
 use crate::volume::Volume;
 
@@ -26,6 +26,8 @@ pub(crate) struct Releases {
     current: PathBuf,
     pub(crate) previous: Option<PathBuf>,
     upstream: PathBuf,
+    /// Whether the user has chosen the upstream release.
+    is_pinned: bool,
 }
 
 fn upstream_dir(version: &str) -> Checked<PathBuf> {
@@ -36,7 +38,11 @@ fn upstream_dir(version: &str) -> Checked<PathBuf> {
 }
 
 impl Releases {
-    pub(crate) fn find(current: Option<PathBuf>, previous: Option<PathBuf>) -> Checked<Releases> {
+    pub(crate) fn find(
+        current: Option<PathBuf>,
+        previous: Option<PathBuf>,
+        upstream: Option<&str>,
+    ) -> Checked<Releases> {
         let checked = |dir: PathBuf| match ["etcd", "etcdctl", "etcdutl"]
             .iter()
             .find(|name| !dir.join(name).exists())
@@ -47,12 +53,18 @@ impl Releases {
         Ok(Releases {
             current: checked(current.unwrap_or_else(|| harness::ours().etcd.with_file_name("")))?,
             previous: previous.map(checked).transpose()?,
-            upstream: checked(upstream_dir("3.7")?)?,
+            upstream: upstream_dir(upstream.unwrap_or("3.7"))?.canonicalize()?,
+            is_pinned: upstream.is_some(),
         })
     }
 
-    pub(crate) fn with_upstream(&self, version: &str) -> Checked<Releases> {
-        Ok(Releases { upstream: upstream_dir(version)?, ..self.clone() })
+    pub(crate) fn for_plan(&self, plan: &Plan) -> Checked<Releases> {
+        match plan.settings.iter().copied().find_map(Setting::peer_version) {
+            Some(version) if !self.is_pinned => {
+                Ok(Releases { upstream: upstream_dir(version)?, ..self.clone() })
+            }
+            _ => Ok(self.clone()),
+        }
     }
 
     pub(crate) fn dir(&self, release: Release) -> &Path {
@@ -233,6 +245,11 @@ impl Machine {
 
     fn flags_of(&self, setting: Setting) -> String {
         let probes = self.probe_url();
+        let catch_up = if self.has(Setting::Peer35) {
+            "--experimental-snapshot-catchup-entries"
+        } else {
+            "--snapshot-catchup-entries"
+        };
         match setting {
             Setting::Kubeadm => format!(
                 "--feature-gates=InitialCorruptCheck=true --snapshot-count=10000 --listen-metrics-urls={probes} \
@@ -251,7 +268,9 @@ impl Machine {
             Setting::WalDir => self.wal_flag(),
             Setting::Auth => "--bcrypt-cost=4".into(),
             Setting::MaxLearners => format!("--max-learners={}", crate::plan::MACHINES),
-            Setting::SnapshotCount => "--snapshot-count=20 --snapshot-catchup-entries=10".into(),
+            Setting::SnapshotCount => format!("--snapshot-count=20 {catch_up}=10"),
+            // A member that is away for seconds needs a snapshot.
+            Setting::Stress => format!("--snapshot-count=200 {catch_up}=50"),
             Setting::Quota => "--quota-backend-bytes=67108864".into(),
             Setting::MaxTxnOps => "--max-txn-ops=64".into(),
             _ => String::new(),

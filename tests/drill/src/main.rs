@@ -3,6 +3,7 @@
 //! Reading order: `plan.rs` and `generate.rs` (what to do), `runner.rs` and `shrink.rs` (one process per drill), and
 //! within that process `world.rs`, `machine.rs`, `volume.rs`, `load.rs`, `ledger.rs`, `steps.rs` and `checks.rs`.
 //! `compare.rs` is the mode that compares what clients experience, and `exemption.rs` lists what is not compared.
+//! `named.rs` has the plans that repeat one kind of fault, and `stress.rs` runs them.
 #![allow(clippy::disallowed_methods, reason = "processes are waited for")]
 
 mod checks;
@@ -13,10 +14,12 @@ mod ledger;
 mod load;
 mod log_pipe;
 mod machine;
+mod named;
 mod plan;
 mod runner;
 mod shrink;
 mod steps;
+mod stress;
 mod tools;
 mod verdict;
 mod volume;
@@ -28,6 +31,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Instant;
 
+use clap::builder::ArgPredicate;
 use clap::{ArgGroup, Parser};
 
 use crate::compare::Comparer;
@@ -59,6 +63,8 @@ struct Arguments {
     without: Vec<Action>,
     #[command(flatten)]
     compare: compare::Options,
+    #[command(flatten)]
+    named: named::Options,
     /// Drills that run at the same time [default: 6 per core, or 2 with --compare]
     #[arg(long, value_name = "N")]
     jobs: Option<NonZeroUsize>,
@@ -75,14 +81,19 @@ struct Arguments {
     #[arg(long)]
     keep_logs: bool,
     /// Shrink at most this many failed sequences
-    #[arg(long, value_name = "N", default_value_t = 3)]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 3,
+        default_value_if("plan", ArgPredicate::IsPresent, "0")
+    )]
     shrink: usize,
     /// Print the sequences without running them
     #[arg(long)]
     print: bool,
-    /// The job of a child process
+    /// The file with the job of a child process
     #[arg(long, group = "drills", hide = true)]
-    execute: Option<String>,
+    execute: Option<PathBuf>,
 }
 
 fn parse_range(text: &str) -> Result<Range<u64>, &'static str> {
@@ -99,6 +110,11 @@ fn main() -> ExitCode {
     let seeds = arguments.seed.iter().copied().chain(arguments.seeds.clone().unwrap_or_default());
     let replays = arguments.replay.iter().enumerate().map(|(i, plan)| (format!("replay-{i}"), plan.clone()));
     let generate = if arguments.compare.is_enabled { compare::generate::plan } else { generate::plan };
+    if let Err(error) = arguments.named.validate() {
+        eprintln!("drill: {error}");
+        return ExitCode::from(2);
+    }
+    let generate = |seed| arguments.named.plan(seed).unwrap_or_else(|| generate(seed));
     let mut drills: Vec<(String, Plan)> =
         seeds.map(|seed| (format!("seed-{seed}"), generate(seed))).chain(replays).collect();
     for (_, plan) in &mut drills {
@@ -118,7 +134,7 @@ fn run(arguments: Arguments, drills: &[(String, Plan)]) -> Result<ExitCode, Fail
     let cores = std::thread::available_parallelism()?.get();
     let per_core = if arguments.compare.is_enabled { COMPARISONS_PER_CORE } else { JOBS_PER_CORE };
     let runner = Runner {
-        releases: Releases::find(arguments.binaries, arguments.previous)?,
+        releases: Releases::find(arguments.binaries, arguments.previous, arguments.named.release.as_deref())?,
         logs: std::path::absolute(arguments.logs)?,
         jobs: arguments.jobs.map_or(per_core * cores, NonZeroUsize::get),
         comparer: arguments.compare.is_enabled.then(|| Comparer::new(arguments.compare)).transpose()?,

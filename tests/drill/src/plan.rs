@@ -12,6 +12,7 @@ pub(crate) const MACHINES: usize = 6;
 /// How the cluster is set up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Setting {
+    Stress,
     Tls,
     Auth,
     WalDir,
@@ -134,6 +135,14 @@ pub(crate) enum Action {
     Mirror,
     Poll,
     Contend,
+    Stop,
+    KillStarting,
+    Swap,
+    Mute,
+    Deafen,
+    CorruptStopped,
+    CorruptKilled,
+    CorruptRunning,
 }
 
 /// Written as `ACTION[-interrupted][:MEMBER,...][@FLAG or NUMBER]`.

@@ -19,10 +19,14 @@ use crate::compare::{self, Comparer};
 use crate::exemption::Exemption;
 use crate::machine::Releases;
 use crate::plan::{MACHINES, Plan, Setting};
+use crate::stress;
 use crate::verdict::{Check, Checked, Comparison, Outcomes, STAGES, Service};
 use crate::world::World;
 
 const TIME_LIMIT: Duration = Duration::from_secs(900);
+/// Named plans can have any length.
+const TIME_PER_STEP: Duration = Duration::from_secs(10);
+const JOB_FILE: &str = "job.json";
 /// How often upstream must do better, so that luck in one election does not decide.
 const REPLAYS: usize = 2;
 
@@ -79,13 +83,17 @@ impl Runner {
         if let Some(comparer) = &self.comparer {
             return comparer.judge(self, plan, logs);
         }
+        stress::check_supported(plan)?;
+        if plan.has(Setting::Stress) {
+            return self.spawn(plan, Subject::Mainstay, logs.join("mainstay"));
+        }
         if compare::generate::is_comparison(plan) {
             return Check::Setup.fail("this sequence needs --compare");
         }
         if plan.has(Setting::FromPrevious) && self.releases.previous.is_none() {
             return Check::Setup.fail("this drill starts on the previous release; pass --previous DIR");
         }
-        let mut ours = self.spawn(plan, Subject::Mainstay, logs.join("mainstay"))?;
+        let mut ours: Outcomes = self.spawn(plan, Subject::Mainstay, logs.join("mainstay"))?;
         let mut summary = format!("{:?}, then {:?}", ours[0].service, ours[1].service);
         let mut worse: Vec<usize> = (0..STAGES.len()).collect();
         worse.retain(|at| {
@@ -95,7 +103,8 @@ impl Runner {
             if worse.is_empty() {
                 break;
             }
-            let theirs = self.spawn(plan, Subject::Upstream, logs.join(format!("upstream-{replay}")))?;
+            let theirs: Outcomes =
+                self.spawn(plan, Subject::Upstream, logs.join(format!("upstream-{replay}")))?;
             summary += &format!("; upstream: {:?}, then {:?}", theirs[0].service, theirs[1].service);
             worse.retain(|at| theirs[*at].service == Service::Correct);
             worse.retain(|&at| {
@@ -107,7 +116,8 @@ impl Runner {
                 !differs
             });
             if worse.iter().any(|at| ours[*at].comparison == Comparison::Racy) {
-                let again = self.spawn(plan, Subject::Mainstay, logs.join(format!("mainstay-{replay}")))?;
+                let again: Outcomes =
+                    self.spawn(plan, Subject::Mainstay, logs.join(format!("mainstay-{replay}")))?;
                 worse.retain(|at| {
                     ours[*at].comparison == Comparison::Fair || again[*at].service != Service::Correct
                 });
@@ -127,8 +137,9 @@ impl Runner {
         }
     }
 
-    fn spawn(&self, plan: &Plan, subject: Subject, dir: PathBuf) -> Checked<Outcomes> {
-        Job { plan: plan.to_string(), releases: self.releases.clone(), subject, dir, clients: None }.spawn()
+    fn spawn<T: DeserializeOwned>(&self, plan: &Plan, subject: Subject, dir: PathBuf) -> Checked<T> {
+        Job { plan: plan.to_string(), releases: self.releases.for_plan(plan)?, subject, dir, clients: None }
+            .spawn()
     }
 }
 
@@ -141,7 +152,8 @@ impl Job {
             command.arg("--map-root-user");
         }
         command.args(["--pid", "--fork", "--kill-child", "--mount-proc"]).arg(std::env::current_exe()?);
-        command.arg("--execute").arg(serde_json::to_string(self).map_err(std::io::Error::from)?);
+        std::fs::write(self.dir.join(JOB_FILE), serde_json::to_string(self).map_err(std::io::Error::from)?)?;
+        command.args(["--execute", JOB_FILE]);
         // Variables for proxies or for etcd must not reach the members and tools.
         command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
         // Drills trust only their own CAs, and an unoptimized build takes long to parse those of the system.
@@ -156,18 +168,21 @@ impl Job {
 }
 
 /// The child process. It prints its result as JSON.
-pub(crate) fn execute(job: &str) {
-    let job: Job = serde_json::from_str(job).expect("the parent process wrote the job");
+pub(crate) fn execute(job: &Path) {
+    let job = std::fs::read(job).expect("the parent process wrote the job");
+    let job: Job = serde_json::from_slice(&job).expect("the parent process wrote the job");
     let plan: Plan = job.plan.parse().expect("a printed plan is valid");
     // A panic in a client or a volume must not pass for an outage.
     std::panic::set_hook(Box::new(|panic| finish::<()>(&Check::Setup.fail(panic.to_string()))));
-    std::thread::spawn(|| {
-        std::thread::sleep(TIME_LIMIT);
-        finish::<()>(&Check::Setup.fail(format!("the drill has not ended after {TIME_LIMIT:?}")));
+    let limit = TIME_LIMIT + TIME_PER_STEP * plan.steps.len() as u32;
+    std::thread::spawn(move || {
+        std::thread::sleep(limit);
+        finish::<()>(&Check::Setup.fail(format!("the drill has not ended after {limit:?}")));
     });
     Fabric::with(MACHINES, move |fabric| match World::new(&job, &plan, fabric) {
         Ok(mut world) => match &job.clients {
             Some(program) => finish(&compare::side::run(&mut world, program)),
+            None if plan.has(Setting::Stress) => finish(&stress::run(&mut world)),
             None => finish(&world.run()),
         },
         Err(failure) => finish::<()>(&Err(failure)),

@@ -23,9 +23,12 @@ use crate::world::World;
 pub(crate) const BACKGROUND_CHECKS: Duration = Duration::from_millis(3500);
 
 impl World<'_> {
+    pub(crate) fn targets(&self, step: &Step) -> Vec<usize> {
+        self.members().into_iter().filter(|i| step.members.is_empty() || step.members.contains(i)).collect()
+    }
+
     pub(crate) fn perform(&mut self, step: &Step) -> Checked {
-        let mut members = self.members();
-        members.retain(|i| step.members.is_empty() || step.members.contains(i));
+        let members = self.targets(step);
         let mut each = members.iter().copied();
         match step.action {
             Save => self.save(),
@@ -40,7 +43,7 @@ impl World<'_> {
             OfflineCheck | OfflineDefrag | OfflineRepair => each.try_for_each(|i| self.offline_tool(step, i)),
             Compact => self.compact(step),
             Defrag => each.try_for_each(|i| self.maintain(step, i, pb::DefragmentRequest::default())),
-            MoveLeader | Pause | Isolate | Cut | SlowWatcher | StalledWatcher => {
+            MoveLeader | Pause | Isolate | Cut | Mute | Deafen | SlowWatcher | StalledWatcher => {
                 each.for_each(|i| self.disturb(step, i, &members));
                 Ok(())
             }
@@ -58,11 +61,11 @@ impl World<'_> {
             DeleteDb | DeleteWal | DeleteDir => each.try_for_each(|i| self.delete_files(step.action, i)),
             StallLog => each.try_for_each(|i| self.stall_log(i)),
             DropCaches => each.try_for_each(|i| self.drop_caches(i)),
-            Age => self.age(),
+            Age => self.age(step),
             Wait => self.pass(BACKGROUND_CHECKS),
             Heal => self.heal(),
             Check => self.check().map(drop),
-            _ => unreachable!("the runner accepts {step} only with --compare"),
+            _ => unreachable!("the runner accepts {step} only with --compare or +stress"),
         }
     }
 
@@ -78,10 +81,13 @@ impl World<'_> {
                 machine.process.signal(libc::SIGSTOP);
                 machine.outages.insert(Outage::Paused);
             }
-            Isolate | Cut => {
+            Isolate | Cut | Mute | Deafen => {
                 machine.outages.insert(Outage::Partitioned);
                 let others = (0..MACHINES).filter(|other| group.contains(other) == (step.action == Cut));
-                self.cuts.extend(others.flat_map(|other| [(i, other), (other, i)]));
+                for other in others {
+                    self.cuts.extend((step.action != Deafen).then_some((i, other)));
+                    self.cuts.extend((step.action != Mute).then_some((other, i)));
+                }
                 self.fabric.cut(&self.cuts);
             }
             _ => {}

@@ -23,6 +23,7 @@ pub(crate) enum Check {
     Files,
     Backup,
     Quorum,
+    Progress,
     Crash,
     Tool,
     Upstream,

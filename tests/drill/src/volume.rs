@@ -49,7 +49,8 @@ pub(crate) struct Volume {
     pub(crate) mount_point: PathBuf,
     /// Where the drill sees them.
     pub(crate) backing: PathBuf,
-    device: Arc<File>,
+    /// `None` for an ordinary directory, which injects no faults.
+    device: Option<Arc<File>>,
     faults: Arc<Mutex<Faults>>,
 }
 
@@ -77,7 +78,16 @@ impl Volume {
         std::thread::spawn(move || server.run().expect("the volume stays mounted"));
         // The kernel rejects notifications until the FUSE handshake is complete. A request waits for that.
         mount_point.metadata()?;
-        Ok(Volume { mount_point, backing, device, faults })
+        Ok(Volume { mount_point, backing, device: Some(device), faults })
+    }
+
+    /// An ordinary directory, which has real syncs and costs less CPU time under heavy load.
+    pub(crate) fn directory(path: PathBuf) -> Volume {
+        Volume { mount_point: path.clone(), backing: path, device: None, faults: Arc::default() }
+    }
+
+    fn notify(&self, send: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
+        self.device.as_deref().map_or(Ok(()), send)
     }
 
     pub(crate) fn fault(&self) -> Option<DiskFault> {
@@ -88,7 +98,7 @@ impl Volume {
     pub(crate) fn set_fault(&self, fault: Option<DiskFault>) -> io::Result<()> {
         let mut faults = self.faults.lock();
         faults.current = fault;
-        faults.held.drain(..).try_for_each(|(id, _)| fuse::send(&self.device, id, 0, &[]))
+        faults.held.drain(..).try_for_each(|(id, _)| self.notify(|device| fuse::send(device, id, 0, &[])))
     }
 
     pub(crate) fn delay_syncs(&self, delay: Duration) {
@@ -107,7 +117,7 @@ impl Volume {
 
     /// Drops the cached names below a top-level directory, so that moved and removed backing files show.
     pub(crate) fn refresh(&self, dir: &str) -> io::Result<()> {
-        fuse::invalidate_tree(&self.device, dir)
+        self.notify(|device| fuse::invalidate_tree(device, dir))
     }
 
     /// Evicts a file from the page cache, and makes reading it as slow as on a real device.
@@ -126,6 +136,6 @@ impl Volume {
 
     /// Evicts a file from the page cache, so that a change to its backing file shows.
     pub(crate) fn evict(&self, file: &Path) -> io::Result<()> {
-        fuse::invalidate(&self.device, file.metadata()?.ino())
+        self.notify(|device| fuse::invalidate(device, file.metadata()?.ino()))
     }
 }

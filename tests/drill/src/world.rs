@@ -41,6 +41,8 @@ const TUNING: [(&str, &str); 3] = [
     // Production hosts run several, and the default on a small test machine is one.
     ("ETCD_NETWORK_THREADS", "3"),
 ];
+const FREQUENT_REPAIRS: [(&str, &str); 2] =
+    [("ETCD_AUTOPILOT_REPLACEMENTS_PER_HOUR", "1000"), ("ETCD_SCRUB_INTERVAL", "1s")];
 
 pub(crate) struct World<'a> {
     pub(crate) job: &'a Job,
@@ -105,7 +107,11 @@ impl<'a> World<'a> {
         Ok(Machine {
             address: room.address().to_owned(),
             process: Member::place_in(room, &binaries, &self.job.dir.join(&name), Options::default()),
-            volume: Volume::mount(Path::new(SCRATCH).join(&name))?,
+            volume: if self.plan.has(Setting::Stress) {
+                Volume::directory(Path::new(".").join(&name))
+            } else {
+                Volume::mount(Path::new(SCRATCH).join(&name))?
+            },
             log_pipe: self.plan.has_step(Action::StallLog).then(|| LogPipe::to_file(&log)).transpose()?,
             client: Client::new(i, endpoint.map_err(std::io::Error::other)?, self.shared.clone()),
             name,
@@ -150,7 +156,9 @@ impl<'a> World<'a> {
         if !self.wait(PATIENCE, |world| Ok(world.all_serve()))? {
             return Check::Setup.fail("the new cluster does not serve");
         }
-        for _ in 0..INITIAL_WRITES {
+        // The clients of `+stress` must account for every revision.
+        let initial_writes = if self.plan.has(Setting::Stress) { 0 } else { INITIAL_WRITES };
+        for _ in 0..initial_writes {
             let write = self.shared.lock().ledger.next_write();
             self.set_up(&load::initial_write(write))?;
         }
@@ -334,9 +342,12 @@ impl<'a> World<'a> {
         let machine = &mut self.machines[i];
         machine.refresh_files();
         let mut options = machine.options();
-        if self.job.clients.is_none() {
-            options.environment.extend(TUNING.map(|(name, value)| (name.into(), value.into())));
-        }
+        let tuning: &[_] = match (self.plan.has(Setting::Stress), &self.job.clients) {
+            (false, None) => &TUNING,
+            (true, _) if self.plan.has(Setting::Autopilot) => &FREQUENT_REPAIRS,
+            _ => &[],
+        };
+        options.environment.extend(tuning.iter().map(|&(name, value)| (name.into(), value.into())));
         machine.process.swap(&self.job.releases.binaries(machine.release), options);
         match &machine.log_pipe {
             Some(pipe) => machine.process.launch_logging_to(pipe.input()),

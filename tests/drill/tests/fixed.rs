@@ -1,28 +1,30 @@
 //! A few fixed drills, and some that must fail. None of them needs the previous release.
 
+mod launch;
+
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
-use std::process::Command;
 
-use harness::{BUILD_LIMIT, go_release, ours, output, run, skip};
+use harness::{go_release, ours, run, skip};
+use launch::drill;
 
-const SEEDS: &str = "3,61,129,770";
+const SEQUENCES: [&str; 6] = [
+    "--replay=voters=3 +snapshot-count fill-disk:2 age",
+    "--replay=voters=1 drop-caches stall-log compact",
+    "--replay=voters=1 +autopilot +snapshot-count +limits-file restore isolate:0 check \
+     toggle-interrupted:0@snapshot-count compact toggle-interrupted@quota",
+    "--replay=voters=1 +autopilot restore change-value:0@16 fill-disk:0 add-learner:1 change-history:1 join:2 add-learner:3",
+    "--replay=voters=3 +autopilot +snapshot-count +max-txn-ops restore stalled-watcher:0 change-value:2@60 promote \
+     change-history:2",
+    "--replay=voters=1 +autopilot +max-learners add-learner:1 lose-wal:1 join:2 wait fail-syncs:0 heal lose-dir:1 join:3 \
+     replace:2 wait",
+];
 /// No watcher races with a compaction in these, and no load comes near a limit.
-const COMPARED_SEEDS: &str = "19,44,53";
-
-/// Returns the exit code and the output, or `None` if this machine cannot run drills.
-fn drill(arguments: &[&str]) -> Option<(i32, String)> {
-    go_release("3.7")?;
-    let probe =
-        ["--map-root-user", "--net", "--pid", "--fork", "--mount-proc", "sh", "-c", "ip link <>/dev/fuse"];
-    if run(Path::new("unshare"), &probe).code != 0 {
-        skip("drills need user namespaces, /dev/fuse and iproute2");
-        return None;
-    }
-    let mut command = Command::new(env!("CARGO_BIN_EXE_drill"));
-    let done = output(command.args(["--logs", env!("CARGO_TARGET_TMPDIR")]).args(arguments), BUILD_LIMIT);
-    Some((done.status.code().unwrap(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap()))
-}
+const COMPARED_SEQUENCES: [&str; 3] = [
+    "--replay=voters=3 +names stop-dns kill:1 idle@4943 blip:1@126",
+    "--replay=voters=1 contend@2 watchers@497 bulk-load@4022 drop-caches poll mirror@2262",
+    "--replay=voters=3 +peer-3.6 blip:0@254 idle@1601 blip:0@254 idle@1032 blip:0@254 idle@1773 blip:0@254",
+];
 
 /// Our binaries, of which one is replaced by a shell script. `$real` is the original.
 fn binaries_with(replaced: &str, script: &str) -> tempfile::TempDir {
@@ -40,8 +42,8 @@ fn binaries_with(replaced: &str, script: &str) -> tempfile::TempDir {
 }
 
 #[test]
-fn fixed_seeds_are_clean() {
-    let Some((code, text)) = drill(&["--seed", SEEDS, "--shrink=0"]) else { return };
+fn fixed_sequences_are_clean() {
+    let Some((code, text)) = drill(&[&SEQUENCES[..], &["--shrink=0"]].concat()) else { return };
     assert_eq!(code, 0, "{text}");
 }
 
@@ -57,8 +59,8 @@ fn compare(arguments: &[&str]) -> Option<(i32, String)> {
 
 /// This is one test, because two would build the clients at the same time.
 #[test]
-fn comparisons_pass_on_fixed_seeds_and_catch_a_server_that_rejects_more() {
-    let Some((code, text)) = compare(&["--seed", COMPARED_SEEDS]) else { return };
+fn comparisons_pass_on_fixed_sequences_and_catch_a_server_that_rejects_more() {
+    let Some((code, text)) = compare(&COMPARED_SEQUENCES) else { return };
     assert_eq!(code, 0, "{text}");
     let strict = binaries_with("etcd", r#"exec "$real" "$@" --max-request-bytes=1500000"#);
     let plan = "--replay=voters=1 large-puts@1";

@@ -79,6 +79,11 @@ impl Damage {
         Damage::LostDirectory,
     ];
 
+    /// Whether the files keep their names and sizes, and only pages of the database change.
+    pub fn is_within_pages(self) -> bool {
+        self < Damage::Truncated
+    }
+
     /// Whether the member keeps its WAL, and therefore its id.
     pub fn spares_wal(self) -> bool {
         !matches!(self, Damage::WalBitFlip | Damage::LostDirectory)

@@ -16,7 +16,7 @@ use super::measures::{Experience, Measure, Reading};
 use crate::exemption::Exemption;
 use crate::machine::{Machine, Release};
 use crate::plan::Action::{self, *};
-use crate::plan::{Setting, Step, name};
+use crate::plan::{Plan, Setting, Step, name};
 use crate::verdict::Checked;
 use crate::volume::DiskFault;
 use crate::world::World;
@@ -26,6 +26,7 @@ const POLL: Duration = Duration::from_millis(100);
 const WARM_UP: Duration = Duration::from_secs(2);
 /// After the last step, the clients go on for as long as an election can take.
 const COOL_DOWN: Duration = Duration::from_secs(2);
+const LARGE_PUT_MEAN_KB: u64 = 1100;
 const SMALL_MEMORY_MIB: u64 = 128;
 /// A member first compares hashes a minute after its start, and confirms a difference within seconds.
 pub(super) const HASH_CHECK_SECONDS: u64 = 70;
@@ -92,6 +93,16 @@ fn exemption_of(action: Action) -> Option<Exemption> {
     }
 }
 
+/// What forwarding and replicating the bulk writes takes. A side on which they fail is no better for having saved it.
+fn bulk_traffic_kb(plan: &Plan) -> u64 {
+    let size = |step: &Step| match step.action {
+        BulkLoad => step.seed,
+        LargePuts => step.seed * LARGE_PUT_MEAN_KB,
+        _ => 0,
+    };
+    if plan.voters == 1 { 0 } else { plan.steps.iter().map(size).sum::<u64>() * plan.voters as u64 }
+}
+
 fn leads(status: &pb::StatusResponse) -> bool {
     status.header.is_some_and(|own| own.member_id == status.leader)
 }
@@ -110,7 +121,7 @@ impl Side<'_, '_> {
         self.clients.request_report();
         let samples = serde_json::from_str(&self.await_clients()?).map_err(std::io::Error::from)?;
         let mut experience = self.summarize(samples);
-        let value = (Network::peer_bytes()? - first_bytes) / 1000;
+        let value = ((Network::peer_bytes()? - first_bytes) / 1000).max(bulk_traffic_kb(self.world.plan));
         let traffic = Reading { value, example: "between all members".into(), ..Reading::default() };
         experience.add("cluster", Measure::PeerTraffic, traffic);
         if let (Some(first), Some(last)) = (first_term, last_term) {

@@ -4,13 +4,14 @@ use api::etcdserverpb as pb;
 use futures_util::future::try_join_all;
 
 use crate::load::BALLAST;
-use crate::plan::Setting;
+use crate::plan::{Setting, Step};
 use crate::verdict::Checked;
 use crate::volume::DiskFault;
 use crate::world::{MAY_HAPPEN, World};
 
-/// More entries than a leader keeps by default, and with [`Setting::SnapshotCount`].
+/// More entries than a leader keeps by default, with [`Setting::Stress`], and with [`Setting::SnapshotCount`].
 const DEFAULT_LOG_ENTRIES: usize = 5200;
+const STRESS_LOG_ENTRIES: usize = 300;
 const SHORT_LOG_ENTRIES: usize = 150;
 const CONCURRENT_ENTRIES: usize = 50;
 const BALLAST_BYTES: usize = 512 << 10;
@@ -21,13 +22,18 @@ pub(super) fn empty_write() -> pb::DeleteRangeRequest {
 }
 
 impl World<'_> {
-    pub(super) fn age(&mut self) -> Checked {
+    pub(super) fn age(&mut self, step: &Step) -> Checked {
         // Both sides of a comparison must get the same writes, so there a workload makes the files grow.
         if self.job.clients.is_none() {
             self.exhaust_full_disks()?;
         }
         let is_short = self.voters().into_iter().all(|i| self.machines[i].has(Setting::SnapshotCount));
-        let mut left = if is_short { SHORT_LOG_ENTRIES } else { DEFAULT_LOG_ENTRIES };
+        let mut left = match step.seed {
+            0 if is_short => SHORT_LOG_ENTRIES,
+            0 if self.plan.has(Setting::Stress) => STRESS_LOG_ENTRIES,
+            0 => DEFAULT_LOG_ENTRIES,
+            entries => entries as usize,
+        };
         self.wait(MAY_HAPPEN, |world| {
             let Some(i) = world.contact(None) else { return Ok(false) };
             let batch = || (0..CONCURRENT_ENTRIES).map(|_| world.machines[i].client.call(empty_write()));
