@@ -66,6 +66,7 @@ pub(super) const MOSTLY_IDLE: &[&str] = &[
     "e2e/connections",
     "e2e/h2spec",
     "e2e/locks",
+    "e2e/lost_files",
     "e2e/minority",
     "e2e/monitoring",
     "e2e/names",

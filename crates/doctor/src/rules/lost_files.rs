@@ -4,6 +4,9 @@ use super::resolve::{offer_restore, save_snapshot};
 use crate::facts::{Cluster, Responder};
 use crate::finding::{Finding, Kind, Severity, Step};
 
+const BESIDE_A_QUORUM: &str = "The other members have a quorum. Such a member verifies that they have its data, and exits \
+    within a minute. Then run doctor again to replace it. If it keeps running, they lack its data: save it with etcdctl \
+    snapshot save, and decide which data to keep.";
 const WITHOUT_LOGIN: &str = "If a snapshot fails because logging in needs quorum, use a client certificate, or copy the open \
     database as \"Files deleted under a running member\" in the recovery guide describes. Stop no member without its copy.";
 
@@ -19,15 +22,21 @@ pub(super) fn check(cluster: &Cluster, findings: &mut Vec<Finding>) {
          of the data",
         super::names(lost.iter().copied())
     );
+    let finding = Finding::new(Severity::Error, Kind::FilesLost, what);
+    let is_ahead = |one: Responder<'_>| {
+        one.seen.replicates() && lost.iter().all(|it| it.seen.revision() <= one.seen.revision())
+    };
+    if cluster.has_quorum() && cluster.responders().any(is_ahead) {
+        return findings.push(finding.advice(BESIDE_A_QUORUM));
+    }
     let saves = lost.iter().filter_map(|one| save_snapshot(cluster, one.member));
     let login = lost.iter().any(|one| one.seen.denial.is_some()).then(|| Step::manual(WITHOUT_LOGIN));
     let wait = Step::manual(
         "Start any stopped member that still has its files. Once a quorum with the same data has worked for 30 s, a member \
          without files exits by itself. Then run doctor again to replace it. If it keeps running, use the next remedy.",
     );
-    let finding = Finding::new(Severity::Error, Kind::FilesLost, what)
-        .remedy_if("First, save the data:", saves.chain(login).chain([wait]));
-    // A quorum that the lost members do not accept has started again without data, whatever its revision is by now.
+    let finding = finding.remedy_if("First, save the data:", saves.chain(login).chain([wait]));
+    // A quorum that is behind these members has started again without data.
     let sources = cluster.responders().filter(|one| one.seen.has_lost_files() || !cluster.has_quorum());
     let newest = sources
         .filter(|one| one.member.is_voter())

@@ -620,3 +620,16 @@ fn a_duplicate_id_comes_first_and_withholds_other_remedies() {
         findings[1].remedies.iter().flat_map(|one| &one.steps).map(|step| &step.action).collect();
     assert_eq!(actions, [&Action::Manual]);
 }
+
+#[test]
+fn lost_files_lead_to_a_restore_only_if_no_quorum_has_the_data() {
+    for (revisions_ahead, offers_restore) in [(0, false), (1, true)] {
+        let mut cluster = healthy(3);
+        let lost = seen(&mut cluster, 2);
+        lost.pages.metrics.has_lost_files = true;
+        lost.status.header.as_mut().unwrap().revision += revisions_ahead;
+        let findings = diagnose(&cluster);
+        assert_eq!(findings[0].kind, Kind::FilesLost);
+        assert_eq!(format!("{findings:?}").contains("snapshot restore"), offers_restore);
+    }
+}

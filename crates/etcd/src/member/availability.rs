@@ -27,6 +27,11 @@ const OUTDATED_SNAPSHOT: Status = Status::fixed(
      from another member, or copy this member's file member/snap/db if you need its data",
 );
 
+const SUPERSEDED_SNAPSHOT: Status = Status::fixed(
+    Code::Unavailable,
+    "etcdserver: the data of this member is outdated, and the other members have all of it; save a snapshot from one of them",
+);
+
 /// Why a running member cannot serve every call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Degradation {
@@ -110,12 +115,11 @@ impl Shared {
     /// snapshots away. Without a quorum, this may be the best copy left.
     pub(crate) fn check_snapshot(&self) -> Result<(), Status> {
         let state = self.published.load();
-        let is_superseded = match state.absence {
-            None => false,
-            Some(Absence::FilesLost) => self.files.is_superseded(),
-            Some(Absence::DiskFull | Absence::CatchingUp) => state.follows_leader(),
-        };
-        if is_superseded { Err(OUTDATED_SNAPSHOT) } else { Ok(()) }
+        match state.absence {
+            Some(Absence::FilesLost) if self.files.is_superseded() => Err(SUPERSEDED_SNAPSHOT),
+            Some(Absence::DiskFull | Absence::CatchingUp) if state.follows_leader() => Err(OUTDATED_SNAPSHOT),
+            _ => Ok(()),
+        }
     }
 }
 
