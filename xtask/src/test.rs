@@ -72,7 +72,7 @@ fn provide_packages(
     match (selection, server_dir) {
         _ if std::env::var_os(DIST_DIR).is_some() => {}
         (Selection::All | Selection::Rest, Some(dir)) => {
-            environment.use_packages(&dist::pack_for_tests(dir)?)
+            environment.use_packages(&dist::pack_for_tests(dir)?);
         }
         _ => dist::run(dist::Target::host()?)?,
     }

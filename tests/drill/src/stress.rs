@@ -108,7 +108,7 @@ impl Stress<'_, '_> {
             }
             Swap => each.for_each(|i| self.swap(i)),
             CorruptStopped | CorruptKilled | CorruptRunning => {
-                each.try_for_each(|i| self.corrupt(step, i))?
+                each.try_for_each(|i| self.corrupt(step, i))?;
             }
             action => {
                 if action == Pause && each.any(|i| self.record.is_upstream(i)) {

@@ -7,7 +7,7 @@ const RUNNER: &str = "MAINSTAY_TEST_RUNNER";
 pub fn has_ipv6_loopback() -> bool {
     std::net::TcpListener::bind("[::1]:0")
         .inspect_err(|error| {
-            skip(&format!("cannot bind ::1 ({error}); enable IPv6 on the loopback interface"))
+            skip(&format!("cannot bind ::1 ({error}); enable IPv6 on the loopback interface"));
         })
         .is_ok()
 }

@@ -210,7 +210,7 @@ async fn replay_history(record: &Record, link: &Link, last: i64) -> Checked {
     while cursor.last < last {
         match responses.message().await {
             Ok(Some(response)) => {
-                cursor.advance(record, &response).or_else(|wrong| Check::Watch.fail(wrong))?
+                cursor.advance(record, &response).or_else(|wrong| Check::Watch.fail(wrong))?;
             }
             end => return Check::Watch.fail(format!("a new watch ends with {end:?}")),
         }
