@@ -115,6 +115,11 @@ fn members_that_start_again_without_data_do_not_supersede_the_last_copy() {
     cluster.member(0).signal(libc::SIGSTOP);
     (1..3).for_each(|i| cluster.member_mut(i).launch());
     cluster.until("they form a cluster", |it| it.ctl_on(1, &["put", "key", "other"]).code == 0);
+    // A restore with a revision bump is ahead and compacted too.
+    cluster.until("they are ahead", |it| {
+        it.ctl_on(1, &["put", "a", "b"]).code == 0 && it.field(1, "Revision") > Some(9)
+    });
+    cluster.ctl_on(1, &["compact", "9", TIMEOUT]).ok();
     cluster.member(0).signal(libc::SIGCONT);
     cluster.until("it notices", |it| it.member(0).log().contains("lack this member's data"));
     assert_last_copy(&cluster, 0, scratch.path());

@@ -54,6 +54,7 @@ fn a_full_member_looks_stopped_to_mainstay_and_upstream_peers() {
     let file = scratch.path().join("backup.db");
     let saved = cluster.ctl_on(FULL, &["snapshot", "save", file.to_str().unwrap(), TIMEOUT]);
     assert!(saved.stderr.contains("is outdated") && !file.exists(), "{saved:?}");
+    assert!(saved.stderr.contains("FailedPrecondition"), "upstream's etcdctl would retry: {saved:?}");
 
     let revision = cluster.field(1, "Revision").unwrap();
     disk.leave(160);

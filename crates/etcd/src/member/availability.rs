@@ -21,14 +21,15 @@ pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const CORRUPT: Status =
     Status::fixed(Code::Unavailable, "etcdserver: the database of this member is corrupt");
 
+// After `Unavailable`, upstream's etcdctl would repeat the request without end.
 const OUTDATED_SNAPSHOT: Status = Status::fixed(
-    Code::Unavailable,
+    Code::FailedPrecondition,
     "etcdserver: the data of this member is outdated, because the cluster has continued without it; save a snapshot \
      from another member, or copy this member's file member/snap/db if you need its data",
 );
 
 const SUPERSEDED_SNAPSHOT: Status = Status::fixed(
-    Code::Unavailable,
+    Code::FailedPrecondition,
     "etcdserver: the data of this member is outdated, and the other members have all of it; save a snapshot from one of them",
 );
 
@@ -49,7 +50,11 @@ impl Degradation {
         if shared.repairs.consistency.is_isolated() {
             Some(Degradation::Isolated)
         } else if let Some(absence) = state.absence {
-            let has_leader = state.role.leader != 0 || !shared.is_leaderless.load(Ordering::Relaxed);
+            let has_leader = match state.role.leader {
+                0 => !shared.is_leaderless.load(Ordering::Relaxed),
+                // Nothing can be forwarded to a leader that has joined since, because its URLs are unknown.
+                leader => state.store.cluster.member(leader).is_some(),
+            };
             Some(Degradation::Outdated { absence, has_leader })
         } else {
             state.store.view.file().corruption().map(|_| Degradation::CorruptPage)

@@ -121,7 +121,7 @@ async fn may_repair(
     let has_data = |peer: &Report| {
         peer.health == Health::Healthy
             || peer.health == Health::Unhealthy
-                && peer.database.is_some_and(|it| it.is_trusted && !it.is_outvoted && it.revision >= revision)
+                && peer.database.is_some_and(|it| !it.is_outvoted && it.revision >= revision)
     };
     if peers.values().any(|peer| peer.can_send && has_data(peer)) {
         return true;
@@ -157,7 +157,8 @@ fn lacks_only_database(shared: &Shared) -> Option<bool> {
 struct QuorumProof {
     /// A peer that has been healthy since this time, when its history was verified.
     witness: Option<(u64, Instant)>,
-    has_other_history: bool,
+    /// Hashing is expensive, and a history that has not matched cannot match later.
+    has_failed: bool,
 }
 
 impl QuorumProof {
@@ -165,13 +166,13 @@ impl QuorumProof {
     async fn update(&mut self, shared: &Shared, peers: &BTreeMap<u64, Report>) -> Option<Duration> {
         let is_healthy = |id: &u64| peers.get(id).is_some_and(|peer| peer.health == Health::Healthy);
         self.witness.take_if(|(id, _)| !is_healthy(id));
-        if self.witness.is_none() && !self.has_other_history {
+        if self.witness.is_none() && !self.has_failed {
             let id = peers.keys().copied().find(is_healthy)?;
             if shares_history(shared, id).await? {
                 self.witness = Some((id, Instant::now()));
             } else {
-                self.has_other_history = true;
-                let message = "the other members have a quorum, but lack this member's data";
+                self.has_failed = true;
+                let message = "the other members have a quorum, but may lack this member's data";
                 shared.logger.error(message, &[("remedy", RESCUE.into())]);
             }
         }
@@ -179,24 +180,19 @@ impl QuorumProof {
     }
 }
 
-/// `None` if the hashes are unavailable.
+/// Whether equal hashes prove it; `None` if they are unavailable. A later compaction proves nothing, because an old backup
+/// that was restored with `--bump-revision` has one too.
 async fn shares_history(shared: &Shared, peer: u64) -> Option<bool> {
     let store = shared.published.load().store.clone();
     let (url, _) = repair::surveyor(shared).reach(store.cluster.member(peer)?).await?;
-    let (dialer, revision) = (shared.transport.dialer(), store.view.revision());
-    let theirs = call::hashkv(dialer, &url, shared.cluster_id, revision, HASH_TIMEOUT).await;
-    if store.view.compact_revision() == revision && theirs.is_ok() {
-        // Only a member that has just run this compaction has a hash for its revision.
-        return Some(true);
-    }
-    match theirs {
+    // The revision of a compaction cannot be requested by its number. Zero stands for the latest revision.
+    let revision = Some(store.view.revision()).filter(|it| *it > store.view.compact_revision()).unwrap_or(0);
+    match call::hashkv(shared.transport.dialer(), &url, shared.cluster_id, revision, HASH_TIMEOUT).await {
         Ok(PeerHash { hash, compact_revision, .. }) => {
             let own = local_hash(shared, revision).await.ok()?;
-            Some(compact_revision > own.compact_revision || hash == own.hash)
+            Some((hash, compact_revision) == (own.hash, own.compact_revision))
         }
-        // Peers are polled every few seconds, so an empty cluster is seen long before it gets this far.
-        Err(HashError::Compacted) => Some(true),
-        Err(HashError::FutureRevision) => Some(false),
+        Err(HashError::Compacted | HashError::FutureRevision) => Some(false),
         Err(_) => None,
     }
 }
