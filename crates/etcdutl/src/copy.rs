@@ -7,8 +7,8 @@ use std::time::Duration;
 use cli::progress::Progress;
 use cli::{Exit, Outcome, err, out};
 
-use crate::database::{disk, is_in_use, open_member};
-use crate::target::failed;
+use datadir::database::{disk, is_in_use, open_member};
+use datadir::target::failed;
 
 /// A member warns of directories that others may read.
 const DIR_MODE: u32 = 0o700;

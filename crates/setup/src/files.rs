@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-pub(crate) use etcdutl::ownership::Owner;
+pub(crate) use datadir::ownership::Owner;
 
 use crate::{Error, Result};
 

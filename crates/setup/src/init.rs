@@ -102,7 +102,7 @@ fn create_data(state: &State) -> Result<()> {
     if state.has_service {
         // After a reboot, the service may already be waiting for this data.
         service::stop()?;
-        etcdutl::ownership::set_owner_recursively(&config.member_dir(), service::user()?)
+        datadir::ownership::set_owner_recursively(&config.member_dir(), service::user()?)
             .map_err(failed("change the owner of", temporary))?;
     }
     if files::exists(&target)? {

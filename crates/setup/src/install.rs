@@ -209,7 +209,7 @@ impl<'a> Installer<'a> {
                 check_unused(&state.identity.data_dir)?;
                 let owner = service::create_user()?;
                 for path in [&state.identity.data_dir, &self.host.path(MEMBER_PEM)] {
-                    etcdutl::ownership::set_owner_recursively(path, owner)
+                    datadir::ownership::set_owner_recursively(path, owner)
                         .map_err(failed("change the owner of", path))?;
                 }
                 state.has_service = true;

@@ -41,6 +41,7 @@ const OUTER: &[&str] = &[
     "etcd",
     "cli",
     "kubernetes",
+    "datadir",
     "etcdutl",
     "backup",
     "doctor",

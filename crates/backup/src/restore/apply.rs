@@ -9,7 +9,7 @@ use api::ErrorCode;
 use api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest, request_op};
 use cli::progress::Busy;
-use etcdutl::snapshot_db::SnapshotDb;
+use datadir::snapshot_db::SnapshotDb;
 
 use super::diff::{Action, Cluster, Diff, Difference, batch_len, is_too_large};
 use crate::Error;

@@ -3,8 +3,8 @@
 //! Change files hold only keys. Users, roles and the authentication setting come from a full snapshot, so
 //! authentication that was enabled after that snapshot needs care: the restored cluster must not be open by surprise.
 
-use etcdutl::restore::{AsOf, Request, restore_as_of};
-use etcdutl::snapshot_db::SnapshotDb;
+use datadir::restore::{AsOf, Request, restore_as_of};
+use datadir::snapshot_db::SnapshotDb;
 
 use super::reader::{Reader, Snapshot};
 use super::replay::{Replayed, replay};

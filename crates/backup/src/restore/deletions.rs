@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use api::mvccpb::event::EventType;
 use bytes::Bytes;
-use etcdutl::snapshot_db::{DeletedKeys, SnapshotDb};
+use datadir::snapshot_db::{DeletedKeys, SnapshotDb};
 
 use super::reader::{BadFile, Reader, Snapshot, Timeline};
 use super::target::end_time;

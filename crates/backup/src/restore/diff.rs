@@ -11,7 +11,7 @@ use api::mvccpb::KeyValue;
 use bytes::Bytes;
 use cli::progress::Busy;
 use client::{Client, Context};
-use etcdutl::snapshot_db::{SnapshotDb, StoredKey};
+use datadir::snapshot_db::{SnapshotDb, StoredKey};
 use futures_util::{StreamExt, stream};
 
 use crate::{Disruption, Error};

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use cli::progress::{Busy, Progress};
-use etcdutl::snapshot_db::SnapshotDb;
+use datadir::snapshot_db::SnapshotDb;
 use futures_util::{StreamExt, stream};
 use tempfile::TempDir;
 use tokio::runtime::Handle;

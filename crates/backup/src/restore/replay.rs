@@ -4,8 +4,8 @@ use std::fmt::Write;
 
 use api::mvccpb::Event;
 use cli::err;
-use etcdutl::restore::AsOf;
-use etcdutl::snapshot_db::SnapshotDb;
+use datadir::restore::AsOf;
+use datadir::snapshot_db::SnapshotDb;
 
 use super::reader::{BadFile, Reader, Snapshot};
 use super::target::{Target, start_time};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use etcdutl::snapshot_db::SnapshotDb;
+use datadir::snapshot_db::SnapshotDb;
 
 use super::reader::{BadFile, Reader, Timeline};
 use super::{revisions, warn};

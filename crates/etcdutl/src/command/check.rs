@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use cli::{BAD_FEATURE, Command, ERROR, Exit, Flag, Invocation, Outcome, out, path_of};
 use serde_json::{Value, json};
 
-use crate::database::{exists, lock_wait};
 use crate::recovery::{
     Condition, Diagnosis, Directory, Finding, Kind, Membership, Plan, PlanOptions, Position, Remedy,
     Severity, Step, examine_snapshot, quorum_loss_steps,
 };
+use datadir::database::{exists, lock_wait};
 
 pub(super) const WAL_DIR: Flag = Flag::text("wal-dir", "", "the member's --wal-dir, if it has one");
 
@@ -199,12 +199,12 @@ fn check_directory(invocation: &Invocation, path: &Path, bases: &[PathBuf]) -> R
 }
 
 fn check_file(path: &Path) -> Result<Report, Exit> {
-    crate::locate::database(path)?;
+    datadir::locate::database(path)?;
     let mut report = Report { path: path.to_owned(), ..Report::default() };
     let message = match examine_snapshot(path)? {
         Condition::Intact(database) => {
             report.summary.push(format!("database: revision {}, {} keys", database.revision, database.keys));
-            if !crate::restore::has_checksum(path)? {
+            if !datadir::restore::has_checksum(path)? {
                 report.summary.push(
                     "The file has no checksum, so its values were not verified. To compare the database of a member \
                      with its WAL, check the data directory."

@@ -9,9 +9,9 @@ use cli::{Command, Exit, Flag, Invocation, Outcome, out};
 use etcdserver::Config;
 use gotext::quantity;
 
-use crate::database::{close_member, lock_wait, open_member};
-use crate::locate;
-use crate::log::{Value, info};
+use datadir::database::{close_member, lock_wait, open_member};
+use datadir::locate;
+use datadir::log::{Value, info};
 
 pub(super) static COMMAND: Command = Command {
     name: "defrag",

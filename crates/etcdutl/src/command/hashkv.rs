@@ -6,8 +6,8 @@ use cli::{Command, Exit, Flag, Invocation, Outcome, out, path_of};
 use mvcc::Store;
 
 use super::snapshot::{Format, unsupported};
-use crate::database::{lock_wait, open};
-use crate::locate;
+use datadir::database::{lock_wait, open};
+use datadir::locate;
 
 pub(super) static COMMAND: Command = Command {
     name: "hashkv",

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use cli::{Command, Exit, Flag, Invocation, Kind, Outcome, err, path_of};
 
 use super::snapshot::Format;
-use crate::database::{lock_wait, open};
 use crate::inspect::{KeyQuery, Output, Wanted, entries, history, snapshots, space, typed_key, value};
-use crate::locate::{self, FileKind};
+use datadir::database::{lock_wait, open};
+use datadir::locate::{self, FileKind};
 
 pub(super) static COMMAND: Command = Command {
     name: "inspect",

@@ -14,9 +14,9 @@ use etcdserver::Config;
 use mvcc::schema::{self, Bucket, Detected, StorageVersion};
 use prost::Message;
 
-use crate::database::{close_member, disk, lock_wait, open_member};
-use crate::locate;
-use crate::log::{Value, info, line};
+use datadir::database::{close_member, disk, lock_wait, open_member};
+use datadir::locate;
+use datadir::log::{Value, info, line};
 
 pub(super) static COMMAND: Command = Command {
     name: "migrate",

@@ -189,7 +189,7 @@ fn destination(invocation: &Invocation, config: &Config) -> Result<Destination, 
         None => config
             .data_dir
             .canonicalize()
-            .map_err(|error| crate::target::failed("stat", &config.data_dir, &error))?,
+            .map_err(|error| datadir::target::failed("stat", &config.data_dir, &error))?,
     };
     Ok(Destination::Directory(dir.with_added_extension("repaired")))
 }

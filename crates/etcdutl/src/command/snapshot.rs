@@ -11,8 +11,8 @@ use gotext::quantity;
 use mvcc::Store;
 use mvcc::schema::{self, Bucket};
 
-use crate::database::{exists, lock_wait, open};
-use crate::restore::{Request, latest_revision, restore};
+use datadir::database::{exists, lock_wait, open};
+use datadir::restore::{Request, latest_revision, restore};
 
 pub(super) static COMMAND: Command = Command {
     name: "snapshot",
@@ -113,7 +113,7 @@ pub fn restore_request(invocation: &Invocation, file: PathBuf) -> Result<Request
         advertise_peer_urls: advertised,
         ..Config::default()
     };
-    crate::locate::in_image(&mut config.data_dir, config.wal_dir.as_mut());
+    datadir::locate::in_image(&mut config.data_dir, config.wal_dir.as_mut());
     Ok(Request {
         file,
         config,
@@ -159,7 +159,7 @@ fn run_status(invocation: &Invocation) -> Outcome {
     // A missing file is reported before anything else.
     exists(&path)?;
     let format = Format::of(invocation)?;
-    let status = read_status(&crate::locate::database(&path)?, invocation)?;
+    let status = read_status(&datadir::locate::database(&path)?, invocation)?;
     let row = vec![
         format!("{:x}", status.hash),
         status.revision.to_string(),

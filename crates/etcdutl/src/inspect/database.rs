@@ -6,6 +6,7 @@ use api::mvccpb::KeyValue;
 use bytes::Bytes;
 use cli::json::{Writer, base64, quoted};
 use cli::{Exit, Outcome, out};
+use datadir::database::decode_record;
 use gotext::quantity;
 use gotext::{quote, unquote};
 use mvcc::Revision;
@@ -46,21 +47,12 @@ struct Counts {
     newest: i64,
 }
 
-/// A record of the bucket with the history of keys: its revision, whether it is a deletion, and what it holds.
-pub(crate) fn record(key: &[u8], value: &[u8]) -> Result<(Revision, bool, KeyValue), Exit> {
-    let malformed = |what: &str| Exit::error(format!("record {}: {what}", quote(key)));
-    let (revision, is_gone) =
-        Revision::from_key(key).ok_or_else(|| malformed("its key is not a revision"))?;
-    let kv = KeyValue::decode(value).map_err(|_| malformed("its value cannot be read"))?;
-    Ok((revision, is_gone, kv))
-}
-
 fn count(view: &bolt::View) -> Result<Counts, Exit> {
     let mut counts = Counts::default();
     let Some(bucket) = view.bucket(Bucket::Key.name()).map_err(Exit::error)? else { return Ok(counts) };
     let mut cursor = bucket.cursor();
     while let Some((key, value)) = cursor.next().map_err(Exit::error)? {
-        let (revision, is_gone, kv) = record(key, value)?;
+        let (revision, is_gone, kv) = decode_record(key, value)?;
         let bytes = (kv.key.len() + kv.value.len()) as u64;
         counts.records += 1;
         counts.stored += (key.len() + value.len()) as u64;
@@ -213,7 +205,7 @@ fn versions(view: &bolt::View, query: &KeyQuery, mut visit: impl FnMut(KeyVersio
     let Some(bucket) = view.bucket(Bucket::Key.name()).map_err(Exit::error)? else { return Ok(()) };
     let mut cursor = bucket.cursor();
     while let Some((key, value)) = cursor.next().map_err(Exit::error)? {
-        let (revision, is_gone, kv) = record(key, value)?;
+        let (revision, is_gone, kv) = decode_record(key, value)?;
         if query.revision != 0 && revision.main > query.revision {
             break;
         }

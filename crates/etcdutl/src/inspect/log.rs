@@ -16,7 +16,7 @@ use wal::decoder::{Decoder, Fault, Frame};
 use wal::record::Kind;
 
 use super::Output;
-use crate::target::failed;
+use datadir::target::failed;
 
 /// Prints up to `limit` entries from index `from` on, and the other records between them.
 pub(crate) fn entries(files: &[PathBuf], from: u64, limit: usize, output: Output) -> Outcome {

@@ -7,7 +7,7 @@ use cli::json::{Writer, quoted};
 use cli::{Exit, Outcome, out};
 
 use super::Output;
-use crate::database::disk;
+use datadir::database::disk;
 
 /// Prints every readable file, and then fails if there were others.
 pub(crate) fn snapshots(files: &[PathBuf], output: Output) -> Outcome {
@@ -21,7 +21,7 @@ pub(crate) fn snapshots(files: &[PathBuf], output: Output) -> Outcome {
                 out(describe(file, snapshot.metadata.unwrap_or_default(), output))?;
             }
             Err(wal::Error::Corrupt { what, .. }) => unreadable.push(format!("{}: {what}", file.display())),
-            Err(wal::Error::Disk(error)) => return Err(crate::target::failed("read", file, &error.source)),
+            Err(wal::Error::Disk(error)) => return Err(datadir::target::failed("read", file, &error.source)),
             Err(error) => return Err(Exit::error(error)),
         }
     }

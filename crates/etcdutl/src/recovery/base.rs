@@ -11,7 +11,7 @@ use disk::mem::MemDisk;
 
 use super::database::{self, Condition, Database};
 use super::{Diagnosis, Directory, Loss, align, salvage};
-use crate::database::disk;
+use datadir::database::disk;
 
 /// A scratch database that may grow beyond this size is a temporary file instead of memory.
 const IN_MEMORY_MAX: u64 = 1 << 30;
@@ -94,7 +94,7 @@ pub(super) fn candidates(
 }
 
 fn given(directory: &Directory, path: &Path) -> Result<Base, Exit> {
-    crate::database::exists(path)?;
+    datadir::database::exists(path)?;
     let shown = path.display();
     if !path.is_file() {
         return Err(Exit::arguments(format!(
@@ -102,7 +102,7 @@ fn given(directory: &Directory, path: &Path) -> Result<Base, Exit> {
              file of a backup"
         )));
     }
-    crate::locate::reject_encrypted(path)?;
+    datadir::locate::reject_encrypted(path)?;
     let database = match database::examine_snapshot(path)? {
         Condition::Intact(database) => database,
         Condition::Missing => return Err(Exit::error(format!("{shown} is empty; use another snapshot"))),

@@ -13,8 +13,8 @@ use mvcc::{KeyValue, RangeEnd, Revision, Store};
 use prost::Message;
 
 use super::directory::Position;
-use crate::database::disk;
-use crate::target::failed;
+use datadir::database::disk;
+use datadir::target::failed;
 
 /// What a database file is good for.
 pub(crate) enum Condition {
@@ -75,7 +75,7 @@ pub(super) fn examine(path: &Path, checksums: Option<PathBuf>) -> Result<Conditi
 
 /// Examines a saved snapshot or a copy of a database. The checksum is verified if there is one.
 pub(crate) fn examine_snapshot(path: &Path) -> Result<Condition, Exit> {
-    match crate::restore::has_wrong_checksum(path) {
+    match datadir::restore::has_wrong_checksum(path) {
         Ok(true) => Ok(Condition::Corrupt(format!("{} does not match its SHA-256 checksum", path.display()))),
         Ok(false) => examine(path, None),
         // If the cause is an unreadable page, that is a finding.
@@ -201,7 +201,7 @@ impl Continuity {
 fn check_records(view: &View) -> Result<(), String> {
     let text = |error: bolt::Error| error.to_string();
     let Some(bucket) = view.bucket(Bucket::Key.name()).map_err(text)? else { return Ok(()) };
-    let compacted = crate::history::compacted(view).map_err(|exit| exit.message.unwrap_or_default())?;
+    let compacted = datadir::history::compacted(view).map_err(|exit| exit.message.unwrap_or_default())?;
     let mut continuity = Continuity::after(compacted);
     let mut cursor = bucket.cursor().reading_ahead();
     while let Some((key, value)) = cursor.next().map_err(text)? {

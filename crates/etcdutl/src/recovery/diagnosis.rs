@@ -8,7 +8,7 @@ use wal::salvage::End;
 use super::database::Condition;
 use super::start::{self, Failure, Start};
 use super::{Directory, compare};
-use crate::database::disk;
+use datadir::database::disk;
 
 /// Declares the kinds together with their ids, so that no kind can be missing from the list that tests go by.
 macro_rules! kinds {

@@ -15,9 +15,9 @@ use wal::salvage::Salvage;
 
 use super::database::{self, Condition};
 use super::replay::requests;
-use crate::database::{disk, exists, is_in_use, open};
-use crate::locate::member_dir;
-use crate::target::failed;
+use datadir::database::{disk, exists, is_in_use, open};
+use datadir::locate::member_dir;
+use datadir::target::failed;
 
 /// A place in the raft log. The order is raft's: of two logs, the one with the greater end is more complete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

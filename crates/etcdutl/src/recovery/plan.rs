@@ -16,7 +16,7 @@ use super::base::{self, Base, Origin};
 use super::database::{count_keys, has_auth};
 use super::replay::{self, ReplayOptions, Replayed, Schedule, requests};
 use super::{Diagnosis, Directory, Loss};
-use crate::database::disk;
+use datadir::database::disk;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PlanOptions<'a> {

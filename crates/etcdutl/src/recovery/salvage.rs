@@ -20,7 +20,7 @@ use super::base::{Base, Origin, scratch};
 use super::database::{self, Continuity, Record};
 use super::refill::{self, Salvaged};
 use super::{Directory, Loss};
-use crate::database::disk;
+use datadir::database::disk;
 
 /// The number of records that an unreadable place is assumed to have held, where revisions do not tell.
 const RECORDS_PER_HOLE: u64 = 20;
@@ -76,7 +76,7 @@ pub(super) fn readable_pages(directory: &Directory) -> Result<Option<Base>, Exit
     losses.extend(suspect_keys(directory, &file)?);
     let mut db = write(&buckets)?;
     // A key whose tombstone is lost may name a revoked lease, and would never expire without it.
-    crate::history::grant_missing_leases(&mut db)?;
+    datadir::history::grant_missing_leases(&mut db)?;
     correct(directory, &mut db)?;
     let base = Base::new(Origin::ReadablePages, db.reader().view(), applied);
     Ok(Some(Base { keys_applied, losses, lost_changes, refill, ..base }))

@@ -18,9 +18,9 @@ use wal::{EncodedEntry, Wal};
 use super::REVISION_MAX;
 use super::directory::{nested_wal, separate_wal};
 use super::{Directory, Plan};
-use crate::database::disk;
-use crate::ownership::{Owner, set_owner_recursively};
-use crate::target::{Target, check_free, failed};
+use datadir::database::disk;
+use datadir::ownership::{Owner, set_owner_recursively};
+use datadir::target::{Target, check_free, failed};
 
 /// Who the repaired member is.
 pub(crate) enum Identity {
@@ -138,7 +138,7 @@ pub(crate) fn write(
             Identity::New { config, founding, revision } => {
                 let (data_dir, wal_dir) = (staging.data_dir.clone(), staging.wal_dir.clone());
                 let config = Config { data_dir, wal_dir, ..(**config).clone() };
-                crate::restore::found_cluster(&config, founding, *revision, &target)?;
+                datadir::restore::found_cluster(&config, founding, *revision, &target)?;
             }
         }
         [&staging.data_dir, &staging.wal_path()].into_iter().try_for_each(|tree| {

@@ -105,7 +105,7 @@ fn restore_data_dir(invocation: &Invocation) -> Outcome {
     let request = restore_request(invocation, PathBuf::new())?;
     let store = existing(invocation)?;
     // Before anything is downloaded.
-    etcdutl::restore::check_request(&request)?;
+    datadir::restore::check_request(&request)?;
     let config = &request.config;
     // The file system of the data directory is the one most likely to have space for a database.
     let data_dir = std::path::absolute(&config.data_dir).map_err(Exit::error)?;

@@ -13,7 +13,7 @@ use backup::restore::time::precise;
 use backup::restore::{counted, replay, revisions, warn};
 use cli::table;
 use cli::{BAD_FEATURE, Exit, Invocation, Outcome, out};
-use etcdutl::snapshot_db::SnapshotDb;
+use datadir::snapshot_db::SnapshotDb;
 use gotext::for_shell;
 use gotext::quantity;
 use gotext::quote;

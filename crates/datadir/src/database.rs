@@ -4,12 +4,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api::mvccpb::KeyValue;
 use bolt::{Db, Options};
 use cli::{Exit, err};
 use disk::Disk;
 use disk::os::OsDisk;
 use etcdserver::Config;
-use gotext::quantity;
+use gotext::{quantity, quote};
+use mvcc::Revision;
+use prost::Message;
 
 use crate::ownership::{Owner, set_owner_recursively};
 use crate::target::failed;
@@ -22,23 +25,23 @@ const LOCK_WAIT: Duration = Duration::from_secs(10);
 const NO_WAIT: Duration = Duration::from_nanos(1);
 
 /// The disk of the operating system.
-pub(crate) fn disk() -> Arc<dyn Disk> {
+pub fn disk() -> Arc<dyn Disk> {
     Arc::new(OsDisk::new())
 }
 
 /// Fails if the file does not exist.
-pub(crate) fn exists(path: &Path) -> Result<(), Exit> {
+pub fn exists(path: &Path) -> Result<(), Exit> {
     std::fs::metadata(path).map(drop).map_err(|error| failed("stat", path, &error))
 }
 
 /// Whether [`open`] failed because another process has the file.
-pub(crate) fn is_in_use(exit: &Exit) -> bool {
+pub fn is_in_use(exit: &Exit) -> bool {
     exit.message.as_ref().is_some_and(|text| text.starts_with("timeout: "))
 }
 
 /// How long [`open`] shall wait, from the value of `--timeout`. `etcdctl` has no such flag, and gets the default of
 /// `etcdutl`. As in Go's, less than nothing is no time at all.
-pub(crate) fn lock_wait(timeout: &str) -> Duration {
+pub fn lock_wait(timeout: &str) -> Duration {
     match quantity::parse_duration(timeout) {
         _ if timeout.is_empty() => LOCK_WAIT,
         Ok(nanoseconds) if nanoseconds < 0 => NO_WAIT,
@@ -59,19 +62,19 @@ fn announce_wait(path: &Path, wait: Duration) {
 }
 
 /// Opens an existing file, and waits for its lock at most `wait`. Zero means forever.
-pub(crate) fn open(path: &Path, read_only: bool, wait: Duration) -> Result<Db, Exit> {
+pub fn open(path: &Path, read_only: bool, wait: Duration) -> Result<Db, Exit> {
     open_with(path, &Options { read_only, ..Options::default() }, wait)
 }
 
 /// [`open`] for the database of a member. If that has checksums, it is verified against them, and they are kept up to
 /// date.
-pub(crate) fn open_member(config: &Config, read_only: bool, wait: Duration) -> Result<Db, Exit> {
+pub fn open_member(config: &Config, read_only: bool, wait: Duration) -> Result<Db, Exit> {
     let checksums = Some(config.derived_dir()).filter(|dir| dir.exists());
     open_with(&config.db_path(), &Options { read_only, checksums, ..Options::default() }, wait)
 }
 
 /// Closes what [`open_member`] has opened for writing.
-pub(crate) fn close_member(config: &Config, mut db: Db) -> Result<(), Exit> {
+pub fn close_member(config: &Config, mut db: Db) -> Result<(), Exit> {
     db.save_checksums().map_err(Exit::error)?;
     let dir = config.derived_dir();
     if let Some(error) = db.take_checksum_error() {
@@ -107,6 +110,15 @@ fn open_with(path: &Path, options: &Options, wait: Duration) -> Result<Db, Exit>
             result => return result.map_err(Exit::error),
         }
     }
+}
+
+/// A record of the bucket with the history of keys: its revision, whether it is a deletion, and what it holds.
+pub fn decode_record(key: &[u8], value: &[u8]) -> Result<(Revision, bool, KeyValue), Exit> {
+    let malformed = |what: &str| Exit::error(format!("record {}: {what}", quote(key)));
+    let (revision, is_gone) =
+        Revision::from_key(key).ok_or_else(|| malformed("its key is not a revision"))?;
+    let kv = KeyValue::decode(value).map_err(|_| malformed("its value cannot be read"))?;
+    Ok((revision, is_gone, kv))
 }
 
 #[cfg(test)]

@@ -22,7 +22,6 @@ use mvcc::Revision;
 use mvcc::schema::{self, Bucket};
 use prost::Message;
 
-use crate::inspect;
 use crate::log::{Value, info};
 use crate::restore::latest_revision;
 use crate::snapshot_db::SnapshotDb;
@@ -78,13 +77,13 @@ pub(crate) fn set_revision(db: &mut Db, as_of: &mut AsOf<'_>) -> Result<(), Exit
 }
 
 /// Makes the leases that keys name and the database does not have.
-pub(crate) fn grant_missing_leases(db: &mut Db) -> Result<(), Exit> {
+pub fn grant_missing_leases(db: &mut Db) -> Result<(), Exit> {
     let view = db.reader().view();
     let mut missing = BTreeMap::new();
     if let Some(bucket) = view.bucket(Bucket::Key.name()).map_err(Exit::error)? {
         let mut cursor = bucket.cursor();
         while let Some((key, value)) = cursor.next().map_err(Exit::error)? {
-            let (_, is_gone, kv) = inspect::record(key, value)?;
+            let (_, is_gone, kv) = crate::database::decode_record(key, value)?;
             let is_known =
                 || view.get(Bucket::Lease.name(), &schema::lease_key(kv.lease)).map_err(Exit::error);
             if is_gone || kv.lease == 0 || is_known()?.is_some() {
@@ -110,7 +109,7 @@ pub(crate) fn grant_missing_leases(db: &mut Db) -> Result<(), Exit> {
 }
 
 /// The revision up to which the history is compacted, or about to be.
-pub(crate) fn compacted(view: &bolt::View) -> Result<i64, Exit> {
+pub fn compacted(view: &bolt::View) -> Result<i64, Exit> {
     let mark = |name| {
         let value = view.get(Bucket::Meta.name(), name).map_err(Exit::error)?;
         Ok::<_, Exit>(value.and_then(schema::read_compact_rev).unwrap_or(0))

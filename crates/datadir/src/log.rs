@@ -7,7 +7,7 @@ use cli::json;
 use cli::text;
 
 /// A value in a line.
-pub(crate) enum Value<'a> {
+pub enum Value<'a> {
     /// Text.
     Text(&'a str),
     /// Anything that already is JSON.
@@ -15,12 +15,12 @@ pub(crate) enum Value<'a> {
 }
 
 /// Prints a line of level info.
-pub(crate) fn info(place: &str, message: &str, fields: &[(&str, Value<'_>)]) {
+pub fn info(place: &str, message: &str, fields: &[(&str, Value<'_>)]) {
     line("info", place, message, fields);
 }
 
 /// Prints a line.
-pub(crate) fn line(level: &str, place: &str, message: &str, fields: &[(&str, Value<'_>)]) {
+pub fn line(level: &str, place: &str, message: &str, fields: &[(&str, Value<'_>)]) {
     let mut line = format!("{}\t{level}\t{place}\t{message}", now());
     if !fields.is_empty() {
         let parts: Vec<String> = (fields.iter())

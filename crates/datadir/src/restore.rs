@@ -141,7 +141,7 @@ fn exchange(
 }
 
 /// Turns the database that is already at its place into that of a new cluster, whose history begins at `revision`.
-pub(crate) fn found_cluster(
+pub fn found_cluster(
     config: &Config,
     founding: &Founding,
     revision: i64,
@@ -295,7 +295,7 @@ impl Source<'_> {
 }
 
 /// Whether a file ends with a checksum. A saved snapshot does, and a copy of a member's database does not.
-pub(crate) fn has_checksum(path: &Path) -> Result<bool, Exit> {
+pub fn has_checksum(path: &Path) -> Result<bool, Exit> {
     let file = std::fs::metadata(path).map_err(|error| failed("stat", path, &error))?;
     Ok(ends_with_checksum(file.len()))
 }
@@ -305,7 +305,7 @@ fn ends_with_checksum(file_len: u64) -> bool {
 }
 
 /// Whether a file ends with a checksum that does not match.
-pub(crate) fn has_wrong_checksum(path: &Path) -> Result<bool, Exit> {
+pub fn has_wrong_checksum(path: &Path) -> Result<bool, Exit> {
     Ok(has_checksum(path)? && Source::open(path, false)?.read("verifying", &mut |_| Ok(()))?.is_some())
 }
 
@@ -406,7 +406,7 @@ fn bumped(db: &Db, bump: u64) -> Result<i64, Exit> {
 }
 
 /// The newest revision in a file; 0 when it has no keys.
-pub(crate) fn latest_revision(view: &bolt::View) -> Result<i64, Exit> {
+pub fn latest_revision(view: &bolt::View) -> Result<i64, Exit> {
     let Some(bucket) = view.bucket(Bucket::Key.name()).map_err(Exit::error)? else { return Ok(0) };
     let mut cursor = bucket.cursor();
     let Some((key, _)) = cursor.last().map_err(Exit::error)? else { return Ok(0) };

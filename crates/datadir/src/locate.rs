@@ -20,7 +20,7 @@ const AGE_MAGIC: &[u8] = b"age-encryption.org/v1";
 
 /// The kinds of files in a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FileKind {
+pub enum FileKind {
     Database,
     Segment,
     RaftSnapshot,
@@ -75,7 +75,7 @@ impl FileKind {
 }
 
 /// Fails for a file of an encrypted backup, which would otherwise be reported as corrupt.
-pub(crate) fn reject_encrypted(file: &Path) -> Result<(), Exit> {
+pub fn reject_encrypted(file: &Path) -> Result<(), Exit> {
     let mut magic = [0; AGE_MAGIC.len()];
     // Reading the file later reports why it is unreadable.
     let is_read =
@@ -91,7 +91,7 @@ pub(crate) fn reject_encrypted(file: &Path) -> Result<(), Exit> {
 }
 
 /// The `member` directory that `dir` contains, is, or is directly in.
-pub(crate) fn member_dir(dir: &Path) -> Option<PathBuf> {
+pub fn member_dir(dir: &Path) -> Option<PathBuf> {
     let is_member = |dir: &PathBuf| dir.join("snap").is_dir() || dir.join("wal").is_dir();
     let is_inside = dir.ends_with("snap") || dir.ends_with("wal");
     let parent = dir.parent().filter(|_| is_inside).map(Path::to_owned);
@@ -99,7 +99,7 @@ pub(crate) fn member_dir(dir: &Path) -> Option<PathBuf> {
 }
 
 /// The database file that a path names or contains.
-pub(crate) fn database(path: &Path) -> Result<PathBuf, Exit> {
+pub fn database(path: &Path) -> Result<PathBuf, Exit> {
     if !path.is_dir() {
         return FileKind::Database.require(path);
     }
@@ -116,7 +116,7 @@ pub(crate) fn database(path: &Path) -> Result<PathBuf, Exit> {
 }
 
 /// The files of a kind that a path names or contains, oldest first. A directory may have none.
-pub(crate) fn files(path: &Path, kind: FileKind) -> Result<Vec<PathBuf>, Exit> {
+pub fn files(path: &Path, kind: FileKind) -> Result<Vec<PathBuf>, Exit> {
     exists(path)?;
     if !path.is_dir() {
         return Ok(vec![kind.require(path)?]);
@@ -133,7 +133,7 @@ pub(crate) fn files(path: &Path, kind: FileKind) -> Result<Vec<PathBuf>, Exit> {
 }
 
 /// Finds relative directories in the container image, as the server does.
-pub(crate) fn in_image(data_dir: &mut PathBuf, wal_dir: Option<&mut PathBuf>) {
+pub fn in_image(data_dir: &mut PathBuf, wal_dir: Option<&mut PathBuf>) {
     for unused in etcdserver::image::locate(&disk::os::OsDisk::new(), data_dir, wal_dir) {
         cli::err(&format!(
             "Warning: /{} also contains data; to use it, give its absolute path\n",
@@ -143,7 +143,7 @@ pub(crate) fn in_image(data_dir: &mut PathBuf, wal_dir: Option<&mut PathBuf>) {
 }
 
 /// The data directory for the `--data-dir` of a command that changes the database.
-pub(crate) fn data_dir(path: &Path) -> Result<PathBuf, Exit> {
+pub fn data_dir(path: &Path) -> Result<PathBuf, Exit> {
     let mut located = path.to_owned();
     in_image(&mut located, None);
     let path = located.as_path();

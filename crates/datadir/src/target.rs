@@ -25,7 +25,7 @@ const DIR_MODE: u32 = 0o700;
 const LOST_AND_FOUND: &str = "lost+found";
 
 /// Directories that are being made.
-pub(crate) struct Target<'a> {
+pub struct Target<'a> {
     config: &'a Config,
     /// Whether the directories existed before. If so, they are not removed.
     had_data_dir: bool,
@@ -41,7 +41,7 @@ impl Target<'_> {
     ///
     /// # Errors
     /// They cannot be created.
-    pub(crate) fn begin(config: &Config) -> Result<Target<'_>, Exit> {
+    pub fn begin(config: &Config) -> Result<Target<'_>, Exit> {
         let mut target = Target {
             config,
             had_data_dir: config.data_dir.exists(),
@@ -70,14 +70,14 @@ impl Target<'_> {
     ///
     /// # Errors
     /// The mark cannot be removed.
-    pub(crate) fn has_database(&self) -> Result<(), Exit> {
+    pub fn has_database(&self) -> Result<(), Exit> {
         let mark = mark(self.config);
         fs::remove_file(&mark).map_err(|error| failed("remove", &mark, &error))
     }
 
     /// Gives what root has restored to the user who owns the data directory or its parent. With the packages, that is
     /// the service user, who could not read it otherwise. A failure is only a warning, because the data is complete.
-    pub(crate) fn set_owner(&self) {
+    pub fn set_owner(&self) {
         let is_root = |owner: &Owner| owner.uid == 0;
         if !Owner::of(&self.config.member_dir()).is_ok_and(|creator| is_root(&creator)) {
             return;
@@ -100,7 +100,7 @@ impl Target<'_> {
     }
 
     /// Removes what was made. Returns `why`, which also says if something could not be removed.
-    pub(crate) fn fail(&self, why: Exit) -> Exit {
+    pub fn fail(&self, why: Exit) -> Exit {
         let done = remove_log(&self.config.wal_path(), self.had_wal_dir)
             .and_then(|()| remove(&self.config.member_dir()))
             .and_then(|()| if self.had_data_dir { Ok(()) } else { remove(&self.config.data_dir) });
@@ -115,7 +115,7 @@ impl Target<'_> {
 }
 
 /// An operation on a file that the system refused, in Go's words.
-pub(crate) fn failed(doing: &str, path: &Path, error: &std::io::Error) -> Exit {
+pub fn failed(doing: &str, path: &Path, error: &std::io::Error) -> Exit {
     Exit::error(format!("{doing} {}: {}", path.display(), gotext::os_words(error)))
 }
 
@@ -174,7 +174,7 @@ fn in_use(config: &Config) -> Exit {
 ///
 /// # Errors
 /// A directory is in use. The text is etcd's.
-pub(crate) fn check_free(config: &Config) -> Result<(), Exit> {
+pub fn check_free(config: &Config) -> Result<(), Exit> {
     if has_leftovers(config)? {
         remove(&config.member_dir())?;
     }

@@ -15,7 +15,6 @@ use mvcc::schema::{self, Bucket};
 
 use crate::database::open;
 use crate::history::{self, AsOf};
-use crate::inspect;
 use crate::restore::{LOCK_WAIT, SECTOR, latest_revision};
 use crate::target::failed;
 
@@ -115,7 +114,7 @@ impl SnapshotDb {
         let mut keys = BTreeMap::new();
         let mut cursor = bucket.cursor();
         while let Some((record_key, record)) = cursor.next().map_err(Exit::error)? {
-            let (revision, is_tombstone, kv) = inspect::record(record_key, record)?;
+            let (revision, is_tombstone, kv) = crate::database::decode_record(record_key, record)?;
             if is_tombstone {
                 keys.remove(&kv.key);
             // A revision bump leaves a record without a key.
@@ -138,7 +137,7 @@ impl SnapshotDb {
         let Some(bucket) = view.bucket(Bucket::Key.name()).map_err(Exit::error)? else { return Ok(found) };
         let mut cursor = bucket.cursor();
         while let Some((record_key, record)) = cursor.next().map_err(Exit::error)? {
-            let (revision, is_tombstone, kv) = inspect::record(record_key, record)?;
+            let (revision, is_tombstone, kv) = crate::database::decode_record(record_key, record)?;
             if !is_tombstone || kv.key.is_empty() || !kv.key.starts_with(prefix) {
                 continue;
             }
@@ -158,7 +157,8 @@ impl SnapshotDb {
         let (view, record_key) = (self.db.reader().view(), stored.revision.key());
         let record = view.get(Bucket::Key.name(), &record_key).map_err(Exit::error)?;
         let missing = || Exit::error(format!("the record of revision {} is missing", stored.revision.main));
-        let (_, _, KeyValue { value, .. }) = inspect::record(&record_key, record.ok_or_else(missing)?)?;
+        let (_, _, KeyValue { value, .. }) =
+            crate::database::decode_record(&record_key, record.ok_or_else(missing)?)?;
         Ok(value)
     }
 
