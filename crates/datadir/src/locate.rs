@@ -21,8 +21,11 @@ const AGE_MAGIC: &[u8] = b"age-encryption.org/v1";
 /// The kinds of files in a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileKind {
+    /// `db`.
     Database,
+    /// A `.wal` file.
     Segment,
+    /// A `.snap` file.
     RaftSnapshot,
 }
 

@@ -9,9 +9,7 @@ use cli::{Exit, Outcome, out};
 use datadir::database::decode_record;
 use gotext::quantity;
 use gotext::{quote, unquote};
-use mvcc::Revision;
 use mvcc::schema::{self, Bucket};
-use prost::Message;
 
 use super::Output;
 
