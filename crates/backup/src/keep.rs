@@ -9,6 +9,7 @@
 //! - Changes that were received are written before the process exits on a signal.
 
 mod follow;
+pub(super) mod login;
 
 use std::collections::VecDeque;
 use std::pin::Pin;

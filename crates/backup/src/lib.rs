@@ -51,6 +51,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 pub use error::{Disruption, Error};
+pub use keep::login::log_in;
 pub use keep::{Job, Keep, keep};
 pub use s3::{Setting, Settings};
 pub use store::Store;

@@ -109,6 +109,16 @@ impl Session {
         config: Config,
         explain: fn(&Error) -> String,
     ) -> Result<Client, Exit> {
+        self.connect_with(config, Client::connect, explain).await
+    }
+
+    /// Like [`Session::connect_explaining`], with another way to log in.
+    pub(crate) async fn connect_with(
+        &self,
+        config: Config,
+        connect: impl AsyncFnOnce(Config) -> Result<Client, Error>,
+        explain: fn(&Error) -> String,
+    ) -> Result<Client, Exit> {
         if config.endpoints.is_empty() {
             return Err(Exit::new(BAD_CONNECTION, "etcdclient: no available endpoints"));
         }
@@ -121,7 +131,7 @@ impl Session {
             );
             return Err(Exit::new(BAD_CONNECTION, text));
         }
-        Client::connect(config).await.map_err(|error| match error {
+        connect(config).await.map_err(|error| match error {
             Error::Config(_) => Exit::arguments(error),
             error => Exit::new(BAD_CONNECTION, explain(&error)),
         })

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use backup::metrics::Metrics;
-use backup::{Job, keep};
+use backup::{Error, Job, keep};
 use cli::{Exit, Invocation, Outcome};
+use client::Client;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
+use transport::net::listen::{Listener, SocketOptions, bind};
 
 use super::flags;
 use crate::command::lock::Signals;
@@ -24,11 +26,21 @@ pub(super) fn run(invocation: &Invocation) -> Outcome {
     block_on(async {
         let metrics = Metrics::new(wanted.full_every);
         if invocation.is_given("metrics-addr") {
-            tokio::spawn(metrics.clone().serve(listen(invocation.text("metrics-addr")).await?));
+            tokio::spawn(metrics.clone().serve(listen(invocation.text("metrics-addr"))?));
         }
         let store = super::store(invocation)?;
-        let client = session.client().await?;
         let (mut signals, (stop_sender, stop)) = (Signals::new()?, watch::channel(false));
+        let log_in = async |config| {
+            if wanted.once {
+                Client::connect(config).await
+            } else {
+                backup::log_in(config, &store, &metrics).await
+            }
+        };
+        let client = tokio::select! {
+            client = session.connect_with(session.config.clone(), log_in, ToString::to_string) => client?,
+            () = signals.any() => return if wanted.once { Err(super::exit(Error::Interrupted)) } else { Ok(()) },
+        };
         let deadline = async {
             signals.any().await;
             stop_sender.send_replace(true);
@@ -44,14 +56,18 @@ pub(super) fn run(invocation: &Invocation) -> Outcome {
     })
 }
 
-async fn listen(address: &str) -> Result<TcpListener, Exit> {
-    let host_and_port = address.strip_prefix("http://").unwrap_or(address);
-    // As in Go, an address without a host means all interfaces.
-    let all = if host_and_port.starts_with(':') { "0.0.0.0" } else { "" };
-    TcpListener::bind(format!("{all}{host_and_port}")).await.map_err(|error| {
-        let why = gotext::os_words(&error);
+/// Listens as a member does: `0.0.0.0`, or no host, stands for all addresses of both IPv4 and IPv6.
+fn listen(address: &str) -> Result<TcpListener, Exit> {
+    let invalid = |why: String| {
         Exit::arguments(format!(
             "--metrics-addr {address}: {why}; expected a free HOST:PORT, such as 127.0.0.1:2382"
         ))
-    })
+    };
+    let host_and_port = address.strip_prefix("http://").unwrap_or(address);
+    let url =
+        api::url::parse(&format!("http://{host_and_port}")).map_err(|_| invalid("invalid address".into()))?;
+    match bind(&url, SocketOptions::default()).map_err(|error| invalid(error.to_string()))? {
+        Listener::Tcp(listener) => TcpListener::from_std(listener).map_err(Exit::error),
+        Listener::Unix(_) => unreachable!("the scheme is http"),
+    }
 }

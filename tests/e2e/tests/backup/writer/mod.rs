@@ -6,6 +6,7 @@ mod memory;
 mod mistakes;
 mod owner;
 mod retention;
+mod startup;
 mod status;
 
 use std::path::{Path, PathBuf};

@@ -6,11 +6,11 @@ use harness::{PATIENCE, free_port, output, output_with_input};
 
 use super::{Site, eventually, in_project, is_installed};
 
-fn scrape(site: &Site, port: u16) -> String {
+pub(super) fn scrape(site: &Site, port: u16) -> String {
     site.member.http_on(port, "/metrics").expect("the backup serves metrics").1
 }
 
-fn metric(page: &str, name: &str) -> f64 {
+pub(super) fn metric(page: &str, name: &str) -> f64 {
     let value = page.lines().find_map(|line| line.strip_prefix(&format!("mainstay_backup_{name} ")));
     value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name} in {page}"))
 }
