@@ -101,10 +101,10 @@ resources:
 
 # Members prefer different nodes and zones. If this is true, a member waits rather than share a node with another.
 requireSeparateNodes: false
+
+# These apply to all pods of the release. Only the members get the annotation prometheus.io/scrape.
 podLabels: {}
 podAnnotations: {}
-
-# These apply to all pods of the release.
 nodeAffinity: {}
 nodeSelector: {}
 tolerations: []
@@ -161,11 +161,11 @@ restore:
   existingClaim: ""
   # Restores this file from `etcdctl snapshot save` instead of a backup. It is a path within existingClaim.
   snapshot: ""
-  # Without the first two flags, revision numbers are reused, so clients miss changes and keep stale caches.
-  # For an encrypted backup, add --identity=/etc/etcd/files/FILE.
-  extraArgs:
-    - --bump-revision=1000000000
-    - --mark-compacted
+  # Added to the restored revision, which is then marked as compacted. With 0, revision numbers are reused, so clients
+  # miss changes and keep stale caches.
+  bumpRevision: 1000000000
+  # More flags, such as --identity=/etc/etcd/files/FILE for an encrypted backup.
+  extraArgs: []
   # As for backup.
   envSecret: ""
   filesSecret: ""

@@ -116,7 +116,7 @@ its volume may not be available on other nodes.
 {{- end -}}
 {{- end }}
 
-{{/* Takes (list $ POD_NAME). The flags that etcd and a restore must agree on. */}}
+{{/* Takes (list $ TOKEN POD_NAME). The flags that etcd and a restore must agree on. */}}
 {{- define "mainstay.identityArgs" -}}
 {{- $ := first . -}}
 {{- $cluster := list -}}
@@ -127,7 +127,7 @@ its volume may not be available on other nodes.
 - --data-dir=/var/lib/etcd/data
 - --initial-advertise-peer-urls={{ include "mainstay.peerUrl" . }}
 - --initial-cluster={{ join "," $cluster }}
-- --initial-cluster-token={{ include "mainstay.domain" $ }}
+- --initial-cluster-token={{ index . 1 }}
 {{- end }}
 
 {{- define "mainstay.memberSecret" -}}

@@ -1,5 +1,23 @@
 {{/* The parts that the pods of a release share. */}}
 
+{{/* Takes (list $ COMPONENT). The labels and annotations of a pod. */}}
+{{- define "mainstay.podMetadata" -}}
+{{- $values := (first .).Values -}}
+{{- $annotations := $values.podAnnotations | default dict -}}
+{{- if ne (last .) "member" -}}
+{{- /* The other pods do not listen on the port that Prometheus would scrape. */ -}}
+{{- $annotations = omit $annotations "prometheus.io/scrape" -}}
+{{- end -}}
+labels:
+  {{- include "mainstay.selector" . | nindent 2 }}
+  {{- with $values.podLabels }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+{{- with $annotations }}
+annotations: {{ toJson . }}
+{{- end }}
+{{- end }}
+
 {{- define "mainstay.pod" -}}
 automountServiceAccountToken: false
 {{- /* For a Service named etcd, the links would be ETCD_* variables, which etcd reads as flags. */}}

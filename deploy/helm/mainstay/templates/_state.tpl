@@ -92,14 +92,7 @@ kubectl then writes the ConfigMap NAME-state.
 {{- $hasTls := ne $.Values.tls.source "none" -}}
 {{- $secrets := dict "tls" (ternary (include "mainstay.memberSecret" $) "" $hasTls) -}}
 metadata:
-  labels:
-    {{- include "mainstay.selector" (list $ "hook") | nindent 4 }}
-    {{- with $.Values.podLabels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
-  {{- with $.Values.podAnnotations }}
-  annotations: {{ toJson . }}
-  {{- end }}
+  {{- include "mainstay.podMetadata" (list $ "hook") | nindent 2 }}
 spec:
   restartPolicy: {{ .restartPolicy | default "Never" }}
   terminationGracePeriodSeconds: 1

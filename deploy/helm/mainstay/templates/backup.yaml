@@ -14,8 +14,7 @@ spec:
       {{- include "mainstay.selector" (list . "backup") | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "mainstay.selector" (list . "backup") | nindent 8 }}
+      {{- include "mainstay.podMetadata" (list . "backup") | nindent 6 }}
     spec:
       {{- include "mainstay.pod" . | nindent 6 }}
       {{- with .Values.nodeAffinity }}

@@ -9,7 +9,8 @@
 apiVersion: v1
 kind: Pod
 metadata:
-  {{- include "mainstay.metadata" (list $ (print "-maintenance-" $ordinal) "maintenance") | nindent 2 }}
+  {{- $metadata := include "mainstay.metadata" (list $ (print "-maintenance-" $ordinal) "maintenance") | fromYaml }}
+  {{- include "mainstay.podMetadata" (list $ "maintenance") | fromYaml | mergeOverwrite $metadata | toYaml | nindent 2 }}
 spec:
   terminationGracePeriodSeconds: 1
   {{- include "mainstay.pod" $ | nindent 2 }}

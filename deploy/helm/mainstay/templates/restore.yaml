@@ -2,6 +2,7 @@
 {{- if .Values.restore.enabled }}
 {{- $restore := .Values.restore }}
 {{- $secrets := dict "files" $restore.filesSecret }}
+{{- $token := include "mainstay.restoreToken" . }}
 {{- range $ordinal, $pod := include "mainstay.initialMembers" . | splitList " " }}
 ---
 apiVersion: batch/v1
@@ -12,8 +13,7 @@ spec:
   backoffLimit: 2
   template:
     metadata:
-      labels:
-        {{- include "mainstay.selector" (list $ "restore") | nindent 8 }}
+      {{- include "mainstay.podMetadata" (list $ "restore") | nindent 6 }}
     spec:
       restartPolicy: Never
       {{- include "mainstay.pod" $ | nindent 6 }}
@@ -35,7 +35,8 @@ spec:
             {{- include "mainstay.literalArgs" (list ($restore.s3 | default "/backup")) | trim | nindent 12 }}
             - --revision={{ int64 $restore.revision }}
           {{- end }}
-            {{- include "mainstay.identityArgs" (list $ $pod) | nindent 12 }}
+            {{- include "mainstay.identityArgs" (list $ $token $pod) | nindent 12 }}
+            {{- include "mainstay.bumpArgs" $ | trim | nindent 12 }}
             {{- include "mainstay.literalArgs" $restore.extraArgs | trim | nindent 12 }}
           {{- with $restore.envSecret }}
           envFrom:

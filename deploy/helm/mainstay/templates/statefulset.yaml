@@ -25,14 +25,7 @@ spec:
       {{- include "mainstay.selector" (list . "member") | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "mainstay.selector" (list . "member") | nindent 8 }}
-        {{- with .Values.podLabels }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-      {{- with .Values.podAnnotations }}
-      annotations: {{ toJson . }}
-      {{- end }}
+      {{- include "mainstay.podMetadata" (list . "member") | nindent 6 }}
     spec:
       {{- include "mainstay.pod" . | nindent 6 }}
       {{- include "mainstay.affinity" (list . "member") | nindent 6 }}
@@ -41,7 +34,7 @@ spec:
           {{- include "mainstay.container" . | nindent 10 }}
           command: [/usr/local/bin/etcd]
           args:
-            {{- include "mainstay.identityArgs" (list . "$(POD_NAME)") | nindent 12 }}
+            {{- include "mainstay.identityArgs" (list . $domain "$(POD_NAME)") | nindent 12 }}
             {{- if $isExisting }}
             - --initial-cluster-state=existing
             {{- end }}

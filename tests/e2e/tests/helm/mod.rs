@@ -1,9 +1,10 @@
 //! The chart in `deploy/helm`: real Helm lints and renders it. The suite `kubelet` runs it on Kubernetes.
 //!
-//! Reading order: `chart.rs` (Helm), `rendering.rs` (tests of its output).
+//! Reading order: `chart.rs` (Helm), `rendering.rs` and `restore.rs` (tests of its output).
 
 mod chart;
 mod rendering;
+mod restore;
 
 use serde_json::Value;
 

@@ -62,6 +62,11 @@ fn mistakes_are_rejected_with_the_name_of_the_value() {
         (json!({"extraArgs": ["--force-new-cluster"]}), "a cluster of its own"),
         (json!({"backup": {"enabled": true}}), "backup.keep is required"),
         (json!({"restore": {"enabled": true, "s3": "s3://b/p"}}), "restore.revision is required"),
+        (json!({"restore": {"bumpRevision": -1}}), "bumpRevision"),
+        (
+            json!({"restore": {"enabled": true, "s3": "s3://b/p", "bumpRevision": 7, "extraArgs": ["--bump-revision=8"]}}),
+            "only one of restore.bumpRevision",
+        ),
     ] {
         let output = helm.run(&["template", "etcd"], &values);
         assert!(output.code != 0 && output.stderr.contains(expected), "{values}: {output:?}");
@@ -89,8 +94,31 @@ fn values_reach_the_pod_unchanged() {
     assert!(items(&container["args"]).contains(&json!("--revision=12345678901")), "{container}");
 }
 
+/// An injected sidecar kept the restore Jobs from completing, and could not be turned off.
+#[test]
+fn every_pod_gets_the_labels_and_annotations() {
+    let Some(helm) = Helm::find() else { return };
+    let mut running = with_all_features();
+    running["auth"] = json!({"existingSecret": "root"});
+    running["kubectlImage"] = json!("kubectl:1");
+    for (mut values, count) in [(running, 4), (restoring(), 3), (json!({"maintenance": true}), 4)] {
+        values["podLabels"] = json!({"inject": "false"});
+        values["podAnnotations"] = json!({"inject": "disabled", "prometheus.io/scrape": "true"});
+        let objects = helm.render("etcd", &values);
+        let templates = objects.iter().map(|object| &object["spec"]["template"]).filter(|pod| !pod.is_null());
+        let pods: Vec<&Value> = templates.chain(of_kind(&objects, "Pod")).collect();
+        assert_eq!(pods.len(), count, "{values}");
+        for pod in pods {
+            let (labels, annotations) = (&pod["metadata"]["labels"], &pod["metadata"]["annotations"]);
+            assert!(labels["inject"] == "false" && annotations["inject"] == "disabled", "{pod}");
+            let is_member = labels["app.kubernetes.io/component"] == "member";
+            assert_eq!(annotations["prometheus.io/scrape"] == "true", is_member, "{pod}");
+        }
+    }
+}
+
 /// The value of a flag of the members.
-fn member_flag(objects: &[Value], name: &str) -> String {
+pub(super) fn member_flag(objects: &[Value], name: &str) -> String {
     let arguments = items(&member_template(objects)["spec"]["containers"][0]["args"]);
     let value = arguments.iter().find_map(|argument| text(argument).strip_prefix(&format!("--{name}=")));
     value.expect("the flag is set").to_owned()

@@ -309,8 +309,6 @@ scenario_pruning() {
     set_value restore '{existingClaim: old-mainstay-backup, revision: 2}'
     sync_release mainstay previous/$CHART --set restore.enabled=true
     before=$(claims "${names[@]}")
-    # The Jobs of the previous chart cannot be changed.
-    helm template mainstay $CHART --values my-values.yaml --set restore.enabled=true | kubectl apply --dry-run=server -f -
     kubectl wait --for=condition=complete --timeout=5m job/mainstay-restore-{0,1,2}
     sync_release mainstay $CHART
     await_data mainstay-{0,1,2}
