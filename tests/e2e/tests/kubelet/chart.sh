@@ -187,6 +187,12 @@ scenario_restore() {
     read_over_json
     upgrade --set backup.enabled=true,backup.keep=7d
     eventually prints 'revision 2' documented 'Back up' 1
+    # A backup that started while the cluster was down exited, and could not show that revision.
+    kubectl scale statefulset/mainstay --replicas=0
+    kubectl wait --for=delete --timeout=5m pod/mainstay-{0,1,2}
+    kubectl delete pod -l app.kubernetes.io/component=backup
+    eventually prints 'cannot log in' kubectl logs deployment/mainstay-backup
+    prints 'revision 2' documented 'Back up' 1
 
     # The restored data must bring its own authentication.
     set_value auth '{}'
@@ -203,6 +209,7 @@ scenario_restore() {
 
     documented Restore 1 REVISION=2
     await_data mainstay2-{0,1,2}
+    prints '"revision":1000000002' ctl mainstay2-0 get key -w json
     login=()
     rejects 'permission denied' ctl mainstay2-0 get key
 }
