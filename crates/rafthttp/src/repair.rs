@@ -30,6 +30,8 @@ pub const PATH: &str = "/mainstay/repair";
 pub const DATABASE_PATH: &str = "/mainstay/repair/database";
 /// The header that holds a [`DatabaseReport`] as JSON.
 pub const DATABASE_HEADER: &str = "x-mainstay-database";
+/// The header that holds the applied index.
+pub const APPLIED_HEADER: &str = "x-mainstay-applied-index";
 /// The header that is present if the member has repairs turned off.
 pub const DISABLED_HEADER: &str = "x-mainstay-repair-disabled";
 
@@ -78,6 +80,8 @@ pub struct Report {
     pub health: Health,
     /// Its database, if it has one and its release reports that.
     pub database: Option<DatabaseReport>,
+    /// Its applied index, if its release reports that.
+    pub applied_index: Option<u64>,
     /// Whether its release and its flags let it send its database.
     pub can_send: bool,
 }
@@ -93,12 +97,13 @@ pub async fn report(dialer: &Dialer, url: &str, cluster_id: u64, timeout: Durati
         let database = serde_json::from_str(field(&response.headers, DATABASE_HEADER)).ok();
         let health = Health::of_name(&response.text());
         let can_send = !response.headers.contains_key(DISABLED_HEADER);
-        return is_ok(&response).then_some(Report { health, database, can_send });
+        let applied_index = field(&response.headers, APPLIED_HEADER).parse().ok();
+        return is_ok(&response).then_some(Report { health, database, applied_index, can_send });
     }
     let read = Ask::get(url, "/downgrade/enabled", timeout).send(dialer).await.ok();
     let health = if read.as_ref().is_some_and(is_ok) { Health::Healthy } else { Health::Unhealthy };
     let is_member = read.as_ref().and_then(cluster_of).is_none_or(|id| id == cluster_id);
-    is_member.then_some(Report { health, database: None, can_send: false })
+    is_member.then_some(Report { health, database: None, applied_index: None, can_send: false })
 }
 
 /// Why a peer does not send its database.

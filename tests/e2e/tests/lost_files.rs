@@ -124,3 +124,63 @@ fn members_that_start_again_without_data_do_not_supersede_the_last_copy() {
     cluster.until("it notices", |it| it.member(0).log().contains("lack this member's data"));
     assert_last_copy(&cluster, 0, scratch.path());
 }
+
+/// A cluster whose WALs lack the early history, so that only a peer can replace a database, and the snapshot that it came from.
+fn start_restored(dir: &Path) -> (Cluster, String) {
+    let mut cluster = start(3, dir);
+    let backup = cluster.save(dir);
+    (0..3).for_each(|i| cluster.member_mut(i).kill());
+    (0..3).for_each(|i| cluster.restore(i, &backup));
+    cluster.launch();
+    (cluster, backup)
+}
+
+fn delete_database(cluster: &Cluster, i: usize) {
+    fs::remove_file(cluster.member(i).data_dir().join("member/snap/db")).unwrap();
+}
+
+#[test]
+fn a_deleted_database_is_repaired_from_peers_that_have_its_data() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (cluster, _) = start_restored(scratch.path());
+    cluster.retry(&["put", "key", "later"]);
+    delete_database(&cluster, 0);
+    cluster.until("it serves again", |it| {
+        it.member(0).data_dir().join("member/snap/db").exists()
+            && it.ctl_on(0, &["get", "key"]).stdout == "key\nlater\n"
+    });
+    assert!(cluster.member(0).log().contains("remote-peer-url"));
+}
+
+/// The last copy took the database of the restored members, because they were healthy and had the same ids.
+#[test]
+fn the_last_copy_is_not_repaired_from_an_old_backup() {
+    // Users change neither the revision nor the hash.
+    for kind in [&["put", "key"][..], &["role", "add"]] {
+        let scratch = tempfile::tempdir().unwrap();
+        let (mut cluster, backup) = start_restored(scratch.path());
+        for n in 0..10 {
+            // A role may exist already if an attempt has timed out.
+            cluster.until("it is written", |it| {
+                let written = it.ctl(&[kind, &[&format!("later-{n}"), TIMEOUT]].concat());
+                written.code == 0 || written.stderr.contains("already exists")
+            });
+        }
+        cluster.agree();
+        (1..3).for_each(|i| cluster.member_mut(i).kill());
+        delete_database(&cluster, 0);
+        await_loss(&cluster, 0);
+        cluster.member(0).signal(libc::SIGSTOP);
+        (1..3).for_each(|i| cluster.restore(i, &backup));
+        (1..3).for_each(|i| cluster.member_mut(i).launch());
+        cluster.until("they form a cluster", |it| it.ctl_on(1, &["get", "key"]).code == 0);
+        if kind[0] == "put" {
+            cluster.until("they are ahead", |it| {
+                it.ctl_on(1, &["put", "a", "b"]).code == 0 && it.field(1, "Revision") > Some(40)
+            });
+        }
+        cluster.member(0).signal(libc::SIGCONT);
+        cluster.until("it notices", |it| it.member(0).log().contains("lack this member's data"));
+        assert_last_copy(&cluster, 0, scratch.path());
+    }
+}

@@ -100,6 +100,30 @@ impl Cluster {
         members.map(|(i, member)| format!("m{i}={}", member.peer_url())).collect::<Vec<_>>().join(",")
     }
 
+    /// Saves a snapshot of member 0 in `dir`, and returns its path.
+    pub fn save(&self, dir: &Path) -> String {
+        let path = dir.join("backup.db").display().to_string();
+        self.ctl_on(0, &["snapshot", "save", &path, "--command-timeout=60s"]).ok();
+        path
+    }
+
+    /// Replaces the data directory of a stopped member with a restored one. The cluster's token, and so all ids, stay the same.
+    pub fn restore(&self, i: usize, snapshot: &str) {
+        let member = self.member(i);
+        std::fs::remove_dir_all(member.data_dir()).expect("scratch is writable");
+        let mut flags = self.flags(i);
+        flags.retain(|it| {
+            ["--name=", "--initial-cluster=", "--initial-cluster-token="]
+                .iter()
+                .any(|name| it.starts_with(name))
+        });
+        flags.push(format!("--data-dir={}", member.data_dir().display()));
+        flags.push(format!("--initial-advertise-peer-urls={}", member.peer_url()));
+        let arguments: Vec<&str> =
+            ["snapshot", "restore", snapshot].into_iter().chain(flags.iter().map(String::as_str)).collect();
+        run(&crate::ours().etcdutl.expect("Mainstay has etcdutl"), &arguments).ok();
+    }
+
     /// Adds a member as an administrator does: first to the cluster, then by starting it. Does not wait until
     /// it serves.
     pub fn join(&mut self, binaries: &Binaries, is_learner: bool) -> usize {

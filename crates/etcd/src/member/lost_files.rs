@@ -3,11 +3,12 @@
 //! A restart would lose whatever it acknowledged from then on, so it leaves raft at once. Its open files may be the last
 //! copy of the data, so it exits or restarts only with proof that there is another.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use api::ids::hex;
 use disk::guard::{Guarded, GuardedDisk, LostFile};
 use etcdserver::effect::RaftInput;
 use etcdserver::member::Input;
@@ -69,7 +70,7 @@ pub(crate) async fn monitor(shared: Arc<Shared>) {
     // A member that is still starting can no longer publish itself, but must serve snapshots.
     shared.ready.notify_one();
     let (mut quorum, mut logged_at) = (QuorumProof::default(), None::<Instant>);
-    let mut can_rebuild = None;
+    let (mut history, mut can_rebuild) = (HistoryCheck::default(), None);
     while !shared.stops() {
         if logged_at.is_none_or(|at| at.elapsed() >= REMINDER_INTERVAL) {
             logged_at = Some(Instant::now());
@@ -78,7 +79,7 @@ pub(crate) async fn monitor(shared: Arc<Shared>) {
         }
         tokio::time::sleep(DECISION_INTERVAL).await;
         let peers = repair::poll_peers(&shared).await;
-        if may_repair(&shared, &peers, &mut can_rebuild).await {
+        if may_repair(&shared, &peers, &mut history, &mut can_rebuild).await {
             let finding = format!("{path} was deleted");
             shared.repairs.record(Step::Detected, &[("error", (&finding).into())]);
             shared.repairs.record(Step::Quarantined, &[]);
@@ -88,7 +89,7 @@ pub(crate) async fn monitor(shared: Arc<Shared>) {
         if lost.is_some_and(|lost| lost.iter().all(|file| file.is_linked)) {
             exit(&shared, &path, "The files still exist. Move them back, and start the member again");
         }
-        let proven_for = quorum.update(&shared, &peers).await;
+        let proven_for = quorum.update(&shared, &peers, &mut history).await;
         shared.files.is_superseded.store(proven_for.is_some(), Ordering::Relaxed);
         if proven_for.is_some_and(|period| period >= QUORUM_PERIOD) {
             exit(&shared, &path, "The other members have the data. Run `etcdctl doctor` to replace this one");
@@ -111,26 +112,45 @@ async fn on_worker<T: Send + 'static>(shared: &Arc<Shared>, check: fn(&Shared) -
 async fn may_repair(
     shared: &Arc<Shared>,
     peers: &BTreeMap<u64, Report>,
+    history: &mut HistoryCheck,
     can_rebuild: &mut Option<bool>,
 ) -> bool {
     let is_repairable = async || on_worker(shared, lacks_only_database).await == Some(true);
     if shared.repairs.refusal().is_some() || !is_repairable().await {
         return false;
     }
-    let revision = shared.published.load().store.view.revision();
-    let has_data = |peer: &Report| {
-        peer.health == Health::Healthy
-            || peer.health == Health::Unhealthy
-                && peer.database.is_some_and(|it| !it.is_outvoted && it.revision >= revision)
-    };
-    if peers.values().any(|peer| peer.can_send && has_data(peer)) {
-        return true;
+    if has_repair_source(shared, peers, history).await {
+        // Hashing takes a while, in which the WAL may have been deleted too.
+        return is_repairable().await;
     }
     if can_rebuild.is_none() {
         *can_rebuild = on_worker(shared, |shared| Some(check_wal(shared))).await;
     }
     // Reading the WAL takes a while, in which it may have been deleted too.
     *can_rebuild == Some(true) && is_repairable().await
+}
+
+/// Whether a peer can send a database that is up to date. The next start chooses among all such peers, and can no longer
+/// compare their data with this member's, so each of them must have it.
+async fn has_repair_source(
+    shared: &Shared,
+    peers: &BTreeMap<u64, Report>,
+    history: &mut HistoryCheck,
+) -> bool {
+    let revision = shared.published.load().store.view.revision();
+    let is_up_to_date = |peer: &Report| {
+        peer.health == Health::Healthy
+            || peer.health == Health::Unhealthy
+                && peer.database.is_some_and(|it| !it.is_outvoted && it.revision >= revision)
+    };
+    let mut has_source = false;
+    for (id, peer) in peers.iter().filter(|(_, peer)| peer.can_send && is_up_to_date(peer)) {
+        if !history.is_shared_by(shared, *id, peer).await {
+            return false;
+        }
+        has_source = true;
+    }
+    has_source
 }
 
 fn check_wal(shared: &Shared) -> bool {
@@ -157,32 +177,58 @@ fn lacks_only_database(shared: &Shared) -> Option<bool> {
 struct QuorumProof {
     /// A peer that has been healthy since this time, when its history was verified.
     witness: Option<(u64, Instant)>,
-    /// Hashing is expensive, and a history that has not matched cannot match later.
-    has_failed: bool,
 }
 
 impl QuorumProof {
     /// Returns for how long there has been such a quorum.
-    async fn update(&mut self, shared: &Shared, peers: &BTreeMap<u64, Report>) -> Option<Duration> {
-        let is_healthy = |id: &u64| peers.get(id).is_some_and(|peer| peer.health == Health::Healthy);
-        self.witness.take_if(|(id, _)| !is_healthy(id));
-        if self.witness.is_none() && !self.has_failed {
-            let id = peers.keys().copied().find(is_healthy)?;
-            if shares_history(shared, id).await? {
-                self.witness = Some((id, Instant::now()));
-            } else {
-                self.has_failed = true;
-                let message = "the other members have a quorum, but may lack this member's data";
-                shared.logger.error(message, &[("remedy", RESCUE.into())]);
-            }
+    async fn update(
+        &mut self,
+        shared: &Shared,
+        peers: &BTreeMap<u64, Report>,
+        history: &mut HistoryCheck,
+    ) -> Option<Duration> {
+        let mut healthy = peers.iter().filter(|(_, peer)| peer.health == Health::Healthy);
+        self.witness.take_if(|(witness, _)| !healthy.clone().any(|(id, _)| id == witness));
+        if self.witness.is_none() {
+            let (id, peer) = healthy.next()?;
+            self.witness = history.is_shared_by(shared, *id, peer).await.then(|| (*id, Instant::now()));
         }
         self.witness.map(|(_, since)| since.elapsed())
     }
 }
 
-/// Whether equal hashes prove it; `None` if they are unavailable. A later compaction proves nothing, because an old backup
-/// that was restored with `--bump-revision` has one too.
-async fn shares_history(shared: &Shared, peer: u64) -> Option<bool> {
+/// Verifies that a peer has everything that this member has applied. Ids prove nothing, because members that were restored
+/// from an old backup with the same token have the same ones.
+#[derive(Default)]
+struct HistoryCheck {
+    /// Hashing is expensive, and a history that has not matched cannot match later.
+    mismatched: BTreeSet<u64>,
+}
+
+impl HistoryCheck {
+    async fn is_shared_by(&mut self, shared: &Shared, id: u64, peer: &Report) -> bool {
+        if self.mismatched.contains(&id) {
+            return false;
+        }
+        // Hashes do not cover users and leases. A restore starts a new raft log, so its index reveals that it may lack them.
+        let applied_index = shared.published.load().store.applied;
+        let verdict = match peer.applied_index {
+            // Without a quorum, it may only be lagging.
+            Some(index) if index < applied_index => (peer.health == Health::Healthy).then_some(false),
+            _ => has_equal_hash(shared, id).await,
+        };
+        if verdict == Some(false) {
+            self.mismatched.insert(id);
+            let fields = [("remote-peer-id", hex(id).to_string().into()), ("remedy", RESCUE.into())];
+            shared.logger.error("another member may lack this member's data", &fields);
+        }
+        verdict == Some(true)
+    }
+}
+
+/// Compares the keys at this member's revision; `None` if a hash is unavailable. A later compaction proves nothing, because
+/// an old backup that was restored with `--bump-revision` has one too.
+async fn has_equal_hash(shared: &Shared, peer: u64) -> Option<bool> {
     let store = shared.published.load().store.clone();
     let (url, _) = repair::surveyor(shared).reach(store.cluster.member(peer)?).await?;
     // The revision of a compaction cannot be requested by its number. Zero stands for the latest revision.

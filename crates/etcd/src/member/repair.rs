@@ -292,6 +292,7 @@ pub(crate) async fn report(shared: &Shared) -> Report {
     Report {
         health,
         database: Some(database),
+        applied_index: Some(state.store.applied),
         can_send: shared.repairs.configured != Some(Refusal::Disabled)
             && state.absence != Some(Absence::FilesLost),
     }

@@ -39,33 +39,13 @@ fn take_data_of_peers(cluster: &mut Cluster, i: usize) {
     assert_has_round(cluster, i, 0, &[]);
 }
 
-fn save(cluster: &Cluster, dir: &Path) -> String {
-    let path = dir.join("backup.db").display().to_string();
-    cluster.ctl_on(0, &["snapshot", "save", &path]).ok();
-    path
-}
-
-fn restore(cluster: &Cluster, i: usize, snapshot: &str) {
-    let member = cluster.member(i);
-    std::fs::remove_dir_all(member.data_dir()).unwrap();
-    let mut flags = cluster.flags(i);
-    flags.retain(|it| {
-        ["--name=", "--initial-cluster=", "--initial-cluster-token="].iter().any(|name| it.starts_with(name))
-    });
-    flags.push(format!("--data-dir={}", member.data_dir().display()));
-    flags.push(format!("--initial-advertise-peer-urls={}", member.peer_url()));
-    let arguments: Vec<&str> =
-        ["snapshot", "restore", snapshot].into_iter().chain(flags.iter().map(String::as_str)).collect();
-    harness::run(&ours().etcdutl.unwrap(), &arguments).ok();
-}
-
 /// A stopped cluster whose members were all restored from a snapshot with round 0. The flags cause no raft snapshots.
 fn restored_cluster(dir: &Path) -> Cluster {
     let mut cluster = Cluster::start(&[&ours(); 3], dir, &FLAGS[..1]);
     write_round(cluster.member(0), 0);
-    let snapshot = save(&cluster, dir);
+    let snapshot = cluster.save(dir);
     (0..3).for_each(|i| cluster.member_mut(i).kill());
-    (0..3).for_each(|i| restore(&cluster, i, &snapshot));
+    (0..3).for_each(|i| cluster.restore(i, &snapshot));
     cluster
 }
 
@@ -118,10 +98,10 @@ fn a_restore_without_the_wal_directory_is_not_undone() {
         let scratch = tempfile::tempdir().unwrap();
         let wal_dir = format!("--wal-dir={}/wal", scratch.path().display());
         let mut cluster = Cluster::start(&[&ours()], scratch.path(), &[flags, &[wal_dir.as_str()]].concat());
-        let snapshot = save(&cluster, scratch.path());
+        let snapshot = cluster.save(scratch.path());
         write_round(cluster.member(0), 0);
         cluster.member_mut(0).stop();
-        restore(&cluster, 0, &snapshot);
+        cluster.restore(0, &snapshot);
         let member = cluster.member_mut(0);
         member.launch();
         assert_eq!(member.wait(PATIENCE), Some(1));
@@ -138,10 +118,10 @@ fn autopilot_does_not_discard_a_restored_member() {
     let scratch = tempfile::tempdir().unwrap();
     let flags = ["--autopilot", "--autopilot-allow-insecure", FLAGS[0]];
     let mut cluster = Cluster::start(&[&ours(); 3], scratch.path(), &flags);
-    let (snapshot, i) = (save(&cluster, scratch.path()), (cluster.leader() + 1) % 3);
+    let (snapshot, i) = (cluster.save(scratch.path()), (cluster.leader() + 1) % 3);
     write_round(cluster.member(i), 0);
     cluster.member_mut(i).stop();
-    restore(&cluster, i, &snapshot);
+    cluster.restore(i, &snapshot);
     let member = cluster.member_mut(i);
     for _ in 0..2 {
         member.launch();
