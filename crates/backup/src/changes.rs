@@ -72,24 +72,33 @@ impl Writer {
         self.bytes.len()
     }
 
-    pub(crate) fn finish(mut self) -> Vec<u8> {
-        let sum = Sha256::digest(&self.bytes);
-        self.bytes.extend(sum);
-        self.bytes
+    pub(crate) fn finish(self) -> Vec<u8> {
+        seal(self.bytes)
     }
 }
 
-/// Reads a whole file.
-pub(crate) fn read(bytes: &Bytes) -> Result<Vec<Change>, &'static str> {
+/// Appends the checksum.
+pub(crate) fn seal(mut bytes: Vec<u8>) -> Vec<u8> {
+    let sum = Sha256::digest(&bytes);
+    bytes.extend(sum);
+    bytes
+}
+
+/// Verifies a file, and returns what lies between the line that names its format and the checksum.
+pub(crate) fn unseal(head: &[u8], bytes: &Bytes) -> Result<Bytes, &'static str> {
     let body = bytes.len().checked_sub(SUM).ok_or("it is cut short")?;
     if Sha256::digest(&bytes[..body])[..] != bytes[body..] {
         return Err("its checksum does not match");
     }
-    let mut rest = bytes.slice(..body);
-    if !rest.starts_with(HEAD) {
+    if !bytes[..body].starts_with(head) {
         return Err("it has another format; a newer etcdctl may read it");
     }
-    rest = rest.slice(HEAD.len()..);
+    Ok(bytes.slice(head.len()..body))
+}
+
+/// Reads a whole file.
+pub(crate) fn read(bytes: &Bytes) -> Result<Vec<Change>, &'static str> {
+    let mut rest = unseal(HEAD, bytes)?;
     let mut changes = Vec::new();
     while !rest.is_empty() {
         let number =

@@ -81,6 +81,8 @@ pub enum Error {
     Unrestorable(String),
     /// Authentication was enabled, but no intact snapshot has the users and roles.
     AuthNotSaved,
+    /// A restore did not reproduce the data of its restore point.
+    PointDiffers,
     /// A database or data directory cannot be read or written, as described.
     Database(String),
     /// The thread or runtime for transfers cannot be started, for this reason.
@@ -181,6 +183,11 @@ impl fmt::Display for Error {
             Error::AuthNotSaved => f.write_str(
                 "authentication was enabled in the cluster, but the backup has no intact full snapshot with its \
                  users and roles. To restore the keys with authentication disabled, use --allow-auth-disabled",
+            ),
+            Error::PointDiffers => f.write_str(
+                "the restored data differs from that of the restore point, so it was discarded. Use the same \
+                 --compact, --keep-history and --mark-compacted for all members. If they are the same, files are \
+                 missing or corrupt; run `etcdctl backup verify`, and restore all members from a new restore point",
             ),
             Error::Runtime(cause) => write!(f, "start the runtime: {cause}"),
             Error::BucketSettings(text) | Error::Target(text) | Error::Unrestorable(text) | Error::Database(text) => {

@@ -388,7 +388,7 @@ impl<'a> Backup<'a> {
         self.has_pruned = true;
         let snapshot = Snapshot {
             job: self.job,
-            life: Life { full: Vec::new(), changes: Vec::new(), name: self.life.name.clone(), ..self.life },
+            life: self.life.without_files(),
             recipients: self.recipients().cloned(),
             auth: self.checkpoint.auth,
             cancel: self.cancel.subscribe(),
@@ -444,7 +444,7 @@ fn recent_files(life: &Life) -> Life {
     let full = life.full[life.full.len().saturating_sub(RECENT_SNAPSHOTS)..].to_vec();
     let first = full.first().map_or(0, |full| full.revision);
     let changes = life.changes.iter().filter(|changes| changes.last >= first).cloned().collect();
-    Life { name: life.name.clone(), full, changes, ..*life }
+    Life { full, changes, ..life.without_files() }
 }
 
 /// Updates the metrics from a timeline. While it cannot restore anything, the previous values stay and age.

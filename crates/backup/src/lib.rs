@@ -3,14 +3,15 @@
 //! Must not know: argument parsing, exit codes, the layout of a database. Log messages, warnings and progress go to
 //! standard error; everything else is returned.
 //!
-//! A "life" is one history of a cluster. For each life, a folder or a bucket holds a directory with two kinds
-//! of files. A file appears only once it is complete, and is never changed:
+//! A "life" is one history of a cluster. For each life, a folder or a bucket holds a directory of
+//! files. A file appears only once it is complete, and is never changed:
 //!
 //! ```text
 //! 1798001012000-cdf818194e3a8c32/                            when it was begun, and the cluster
 //!     full-00000000000000004711-1798001013000.db             as `snapshot save` writes it, with at least this revision
 //!     changes-00000000000000004712-00000000000000004790-1798001018000-0000000003.bin
 //!                                                            first and last revision, when, term of raft
+//!     state-….bin, hash-….bin                                leases, compaction and hashes, see `state.rs`
 //! ```
 //!
 //! A restored cluster continues from an older revision and so has a different history: it gets a new
@@ -44,6 +45,7 @@ mod retention;
 mod s3;
 mod schedule;
 mod snapshot;
+mod state;
 pub mod status;
 mod store;
 
@@ -54,6 +56,7 @@ pub use error::{Disruption, Error};
 pub use keep::login::log_in;
 pub use keep::{Job, Keep, keep};
 pub use s3::{Setting, Settings};
+pub use state::{HashFile, StateFile};
 pub use store::Store;
 
 /// One history of a cluster, and the directory that holds it.
@@ -67,6 +70,10 @@ pub struct Life {
     pub full: Vec<Full>,
     /// Changes, in order.
     pub changes: Vec<Changes>,
+    /// Leases and compaction, in order.
+    pub states: Vec<StateFile>,
+    /// Hashes, in order.
+    pub hashes: Vec<HashFile>,
     /// Whether its files are encrypted.
     pub encrypted: bool,
 }
@@ -125,6 +132,11 @@ impl Life {
         Life { name: format!("{at:013}-{cluster:016x}"), cluster, ..Life::default() }
     }
 
+    /// The same timeline without its lists of files.
+    fn without_files(&self) -> Life {
+        Life { name: self.name.clone(), cluster: self.cluster, encrypted: self.encrypted, ..Life::default() }
+    }
+
     /// When it was begun, as its name says.
     fn begun(&self) -> i64 {
         life_of(&self.name).map_or(0, |(begun, _)| begun)
@@ -144,6 +156,9 @@ impl Life {
     /// Paths of all its files in the store.
     pub(crate) fn files(&self) -> Vec<String> {
         let names = self.full.iter().map(Full::name).chain(self.changes.iter().map(Changes::name));
+        // Deleted in this order, a chain never lacks its beginning.
+        let states = self.states.iter().rev().map(StateFile::name);
+        let names = names.chain(states).chain(self.hashes.iter().map(HashFile::name));
         names.map(|name| self.path(&name)).collect()
     }
 
@@ -177,17 +192,21 @@ pub fn lives(names: &[String]) -> Vec<Life> {
         let encrypted = file.ends_with(encryption::SUFFIX);
         let file = file.strip_suffix(encryption::SUFFIX).unwrap_or(file);
         let (full, changes) = (Full::parse(file), Changes::parse(file));
-        if full.is_none() && changes.is_none() {
+        if full.is_none() && changes.is_none() && state::time_of(file).is_none() {
             continue;
         }
         let new = || Life { name: directory.into(), cluster, encrypted, ..Life::default() };
         let life = found.entry((directory, encrypted)).or_insert_with(new);
         life.full.extend(full);
         life.changes.extend(changes);
+        life.states.extend(StateFile::parse(file));
+        life.hashes.extend(HashFile::parse(file));
     }
     // The writer never mixes the two forms in a directory. The rarer one is what somebody converted with `age`.
     let rarity = |life: &Life| Reverse(life.full.len() + life.changes.len());
     let mut lives: Vec<Life> = found.into_values().collect();
+    // The retention of an earlier release leaves state and hash files behind.
+    lives.retain(|life| !life.full.is_empty() || !life.changes.is_empty());
     lives.sort_by_key(|life| (life.name.clone(), rarity(life)));
     lives.dedup_by(|later, first| later.name == first.name);
     lives

@@ -3,6 +3,7 @@
 //! Old files are deleted only once newer ones hold everything that must be kept. Clocks can be wrong, so a minimum
 //! number of full snapshots stays whatever their age.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::checkpoint::Checkpoint;
@@ -10,7 +11,7 @@ use super::feed::now;
 use super::log::log;
 use super::metrics::Metrics;
 use super::policy::{Recorded, Retention};
-use super::{Keep, Life, Store, duration, lives, took_place};
+use super::{Keep, Life, Store, duration, encryption, life_of, lives, state, took_place};
 use crate::Error;
 
 /// Applies the retention: the longer of the repository's and this run's, because another run may have changed the
@@ -19,8 +20,19 @@ pub(super) async fn prune(store: &Store, wanted: &Keep, metrics: &Metrics) -> Re
     let retention = Recorded::load(store).await?.policy().retention.max(wanted.request.policy.retention);
     let Some(Retention::For(keep)) = retention else { return Ok(()) };
     let oldest = now().saturating_sub(i64::try_from(keep.as_millis()).unwrap_or(i64::MAX));
-    let lives = lives(&store.list().await?);
+    let names = store.list().await?;
+    let lives = lives(&names);
     let reason = format!("retention {}", duration::format(keep));
+    let delete = async |file: &str| {
+        store.remove(file).await?;
+        log(&format!("deleted {file} ({reason})"));
+        metrics.update(|values| values.deleted_files += 1);
+        Ok::<_, Error>(())
+    };
+    for (directory, file) in orphans(&names, &lives, oldest) {
+        delete(file).await?;
+        store.remove_directory(directory)?;
+    }
     for (life, old) in lives.iter().zip(obsolete(&lives, oldest, snapshots_within(keep, wanted.full_every))) {
         let is_expired = *life == old;
         let mut files = old.files();
@@ -28,15 +40,24 @@ pub(super) async fn prune(store: &Store, wanted: &Keep, metrics: &Metrics) -> Re
             files.push(Checkpoint::path(life));
         }
         for file in files {
-            store.remove(&file).await?;
-            log(&format!("deleted {file} ({reason})"));
-            metrics.update(|values| values.deleted_files += 1);
+            delete(&file).await?;
         }
         if is_expired {
             store.remove_directory(&life.name)?;
         }
     }
     Ok(())
+}
+
+/// Expired state and hash files, with their directories, of timelines that an earlier release has deleted otherwise.
+fn orphans<'a>(names: &'a [String], lives: &[Life], oldest: i64) -> Vec<(&'a str, &'a str)> {
+    let orphan = |path: &'a String| {
+        let (directory, file) = path.split_once('/')?;
+        let at = state::time_of(file.strip_suffix(encryption::SUFFIX).unwrap_or(file))?;
+        let is_orphan = life_of(directory).is_some() && lives.iter().all(|life| life.name != directory);
+        (is_orphan && at < oldest).then_some((directory, path.as_str()))
+    };
+    names.iter().filter_map(orphan).collect()
 }
 
 /// The number of full snapshots that an uninterrupted backup is certain to have taken within the retention.
@@ -69,6 +90,11 @@ fn obsolete(lives: &[Life], oldest: i64, newer: usize) -> Vec<Life> {
         let mut old = life.clone();
         old.full.truncate(base.unwrap_or(0));
         old.changes.retain(|changes| changes.last <= revision && changes.last < newest);
+        let first_kept = base.map_or((0, 0), |base| (revision, candidates[base].at));
+        let needed = life.states.iter().filter(|file| (file.revision, file.at) >= first_kept);
+        let needed_chains: BTreeSet<i64> = needed.map(|file| file.base).collect();
+        old.states.retain(|file| !needed_chains.contains(&file.base));
+        old.hashes.retain(|file| (file.revision, file.at) < first_kept);
         old
     };
     lives.iter().enumerate().map(of_life).collect()
@@ -76,7 +102,7 @@ fn obsolete(lives: &[Life], oldest: i64, newer: usize) -> Vec<Life> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::super::{Changes, Full};
+    use super::super::{Changes, Full, HashFile, StateFile};
     use super::*;
 
     pub(crate) fn life(begun: i64, full: &[(i64, i64)], changes: &[(i64, i64)]) -> Life {
@@ -107,6 +133,21 @@ pub(super) mod tests {
             [(vec![100, 200], vec![15, 25]), (vec![], vec![])]
         );
         assert_eq!(old(&[one, next], 500)[0], (vec![100, 200, 300], vec![15, 25, 40]));
+    }
+
+    #[test]
+    fn a_chain_of_state_files_is_deleted_only_as_a_whole() {
+        let mut one = life(1, &[(10, 100), (20, 200), (30, 300)], &[(10, 40)]);
+        let state = |(revision, at, base, sequence)| StateFile { revision, at, base, sequence };
+        one.states =
+            [(10, 110, 110, 0), (12, 120, 110, 1), (15, 150, 150, 0), (20, 210, 150, 1)].map(state).into();
+        one.hashes = [(11, 115), (25, 250)].map(|(revision, at)| HashFile { revision, at }).into();
+        let old = obsolete(std::slice::from_ref(&one), 250, 0).remove(0);
+        assert_eq!((&old.states[..], &old.hashes[..]), (&one.states[..2], &one.hashes[..1]));
+        let names = one.files();
+        assert_eq!(orphans(&names, &lives(&names), 250), []);
+        let left = Life { full: Vec::new(), changes: Vec::new(), ..one }.files();
+        assert_eq!(orphans(&left, &lives(&left), 250).len(), 5);
     }
 
     /// Every copy of an idle cluster has the same revision. The newest changes tell which history it is.

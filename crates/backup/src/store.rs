@@ -449,7 +449,9 @@ fn files_in(folder: &Path) -> std::io::Result<Vec<String>> {
 fn is_unfinished(name: &str) -> bool {
     name.rsplit_once('#').is_some_and(|(file, nth)| {
         let file = file.strip_suffix(encryption::SUFFIX).unwrap_or(file);
-        let is_ours = Full::parse(file).is_some() || Changes::parse(file).is_some();
+        let is_ours = Full::parse(file).is_some()
+            || Changes::parse(file).is_some()
+            || crate::state::time_of(file).is_some();
         nth.parse::<u32>().is_ok() && (is_ours || Checkpoint::is_name(file))
     })
 }

@@ -6,13 +6,7 @@
 //!
 //! A copy may have been made a moment after the last change that was saved before the cluster was restored to that
 //! change. Then its newest revisions are of the history before, and the changes tell what came in their place.
-//!
-//! Leases have no history. Those of the copy stay, and those that only keys of the other revision name begin
-//! anew. Without them these keys would never end, because a member ignores leases that it does not know.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use api::leasepb::Lease;
 use api::mvccpb::event::EventType;
 use api::mvccpb::{Event, KeyValue};
 use bolt::{Batch, Db, Op};
@@ -22,40 +16,24 @@ use mvcc::Revision;
 use mvcc::schema::{self, Bucket};
 use prost::Message;
 
-use crate::log::{Value, info};
+use crate::compaction::compact;
 use crate::restore::latest_revision;
-use crate::snapshot_db::SnapshotDb;
 
 /// Approximate size of the changes in one commit.
 const BATCH_BYTES: usize = 8 << 20;
 /// Records removed in one commit.
 const BATCH_RECORDS: usize = 10_000;
 
-/// Seconds that a lease gets whose own time is not known. Events of Kubernetes live as long, and whoever keeps a
-/// lease alive has time to come back.
-const LEASE_SECONDS: i64 = 3600;
-
 /// The revision to go to, and how.
-pub struct AsOf<'a> {
+pub struct Replay<'a> {
     /// The database will have everything up to this revision, and nothing later.
     pub revision: i64,
     /// The events of each revision, in order. What the database has at the same revision gives way to them.
     pub changes: &'a mut dyn Iterator<Item = Result<Vec<Event>, String>>,
-    /// A snapshot whose users, roles and authentication setting replace those of the database.
-    pub auth_from: Option<&'a SnapshotDb>,
 }
 
-/// Takes the database to the revision.
-///
-/// # Errors
-/// A compaction or a gap lies between, a change cannot be read, or the disk refuses.
-pub(crate) fn go_to(db: &mut Db, as_of: &mut AsOf<'_>) -> Result<(), Exit> {
-    set_revision(db, as_of)?;
-    grant_missing_leases(db)
-}
-
-/// Like [`go_to`], but leaves the leases alone, for a database that no member will start on.
-pub(crate) fn set_revision(db: &mut Db, as_of: &mut AsOf<'_>) -> Result<(), Exit> {
+/// Takes the database to the revision, and may compact it up to `compact_to` on the way.
+pub(crate) fn go_to(db: &mut Db, mut as_of: Replay<'_>, compact_to: i64) -> Result<(), Exit> {
     let view = db.reader().view();
     let compacted = compacted(&view)?;
     // A store without keys is at revision 1.
@@ -67,45 +45,10 @@ pub(crate) fn set_revision(db: &mut Db, as_of: &mut AsOf<'_>) -> Result<(), Exit
             format!("revision {wanted} was compacted before this copy was made; its oldest is {compacted}");
         return Err(Exit::error(text));
     }
-    if go_on(db, compacted, latest, as_of)? > wanted {
+    if go_on(db, compacted, latest, &mut as_of, compact_to)? > wanted {
         go_back(db, wanted)?;
     }
-    if let Some(source) = as_of.auth_from {
-        db.commit(&source.auth_batch()?).map_err(Exit::error)?;
-    }
     Ok(())
-}
-
-/// Makes the leases that keys name and the database does not have.
-pub fn grant_missing_leases(db: &mut Db) -> Result<(), Exit> {
-    let view = db.reader().view();
-    let mut missing = BTreeMap::new();
-    if let Some(bucket) = view.bucket(Bucket::Key.name()).map_err(Exit::error)? {
-        let mut cursor = bucket.cursor();
-        while let Some((key, value)) = cursor.next().map_err(Exit::error)? {
-            let (_, is_gone, kv) = crate::database::decode_record(key, value)?;
-            let is_known =
-                || view.get(Bucket::Lease.name(), &schema::lease_key(kv.lease)).map_err(Exit::error);
-            if is_gone || kv.lease == 0 || is_known()?.is_some() {
-                missing.remove(&kv.key);
-            } else {
-                missing.insert(kv.key, kv.lease);
-            }
-        }
-    }
-    drop(view);
-    let leases: BTreeSet<[u8; 8]> = missing.into_values().map(schema::lease_key).collect();
-    if leases.is_empty() {
-        return Ok(());
-    }
-    let number = |number: &dyn ToString| Value::Json(number.to_string());
-    let fields = [("leases", number(&leases.len())), ("ttl-seconds", number(&LEASE_SECONDS))];
-    info("etcdutl/history.rs", "granted new leases in place of those that the full snapshot lacks", &fields);
-    let lease = |key: [u8; 8]| {
-        let lease = Lease { id: i64::from_be_bytes(key), ttl: LEASE_SECONDS, remaining_ttl: 0 };
-        (Bytes::copy_from_slice(&key), Op::Put(lease.encode_to_vec().into()))
-    };
-    commit(db, Bucket::Lease, leases.into_iter().map(lease).collect())
 }
 
 /// The revision up to which the history is compacted, or about to be.
@@ -138,13 +81,23 @@ fn go_back(db: &mut Db, wanted: i64) -> Result<(), Exit> {
 }
 
 /// Adds the changes up to the revision that is wanted. Returns the latest revision that the database has then.
-fn go_on(db: &mut Db, compacted: i64, mut latest: i64, as_of: &mut AsOf<'_>) -> Result<i64, Exit> {
+fn go_on(
+    db: &mut Db,
+    compacted: i64,
+    mut latest: i64,
+    as_of: &mut Replay<'_>,
+    compact_to: i64,
+) -> Result<i64, Exit> {
     let (mut records, mut bytes) = (Vec::new(), 0);
+    let mut size_limit = next_size_limit(db);
     // Two backups may have saved the same changes. The records up to a compaction may be gone, and are not compared.
     let mut seen = compacted;
     while seen < as_of.revision {
         let Some(events) = as_of.changes.next() else { break };
-        let events = events.map_err(Exit::error)?;
+        let events = match events {
+            Ok(events) => events,
+            Err(cause) => return commit(db, Bucket::Key, records).and(Err(Exit::error(cause))),
+        };
         let revision = events.first().and_then(|event| event.kv.as_ref()).map_or(0, |kv| kv.mod_revision);
         if revision <= seen {
             continue;
@@ -173,6 +126,10 @@ fn go_on(db: &mut Db, compacted: i64, mut latest: i64, as_of: &mut AsOf<'_>) -> 
         if bytes > BATCH_BYTES {
             commit(db, Bucket::Key, std::mem::take(&mut records))?;
             bytes = 0;
+            if db.sizes().live > size_limit {
+                compact(db, compact_to.min(latest))?;
+                size_limit = next_size_limit(db);
+            }
         }
     }
     if latest < as_of.revision {
@@ -183,6 +140,12 @@ fn go_on(db: &mut Db, compacted: i64, mut latest: i64, as_of: &mut AsOf<'_>) -> 
         commit(db, Bucket::Key, records)?;
     }
     Ok(latest)
+}
+
+/// The size at which to compact again. A compaction reads the entire database, so a fixed step would make the time of
+/// a replay grow with the square of its size.
+fn next_size_limit(db: &Db) -> u64 {
+    db.sizes().live / 2 * 3
 }
 
 /// Whether the database has just these events at a revision.
@@ -212,7 +175,7 @@ fn record(event: Event, at: Revision) -> (Bytes, Bytes) {
     }
 }
 
-fn commit(db: &mut Db, bucket: Bucket, changes: Vec<(Bytes, Op)>) -> Result<(), Exit> {
+pub(crate) fn commit(db: &mut Db, bucket: Bucket, changes: Vec<(Bytes, Op)>) -> Result<(), Exit> {
     let mut batch = Batch::default();
     let bucket = batch.bucket(bucket.name());
     bucket.create = true;
@@ -226,6 +189,7 @@ mod tests {
 
     use super::*;
     use crate::database::disk;
+    use crate::leases::{self, FALLBACK_TTL};
 
     fn change(key: &'static str, revision: i64, lease: i64) -> Event {
         let kv = KeyValue { key: key.into(), mod_revision: revision, lease, ..KeyValue::default() };
@@ -239,9 +203,7 @@ mod tests {
     /// A database with one lease, 7, of 15 seconds, and these changes from revision 2 on.
     fn database(dir: &std::path::Path, changes: Vec<Event>) -> Db {
         let mut db = Db::open(&disk(), &dir.join("db"), Options::default()).unwrap();
-        let lease = Lease { id: 7, ttl: 15, remaining_ttl: 0 }.encode_to_vec();
-        let key = Bytes::copy_from_slice(&schema::lease_key(7));
-        commit(&mut db, Bucket::Lease, vec![(key, Op::Put(lease.into()))]).unwrap();
+        leases::grant(&mut db, &[(7, 15)].into()).unwrap();
         go(&mut db, changes);
         db
     }
@@ -249,7 +211,7 @@ mod tests {
     fn go(db: &mut Db, changes: Vec<Event>) {
         let revision = changes.last().unwrap().kv.as_ref().unwrap().mod_revision;
         let mut changes = changes.into_iter().map(|event| Ok(vec![event]));
-        go_to(db, &mut AsOf { revision, changes: &mut changes, auth_from: None }).unwrap();
+        go_to(db, Replay { revision, changes: &mut changes }, 0).unwrap();
     }
 
     fn keys(db: &Db) -> Vec<Bytes> {
@@ -276,7 +238,7 @@ mod tests {
             // Another backup has saved the first change, too.
             let again = saved[..1].iter().chain(&saved).cloned();
             let mut changes = again.map(|event| Ok(vec![event]));
-            go_to(&mut db, &mut AsOf { revision: wanted, changes: &mut changes, auth_from: None }).unwrap();
+            go_to(&mut db, Replay { revision: wanted, changes: &mut changes }, 0).unwrap();
             assert_eq!(keys(&db), left, "{wanted}");
         }
         // As long as both tell the same, the copy may have more.
@@ -286,15 +248,36 @@ mod tests {
         assert_eq!(keys(&db), ["a", "b"]);
     }
 
-    fn leases(db: &Db) -> Vec<(i64, i64)> {
-        let view = db.reader().view();
-        let mut cursor = view.bucket(Bucket::Lease.name()).unwrap().unwrap().cursor();
-        let mut leases = Vec::new();
-        while let Some((_, value)) = cursor.next().unwrap() {
-            let lease = Lease::decode(value).unwrap();
-            leases.push((lease.id, lease.ttl));
-        }
-        leases
+    fn leases(db: &mut Db) -> Vec<(i64, i64)> {
+        leases::grant_missing(db).unwrap();
+        leases::granted(&db.reader().view()).unwrap().into_iter().collect()
+    }
+
+    /// A restore kept all history since the snapshot, and so exceeded the quota.
+    #[test]
+    fn a_long_history_does_not_grow_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut db = Db::open(&disk(), &dir.path().join("db"), Options::default()).unwrap();
+        let value = Bytes::from(vec![7; 1 << 20]);
+        let mut changes = (2..=100).map(|revision| {
+            let (key, value) = ("a".into(), value.clone());
+            let versions = KeyValue { create_revision: 2, version: revision - 1, ..KeyValue::default() };
+            let kv = KeyValue { key, value, mod_revision: revision, ..versions };
+            Ok(vec![Event { kv: Some(kv), ..Event::default() }])
+        });
+        go_to(&mut db, Replay { revision: 100, changes: &mut changes }, 98).unwrap();
+        assert!(db.sizes().total < 3 * BATCH_BYTES as u64, "{:?}", db.sizes());
+        compact(&mut db, 98).unwrap();
+        assert_eq!((keys(&db).len(), compacted(&db.reader().view()).unwrap()), (3, 98));
+    }
+
+    #[test]
+    fn changes_before_an_unreadable_one_are_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut db = database(dir.path(), vec![change("a", 2, 0)]);
+        let mut changes = [Ok(vec![change("b", 3, 0)]), Err("corrupt".to_owned())].into_iter();
+        go_to(&mut db, Replay { revision: 4, changes: &mut changes }, 0).unwrap_err();
+        assert_eq!(keys(&db), ["a", "b"]);
     }
 
     /// Keys with a lease that was granted after the copy never ended.
@@ -302,11 +285,11 @@ mod tests {
     fn going_on_grants_the_leases_that_came_later() {
         let dir = tempfile::tempdir().unwrap();
         let mut db = database(dir.path(), vec![change("a", 2, 7)]);
-        assert_eq!(leases(&db), [(7, 15)]);
+        assert_eq!(leases(&mut db), [(7, 15)]);
         let later = [change("b", 3, 8), change("c", 4, 9), change("d", 5, 10), change("e", 6, 11)];
         let ends = [deletion("c", 7), change("d", 8, 0), change("e", 9, 7)];
         go(&mut db, later.into_iter().chain(ends).collect());
-        assert_eq!(leases(&db), [(7, 15), (8, LEASE_SECONDS)], "only those of keys that are there");
+        assert_eq!(leases(&mut db), [(7, 15), (8, FALLBACK_TTL)], "only those of keys that are there");
     }
 
     /// So did keys whose lease had ended when the copy was made.
@@ -320,7 +303,7 @@ mod tests {
             (key, Op::Put(value))
         });
         commit(&mut db, Bucket::Key, records.collect()).unwrap();
-        go_to(&mut db, &mut AsOf { revision: 3, changes: &mut std::iter::empty(), auth_from: None }).unwrap();
-        assert_eq!(leases(&db), [(8, LEASE_SECONDS)]);
+        go_to(&mut db, Replay { revision: 3, changes: &mut std::iter::empty() }, 0).unwrap();
+        assert_eq!(leases(&mut db), [(8, FALLBACK_TTL)]);
     }
 }

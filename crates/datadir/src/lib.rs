@@ -2,16 +2,21 @@
 //!
 //! Must not know: the network, argument parsing, the layout of a backup repository.
 //!
-//! Reading order: [`restore`], which writes into a [`target`] and changes the revision with [`history`]; then
-//! [`snapshot_db`] for read access.
+//! Reading order: [`restore`], which writes into a [`target`]; [`snapshot_db`] for read access; `edit.rs`, which changes
+//! a database with [`history`], `compaction.rs` and [`leases`].
 
 #![allow(clippy::disallowed_methods, reason = "log messages have a time")]
 
+mod compaction;
 pub mod database;
+mod edit;
 pub mod history;
+pub mod leases;
 pub mod locate;
 pub mod log;
 pub mod ownership;
 pub mod restore;
 pub mod snapshot_db;
 pub mod target;
+
+pub use etcdserver::apply::quota::QUOTA_DEFAULT as DEFAULT_QUOTA;

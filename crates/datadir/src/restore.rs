@@ -28,9 +28,8 @@ use sha2::{Digest, Sha256};
 use wal::{EncodedEntry, Wal};
 
 use crate::database::{disk, open};
-use crate::history;
-pub use crate::history::AsOf;
 use crate::log::{Value, info, line};
+use crate::snapshot_db::SnapshotDb;
 use crate::target::{Target, check_free, failed};
 use cli::progress::Progress;
 
@@ -65,7 +64,7 @@ pub struct Request {
 /// # Errors
 /// The directory is in use, the snapshot is damaged, or the disk refuses.
 pub fn restore(request: &Request) -> Result<(), Exit> {
-    restore_as_of(request, None)
+    restore_with(request, Edit { apply: &mut |_| Ok(()), first_revision: None })
 }
 
 /// Checks what can be checked without the snapshot, for callers that must download it first.
@@ -77,12 +76,19 @@ pub fn check_request(request: &Request) -> Result<(), Exit> {
     check_free(&request.config)
 }
 
-/// Like [`restore`], but with the keys as of another revision than that of the snapshot. Users and leases
-/// stay those of the snapshot, and leases that only the keys name begin anew.
+/// How the copy of a snapshot is changed before it becomes a member's database.
+pub struct Edit<'a> {
+    /// Changes the copy.
+    pub apply: &'a mut dyn FnMut(&mut SnapshotDb) -> Result<(), Exit>,
+    /// The revision at which the new cluster starts, marked as compacted. It replaces the bump of the request.
+    pub first_revision: Option<i64>,
+}
+
+/// Like [`restore`], but changes the copy of the snapshot first.
 ///
 /// # Errors
-/// As for [`restore`], or that revision cannot be reached.
-pub fn restore_as_of(request: &Request, as_of: Option<&mut AsOf<'_>>) -> Result<(), Exit> {
+/// As for [`restore`], or the change fails.
+pub fn restore_with(request: &Request, edit: Edit<'_>) -> Result<(), Exit> {
     let config = &request.config;
     let founding = check_founding(config).map_err(Exit::error)?;
     check_free(config)?;
@@ -90,7 +96,7 @@ pub fn restore_as_of(request: &Request, as_of: Option<&mut AsOf<'_>>) -> Result<
     announce("restoring snapshot", request);
     let source = Source::open(&request.file, request.skip_check)?;
     let target = Target::begin(config)?;
-    make(request, source, &founding, &target, as_of).map_err(|exit| target.fail(exit))?;
+    make(request, source, &founding, &target, edit).map_err(|exit| target.fail(exit))?;
     target.set_owner();
     announce("restored snapshot", request);
     Ok(())
@@ -101,11 +107,11 @@ fn make(
     source: Source<'_>,
     founding: &Founding,
     target: &Target<'_>,
-    as_of: Option<&mut AsOf<'_>>,
+    edit: Edit<'_>,
 ) -> Result<(), Exit> {
     let config = &request.config;
     source.copy(&config.db_path())?;
-    let changed = exchange(request, founding, as_of)
+    let changed = exchange(request, founding, edit)
         .map_err(|exit| about_snapshot(exit, &config.db_path(), &request.file));
     let (cluster, entries) = changed?;
     target.has_database()?;
@@ -116,18 +122,25 @@ fn make(
 fn exchange(
     request: &Request,
     founding: &Founding,
-    as_of: Option<&mut AsOf<'_>>,
+    Edit { apply, first_revision }: Edit<'_>,
 ) -> Result<(Cluster, Vec<Entry>), Exit> {
     let path = request.config.db_path();
     // Read-only first, because a file of nothing but zeros, opened for writing, would be taken for a new
     // database.
     drop(open(&path, true, LOCK_WAIT)?);
     info("etcdutl/restore.rs", "Trimming membership information from the backend...", &[]);
-    let mut db = open(&path, false, LOCK_WAIT)?;
-    if let Some(as_of) = as_of {
-        history::go_to(&mut db, as_of)?;
-    }
-    let bumped = if request.bump > 0 { Some(bumped(&db, request.bump)?) } else { None };
+    let mut copy = SnapshotDb::edit(&path)?;
+    apply(&mut copy)?;
+    let (revision, mut db) = (copy.revision()?, copy.db);
+    let bumped = match first_revision {
+        Some(first) if first <= revision => {
+            return Err(Exit::error(format!(
+                "the new cluster must start after revision {revision}, not at {first}"
+            )));
+        }
+        None if request.bump > 0 => Some(bumped(&db, request.bump)?),
+        first => first,
+    };
     if has_same_members(&db.reader().view(), founding, &request.config.initial_cluster_token)? {
         let text = "an old member that still runs or comes back may be taken for one of this cluster, and undo the \
                     restore; another --initial-cluster-token, the same for all members, prevents that";
@@ -277,7 +290,9 @@ impl Source<'_> {
         while left > 0 {
             let part = &mut buffer[..usize::try_from(left).unwrap_or(usize::MAX).min(1 << 20)];
             self.file.read_exact(part).map_err(|error| failed("read", self.path, &error))?;
-            hash.update(&*part);
+            if self.is_checked {
+                hash.update(&*part);
+            }
             take(part)?;
             left -= part.len() as u64;
             progress.add(part.len() as u64);

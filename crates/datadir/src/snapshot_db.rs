@@ -1,26 +1,36 @@
 //! Read access to a snapshot file or a restored database, for tools that do not know the disk format.
 
-use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Read;
-use std::os::unix::fs::OpenOptionsExt;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use api::mvccpb::KeyValue;
 use bolt::Db;
 use bytes::Bytes;
 use cli::Exit;
-use mvcc::Revision;
 use mvcc::schema::{self, Bucket};
+use mvcc::{RangeEnd, Revision, Store};
 
 use crate::database::open;
-use crate::history::{self, AsOf};
-use crate::restore::{LOCK_WAIT, SECTOR, latest_revision};
-use crate::target::failed;
+use crate::history;
+use crate::leases::{self, Ttls};
+use crate::restore::{LOCK_WAIT, latest_revision};
 
 /// An open database file.
 pub struct SnapshotDb {
-    db: Db,
+    pub(crate) db: Db,
+}
+
+/// What a member would report about a database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Summary {
+    /// The result of `HashKV`.
+    pub hash: u32,
+    /// The revision that the hash covers.
+    pub revision: i64,
+    /// The revision up to which the history is compacted, or 0.
+    pub compact_revision: i64,
+    /// The number of keys that exist at the current revision.
+    pub keys: usize,
 }
 
 /// A key that exists at the database's revision. Its value stays on disk until [`SnapshotDb::value`] loads it.
@@ -55,27 +65,6 @@ impl SnapshotDb {
         open(path, true, LOCK_WAIT).map(|db| SnapshotDb { db })
     }
 
-    /// Copies `snapshot` to a temporary file at `scratch` and takes the copy to another revision. The file is
-    /// unlinked as soon as it is open, so no copy of the data remains if the process is killed later.
-    ///
-    /// # Errors
-    /// The copy cannot be written, or the revision cannot be reached.
-    pub fn replay(snapshot: &Path, scratch: &Path, as_of: Option<&mut AsOf<'_>>) -> Result<SnapshotDb, Exit> {
-        let source = File::open(snapshot).map_err(|error| failed("open", snapshot, &error))?;
-        let size = source.metadata().map_err(|error| failed("stat", snapshot, &error))?.len();
-        let mut copy = (File::options().write(true).create_new(true).mode(0o600).open(scratch))
-            .map_err(|error| failed("open", scratch, &error))?;
-        // The remainder is the snapshot's checksum.
-        std::io::copy(&mut source.take(size - size % SECTOR), &mut copy)
-            .map_err(|error| failed("write", scratch, &error))?;
-        let mut db = open(scratch, false, LOCK_WAIT)?;
-        std::fs::remove_file(scratch).map_err(|error| failed("remove", scratch, &error))?;
-        if let Some(as_of) = as_of {
-            history::set_revision(&mut db, as_of)?;
-        }
-        Ok(SnapshotDb { db })
-    }
-
     /// The current revision.
     ///
     /// # Errors
@@ -89,7 +78,49 @@ impl SnapshotDb {
     /// # Errors
     /// The database is corrupt.
     pub fn oldest_revision(&self) -> Result<i64, Exit> {
-        Ok(history::compacted(&self.db.reader().view())?.max(1))
+        Ok(self.compact_revision()?.max(1))
+    }
+
+    /// The revision up to which the history is compacted, or 0.
+    ///
+    /// # Errors
+    /// The database is corrupt.
+    pub fn compact_revision(&self) -> Result<i64, Exit> {
+        history::compacted(&self.db.reader().view())
+    }
+
+    /// The size that counts against the quota, in bytes.
+    pub fn size(&self) -> u64 {
+        self.db.sizes().total
+    }
+
+    /// Hashes the history up to a revision; 0 is the current one. It reads the entire database.
+    ///
+    /// # Errors
+    /// The database is corrupt, or does not have the revision.
+    pub fn summary(&self, revision: i64) -> Result<Summary, Exit> {
+        let view = Store::restore(self.db.reader().view()).map_err(Exit::error)?.0.view();
+        let mvcc::HashKv { hash, compact_revision, revision } =
+            view.hash_kv(revision).map_err(Exit::error)?;
+        // A revision bump leaves a record without a key.
+        let keys = view.count(&[0], &RangeEnd::Unbounded);
+        Ok(Summary { hash, revision, compact_revision: compact_revision.max(0), keys })
+    }
+
+    /// All leases.
+    ///
+    /// # Errors
+    /// The database is corrupt.
+    pub fn leases(&self) -> Result<Ttls, Exit> {
+        leases::granted(&self.db.reader().view())
+    }
+
+    /// The leases that keys use, whether the database has them or not.
+    ///
+    /// # Errors
+    /// The database is corrupt.
+    pub fn leases_in_use(&self) -> Result<BTreeSet<i64>, Exit> {
+        leases::in_use(&self.db.reader().view())
     }
 
     /// Whether authentication is enabled.

@@ -1,38 +1,26 @@
 //! Restores a backup into a new data directory.
-//!
-//! Change files hold only keys. Users, roles and the authentication setting come from a full snapshot, so
-//! authentication that was enabled after that snapshot needs care: the restored cluster must not be open by surprise.
 
-use datadir::restore::{AsOf, Request, restore_as_of};
+use cli::Exit;
+use datadir::restore::{Edit, Request, restore_with};
 use datadir::snapshot_db::SnapshotDb;
 
-use super::reader::{Reader, Snapshot};
+use super::reader::Reader;
+use super::rebuild::Rebuild;
+pub use super::rebuild::{Compaction, Contents};
 use super::replay::{Replayed, replay};
 use super::target::Target;
-use super::time::precise;
-use super::warn;
+pub use super::users::AuthPolicy;
 use crate::Error;
-use crate::checkpoint::{AuthState, Checkpoint};
 
-/// What to do if the snapshot has authentication disabled although the cluster had it enabled later.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AuthPolicy {
-    /// Take authentication from the next snapshot, or fail if there is none.
-    KeepEnabled,
-    /// `--allow-auth-disabled`.
-    AllowDisabled,
-}
-
-/// What the new data directory holds.
-pub struct Contents {
-    /// The number of keys.
-    pub keys: usize,
-    /// Whether clients must authenticate.
-    pub is_auth_enabled: bool,
-    /// When the snapshot with the users and roles was taken, in Unix milliseconds.
-    pub auth_time: i64,
-    /// When the snapshot with the leases was taken, in Unix milliseconds.
-    pub lease_time: i64,
+/// How to restore.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Options {
+    /// What to do if only a later snapshot has authentication enabled.
+    pub auth: AuthPolicy,
+    /// How much history to keep.
+    pub compaction: Compaction,
+    /// The revision at which the new cluster starts, marked as compacted. It replaces the bump of the request.
+    pub first_revision: Option<i64>,
 }
 
 /// Writes the data directory that `request` describes. Its `file` is ignored.
@@ -40,130 +28,23 @@ pub fn restore(
     reader: &Reader,
     target: Target<'_>,
     request: &Request,
-    policy: AuthPolicy,
+    options: Options,
 ) -> Result<Replayed<Contents>, Error> {
-    replay(reader, target, |snapshot, as_of| {
-        let auth = auth_source(reader, target, snapshot, policy)?;
-        let later = match &auth {
-            AuthSource::LaterSnapshot(later) => Some(later),
-            AuthSource::Base | AuthSource::Doubtful(_) => None,
+    let Options { auth, compaction, first_revision } = options;
+    // The member would compact everything at its start, but only after it had found the quota exceeded.
+    let is_marked_compacted = request.bump > 0 || first_revision.is_some();
+    let is_full = is_marked_compacted && compaction == Compaction::Recorded;
+    let compaction = if is_full { Compaction::Full } else { compaction };
+    replay(reader, target, |snapshot, mut changes| {
+        let rebuild = Rebuild::new(reader, target, snapshot, auth)?;
+        let mut contents = Contents::default();
+        let apply = &mut |db: &mut SnapshotDb| {
+            contents = rebuild.apply(db, changes.take(), compaction).map_err(Exit::error)?;
+            Ok(())
         };
-        let auth_db = later.map(|later| SnapshotDb::open(later.path())).transpose()?;
-        let mut as_of = as_of.map(|AsOf { revision, changes, .. }| AsOf {
-            revision,
-            changes,
-            auth_from: auth_db.as_ref(),
-        });
-        restore_as_of(&Request { file: snapshot.path().to_owned(), ..request.clone() }, as_of.as_mut())?;
-        auth.report(snapshot);
-        warn_of_outdated_users(target, later.unwrap_or(snapshot));
-        let db = SnapshotDb::open(&request.config.db_path())?;
-        Ok(Contents {
-            keys: db.keys(b"")?.len(),
-            is_auth_enabled: db.is_auth_enabled()?,
-            auth_time: later.unwrap_or(snapshot).full.at,
-            lease_time: snapshot.full.at,
-        })
+        // The reader has verified the checksum.
+        let request = Request { file: snapshot.path().to_owned(), skip_check: true, ..request.clone() };
+        restore_with(&request, Edit { apply, first_revision })?;
+        Ok(contents)
     })
-}
-
-/// Warns if the cluster is known to have had newer users and roles at the target than `source` may have.
-fn warn_of_outdated_users(target: Target<'_>, source: &Snapshot) {
-    let (timeline, point) = (target.timeline, target.point);
-    let skipped = timeline.life.full.iter().chain(timeline.lost_snapshot()).rfind(|full| {
-        **full > source.full
-            && full.revision <= point.revision
-            && point.time.is_none_or(|time| full.at <= time)
-    });
-    let cause = match skipped {
-        Some(full) => format!("the full snapshot of {} is missing or corrupt", precise(full.at)),
-        None if target.is_latest
-            && timeline.checkpoint.as_ref().is_some_and(Checkpoint::has_unsaved_auth) =>
-        {
-            "no full snapshot holds their last change".to_owned()
-        }
-        None => return,
-    };
-    warn(&format!(
-        "users and roles are as of {}, because {cause}. Deleted users, old passwords and revoked permissions may be \
-         back; review them before clients can connect",
-        precise(source.full.at)
-    ));
-}
-
-/// Where users, roles and the authentication setting come from.
-enum AuthSource {
-    /// The snapshot that the keys come from. Nothing suggests that it is wrong.
-    Base,
-    /// The same snapshot, with authentication disabled, and the reason why it may have been enabled.
-    Doubtful(String),
-    /// A later snapshot, which has authentication enabled.
-    LaterSnapshot(Snapshot),
-}
-
-impl AuthSource {
-    fn report(&self, base: &Snapshot) {
-        let base_time = precise(base.full.at);
-        match self {
-            AuthSource::Base => {}
-            AuthSource::Doubtful(reason) => warn(&format!(
-                "authentication is disabled in the restored data, as in the full snapshot of {base_time}, but \
-                 {reason}. If the cluster needs authentication, enable it before clients can connect"
-            )),
-            AuthSource::LaterSnapshot(later) => warn(&format!(
-                "authentication was enabled between {base_time} and {}, possibly before the restored revision, so \
-                 it is enabled in the restored data. To restore without it, use --allow-auth-disabled",
-                precise(later.full.at)
-            )),
-        }
-    }
-}
-
-fn auth_source(
-    reader: &Reader,
-    target: Target<'_>,
-    base: &Snapshot,
-    policy: AuthPolicy,
-) -> Result<AuthSource, Error> {
-    if base.is_auth_enabled {
-        return Ok(AuthSource::Base);
-    }
-    let (timeline, life) = (target.timeline, &target.timeline.life);
-    // A checkpoint from before the revision says nothing about it.
-    let checkpoint =
-        timeline.checkpoint.as_ref().filter(|checkpoint| checkpoint.revision >= target.point.revision);
-    let recorded = checkpoint.and_then(|checkpoint| checkpoint.auth);
-    if recorded == Some(AuthState::UNUSED) {
-        return Ok(AuthSource::Base);
-    }
-    let follows_base = target.point.revision > base.full.revision;
-    let must_keep = policy == AuthPolicy::KeepEnabled && (follows_base || target.is_latest);
-    let mut unreadable = None;
-    for full in life.full.iter().filter(|full| **full > base.full) {
-        match reader.snapshot(life, full) {
-            Ok(later) if later.is_auth_enabled && must_keep && follows_base => {
-                return Ok(AuthSource::LaterSnapshot(later));
-            }
-            Ok(later) if later.is_auth_enabled => {
-                return Ok(AuthSource::Doubtful(format!("it was enabled by {}", precise(full.at))));
-            }
-            Ok(_) => return Ok(AuthSource::Base),
-            Err(bad) => unreadable = Some(bad),
-        }
-    }
-    if timeline.ends_with_auth_enabled() {
-        if must_keep {
-            return Err(Error::AuthNotSaved);
-        }
-        return Ok(AuthSource::Doubtful("it was enabled later".into()));
-    }
-    let reason = match (unreadable, &timeline.checkpoint) {
-        (Some(bad), _) => format!("a later snapshot may have had it enabled ({})", bad.message),
-        (None, _) if recorded.is_some() => return Ok(AuthSource::Base),
-        (None, Some(Checkpoint { auth: Some(_), revision, .. })) => {
-            format!("the backup last checked the setting at revision {revision}")
-        }
-        (None, _) => "this backup does not record whether it was enabled later".to_owned(),
-    };
-    Ok(AuthSource::Doubtful(reason))
 }

@@ -1,17 +1,23 @@
 //! Reading a backup: restoring it into a data directory or a running cluster, and verifying it.
 //!
 //! Reading order: `reader.rs` (fetches and checks files), `target.rs` (from flags to a timeline and a revision),
-//! `replay.rs` (runs the plan of `../past.rs`, avoiding corrupt files), then its users: `data_dir.rs`, and `diff.rs`
-//! with `apply.rs`. `verify.rs` and `deletions.rs` only read.
+//! `replay.rs` (runs the plan of `../past.rs`, avoiding corrupt files), `rebuild.rs` (adds compaction and leases from
+//! `states.rs`, and `users.rs`), then its users: `data_dir.rs`, `mirror.rs`, and `diff.rs` with `apply.rs`. `verify.rs` and
+//! `deletions.rs` only read.
 
 pub mod apply;
 pub mod data_dir;
 pub mod deletions;
 pub mod diff;
+pub mod mirror;
+pub mod point;
 pub mod reader;
+mod rebuild;
 pub mod replay;
+mod states;
 pub mod target;
 pub mod time;
+mod users;
 pub mod verify;
 
 use std::ops::RangeInclusive;

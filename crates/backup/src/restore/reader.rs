@@ -18,6 +18,7 @@ use crate::changes::{self, Change};
 use crate::checkpoint::{Checkpoint, Loaded};
 use crate::checksum::Check;
 use crate::policy::{self, Recorded};
+use crate::state::{HashFile, HashRecord, StateFile, StateRecord};
 use crate::store::{Fetched, Local};
 use crate::{Changes, Full, Life, Store, lives};
 
@@ -30,6 +31,8 @@ const MEDIUM_FILES_IN_FLIGHT: usize = 16;
 const MEDIUM_FILE_BYTES: u64 = 1 << 20;
 /// The writer ends a file at about 8 MiB, and earlier releases did at 16 MiB.
 const LARGE_FILES_IN_FLIGHT: usize = 2;
+/// A state file has about 14 bytes per lease.
+const STATE_FILES_IN_FLIGHT: usize = 8;
 /// Threads that read a directory. Each has a stack and, with glibc, a heap of its own.
 const DISK_THREADS: usize = 4;
 
@@ -238,6 +241,31 @@ impl Reader {
     /// Fetches and checks one change file.
     pub(super) fn change_file(&self, life: &Life, file: &Changes) -> Result<Vec<Change>, BadFile> {
         decode(life, file, &self.runtime.block_on(self.store.read(&life.path(&file.name())))?)
+    }
+
+    /// Fetches and checks one hash file.
+    pub(super) fn hash_file(&self, life: &Life, file: &HashFile) -> Result<HashRecord, BadFile> {
+        let path = life.path(&file.name());
+        let bytes = self.runtime.block_on(self.store.read(&path))?;
+        file.decode(&bytes).map_err(|cause| BadFile::corrupt(&path, cause))
+    }
+
+    /// Fetches state files concurrently and yields them in order.
+    pub(super) fn state_files<'a>(
+        &'a self,
+        life: &'a Life,
+        files: &'a [StateFile],
+    ) -> impl Iterator<Item = (&'a StateFile, Result<StateRecord, BadFile>)> {
+        let fetch = move |file: &'a StateFile| async move {
+            let path = life.path(&file.name());
+            let bytes = self.store.read(&path).await.map_err(BadFile::from);
+            (
+                file,
+                bytes.and_then(|bytes| file.decode(&bytes).map_err(|cause| BadFile::corrupt(&path, cause))),
+            )
+        };
+        let mut fetched = Box::pin(stream::iter(files).map(fetch).buffered(STATE_FILES_IN_FLIGHT));
+        std::iter::from_fn(move || self.runtime.block_on(fetched.next()))
     }
 
     /// Fetches change files concurrently and yields them in order. `activity` labels the progress line.

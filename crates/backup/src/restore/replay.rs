@@ -2,9 +2,8 @@
 
 use std::fmt::Write;
 
-use api::mvccpb::Event;
 use cli::err;
-use datadir::restore::AsOf;
+use datadir::history::Replay;
 use datadir::snapshot_db::SnapshotDb;
 
 use super::reader::{BadFile, Reader, Snapshot};
@@ -12,6 +11,7 @@ use super::target::{Target, start_time};
 use super::time::precise;
 use super::{counted, revisions, warn};
 use crate::Error;
+use crate::changes::Change;
 use crate::past::{RestorePlan, gaps, plan, restorable_ranges};
 use crate::{Changes, Full, Life};
 
@@ -30,10 +30,17 @@ pub struct Replayed<T> {
     pub origin: String,
 }
 
-/// Builds the target state in a temporary database.
+/// Builds the keys at the target in a temporary database, which may lack their history.
 pub fn into_scratch(reader: &Reader, target: Target<'_>) -> Result<Replayed<SnapshotDb>, Error> {
-    replay(reader, target, |snapshot, mut as_of| {
-        Ok(SnapshotDb::replay(snapshot.path(), &reader.scratch_file("replay.db"), as_of.as_mut())?)
+    replay(reader, target, |snapshot, changes| {
+        let path = reader.scratch_file("replay.db");
+        let mut db = SnapshotDb::copy(snapshot.path(), &path)?;
+        // So no copy of the data remains if the process is killed later.
+        std::fs::remove_file(&path).map_err(|error| Error::of_file(path.display(), &error))?;
+        if let Some(changes) = changes {
+            db.go_to(changes, target.point.revision)?;
+        }
+        Ok(db)
     })
 }
 
@@ -42,10 +49,11 @@ pub fn into_scratch(reader: &Reader, target: Target<'_>) -> Result<Replayed<Snap
 pub(super) fn replay<T>(
     reader: &Reader,
     target: Target<'_>,
-    mut build: impl FnMut(&Snapshot, Option<AsOf<'_>>) -> Result<T, Error>,
+    mut build: impl FnMut(&Snapshot, Option<Replay<'_>>) -> Result<T, Error>,
 ) -> Result<Replayed<T>, Error> {
     let revision = target.point.revision;
     let mut usable = target.timeline.life.clone();
+    usable.full.retain(|full| target.pins.is_none_or(|pins| pins.snapshot == full.at));
     let (mut bad_files, mut is_compacted) = (Vec::new(), false);
     while let Some(RestorePlan { snapshot: full, mut changes }) =
         plan(&usable, target.point).filter(|_| bad_files.len() < BAD_FILES_MAX)
@@ -75,8 +83,9 @@ pub(super) fn replay<T>(
         }
         let mut failure = None;
         let built = {
-            let mut events = events(reader, &usable, &changes, &mut failure);
-            build(&snapshot, (!is_as_is).then_some(AsOf { revision, changes: &mut events, auth_from: None }))
+            let read = revisions_in(reader, &usable, &changes, &mut failure);
+            let mut events = read.map(|change| Ok(change?.events));
+            build(&snapshot, (!is_as_is).then_some(Replay { revision, changes: &mut events }))
         };
         if let Some((file, bad)) = failure {
             bad_files.push(bad);
@@ -95,15 +104,15 @@ pub(super) fn replay<T>(
     Err(unrestorable(target, &usable, &bad_files, is_compacted))
 }
 
-/// The events of each revision in `files`. A file that cannot be used yields an error and is stored in `failure`.
-fn events<'a>(
+/// The change of each revision in `files`. A file that cannot be used yields an error and is stored in `failure`.
+pub(super) fn revisions_in<'a>(
     reader: &'a Reader,
     life: &'a Life,
     files: &'a [Changes],
     failure: &'a mut Option<(Changes, BadFile)>,
-) -> impl Iterator<Item = Result<Vec<Event>, String>> {
+) -> impl Iterator<Item = Result<Change, String>> {
     reader.change_files(life, files, "applying changes").flat_map(move |(file, read)| match read {
-        Ok(changes) => changes.into_iter().map(|change| Ok(change.events)).collect(),
+        Ok(changes) => changes.into_iter().map(Ok).collect(),
         Err(bad) => {
             *failure = Some((file.clone(), bad.clone()));
             vec![Err(bad.message)]

@@ -7,14 +7,15 @@ use std::fmt::Write;
 
 use gotext::quantity;
 
+use super::point::Pins;
 use super::reader::{BadFile, Reader, Timeline};
 use super::time::precise;
 use super::{counted, replay, revisions, warn};
 use crate::Error;
 use crate::changes::Change;
 use crate::feed::now;
-use crate::past::{RestorePoint, restorable_ranges};
-use crate::{Life, are_of_several};
+use crate::past::{RestorePoint, reach, restorable_ranges};
+use crate::{Full, Life, are_of_several};
 
 /// How far `--time` may be ahead of this machine's clock.
 const CLOCK_SKEW_MS: i64 = 60_000;
@@ -28,6 +29,8 @@ pub enum Wanted {
     Revision(i64),
     /// In Unix milliseconds.
     Time(i64),
+    /// What another restore used. Only the timeline of its restore point may be offered.
+    Point(Pins),
 }
 
 /// The state to restore.
@@ -38,6 +41,8 @@ pub struct Target<'a> {
     pub(super) point: RestorePoint,
     /// No revision or time was requested, so a snapshot that has more revisions than its name keeps them.
     pub(super) is_latest: bool,
+    /// Set if a restore point was requested.
+    pub(super) pins: Option<Pins>,
 }
 
 impl<'a> Target<'a> {
@@ -46,8 +51,35 @@ impl<'a> Target<'a> {
     }
 
     fn at_revision(timeline: &'a Timeline, revision: i64) -> Target<'a> {
-        Target { timeline, point: RestorePoint { revision, time: None }, is_latest: false }
+        Target { timeline, point: RestorePoint { revision, time: None }, is_latest: false, pins: None }
     }
+
+    fn pinned(timeline: &'a Timeline, pins: Pins) -> Result<Target<'a>, Error> {
+        let full = pinned_snapshot(&timeline.life, pins.snapshot)?;
+        // The snapshot can hold more revisions than its name and the change files show.
+        let is_latest = reach(&timeline.life, full) < pins.revision;
+        let revision = if is_latest { full.revision } else { pins.revision };
+        Ok(Target { is_latest, pins: Some(pins), ..Target::at_revision(timeline, revision) })
+    }
+}
+
+/// The snapshot that a restore point names by its time.
+pub(super) fn pinned_snapshot(life: &Life, at: i64) -> Result<&Full, Error> {
+    life.full.iter().find(|full| full.at == at).ok_or_else(|| {
+        Error::Target(format!(
+            "the restore point needs the full snapshot of {}, which timeline {} does not have. Check the value, or \
+             restore all members from a new restore point",
+            precise(at),
+            life.name
+        ))
+    })
+}
+
+/// The highest revision that clients of any timeline are known to have seen.
+pub fn highest_revision(timelines: &[Timeline]) -> i64 {
+    let polled =
+        timelines.iter().filter_map(|timeline| timeline.life.states.last()).map(|file| file.revision);
+    timelines.iter().map(Timeline::latest_revision).chain(polled).max().unwrap_or(0)
 }
 
 /// The timeline with this name, as a slice, or all of them if no name is given.
@@ -78,6 +110,7 @@ pub fn select<'a>(reader: &Reader, timelines: &'a [Timeline], wanted: Wanted) ->
             Target::at_revision(with_revision(reader, timelines, revision)?, revision)
         }
         Wanted::Time(time) => at_time(reader, timelines, time)?,
+        Wanted::Point(pins) => Target::pinned(timelines.last().expect("there is a timeline"), pins)?,
     };
     if let Some(problem) = target.timeline.checkpoint_problem() {
         warn(&problem);
@@ -193,7 +226,7 @@ fn at_time<'a>(reader: &Reader, timelines: &'a [Timeline], requested: i64) -> Re
         )),
         _ => {}
     }
-    Ok(Target { timeline, point: RestorePoint { revision, time: Some(time) }, is_latest: false })
+    Ok(Target { timeline, point: RestorePoint { revision, time: Some(time) }, is_latest: false, pins: None })
 }
 
 /// Where a time falls in a timeline.
@@ -265,7 +298,7 @@ fn reject_emptied_cluster(
         let last = restorable_ranges(&timeline.life).last()?.last;
         match wanted {
             Wanted::Revision(revision) => (revision <= last).then(|| Target::at_revision(timeline, revision)),
-            Wanted::Latest | Wanted::Time(_) => Some(Target::at_revision(timeline, last)),
+            Wanted::Latest | Wanted::Time(_) | Wanted::Point(_) => Some(Target::at_revision(timeline, last)),
         }
     });
     let Some(alternative) = alternatives.max_by_key(|target| target.timeline.latest_revision()) else {

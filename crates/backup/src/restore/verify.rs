@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use datadir::snapshot_db::SnapshotDb;
 
 use super::reader::{BadFile, Reader, Timeline};
+use super::states::missing_predecessor;
 use super::{revisions, warn};
 use crate::Error;
 use crate::past::{gaps, restorable_ranges_with_history};
@@ -102,6 +103,8 @@ fn only(life: &Life, is_kept: impl Fn(&str) -> bool) -> Life {
     let mut kept = life.clone();
     kept.full.retain(|full| is_kept(&life.path(&full.name())));
     kept.changes.retain(|file| is_kept(&life.path(&file.name())));
+    kept.states.retain(|file| is_kept(&life.path(&file.name())));
+    kept.hashes.retain(|file| is_kept(&life.path(&file.name())));
     kept
 }
 
@@ -119,7 +122,20 @@ fn read_all(reader: &Reader, life: &Life) -> Contents {
             Err(bad) => _ = contents.bad_files.insert(life.path(&file.name()), bad.message),
         }
     }
+    let states = reader.state_files(life, &life.states).map(|(file, read)| (file.name(), read.err()));
+    let hashes = life.hashes.iter().map(|file| (file.name(), reader.hash_file(life, file).err()));
+    for (name, bad) in states.chain(hashes) {
+        contents.bad_files.extend(bad.map(|bad| (life.path(&name), bad.message)));
+    }
     contents
+}
+
+/// The state files that follow a missing one.
+fn broken_chains(life: &Life) -> impl Iterator<Item = Problem> {
+    let present: BTreeSet<(i64, i64)> = life.states.iter().map(|file| (file.base, file.sequence)).collect();
+    (life.states.iter())
+        .filter(move |file| file.sequence > 0 && !present.contains(&(file.base, file.sequence - 1)))
+        .map(|file| Problem::BadFile(missing_predecessor(life, file).message))
 }
 
 fn read_snapshot(reader: &Reader, life: &Life, full: &Full, contents: &mut Contents) -> Result<(), BadFile> {
@@ -147,6 +163,7 @@ fn judge(timeline: &Timeline, contents: &Contents) -> Report {
     let files = life.files();
     let bad_files = files.iter().filter_map(|path| contents.bad_files.get(path));
     let mut problems: Vec<Problem> = bad_files.cloned().map(Problem::BadFile).collect();
+    problems.extend(broken_chains(life));
     problems.extend(timeline.checkpoint_problem().map(Problem::BadFile));
     problems.extend(timeline.lost_snapshot().map(|full| Problem::MissingSnapshot(life.path(&full.name()))));
     let intact = only(life, |path| !contents.bad_files.contains_key(path));

@@ -76,7 +76,7 @@ pub(super) fn readable_pages(directory: &Directory) -> Result<Option<Base>, Exit
     losses.extend(suspect_keys(directory, &file)?);
     let mut db = write(&buckets)?;
     // A key whose tombstone is lost may name a revoked lease, and would never expire without it.
-    datadir::history::grant_missing_leases(&mut db)?;
+    datadir::leases::grant_missing(&mut db)?;
     correct(directory, &mut db)?;
     let base = Base::new(Origin::ReadablePages, db.reader().view(), applied);
     Ok(Some(Base { keys_applied, losses, lost_changes, refill, ..base }))

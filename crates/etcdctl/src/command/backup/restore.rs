@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use backup::restore::counted;
-use backup::restore::data_dir::{self, AuthPolicy, Contents};
+use backup::restore::data_dir::{self, AuthPolicy, Compaction, Contents, Options};
+use backup::restore::point::Point;
 use backup::restore::reader::Reader;
 use backup::restore::replay::Replayed;
 use backup::restore::target::{self, Wanted};
@@ -20,9 +21,10 @@ pub(super) static COMMAND: Command = Command {
     long: "Restores the state at a revision or a time from a backup.
 
 With --data-dir, it writes a new data directory for one member of a new cluster. Without --revision or --time, it
-restores the latest state. Users, roles and leases come from a full snapshot. For Kubernetes, add
---bump-revision 1000000000 --mark-compacted so that its components discard their caches. When run as root, it gives
-the new directory to the owner of the parent directory.
+restores the latest state. Leases and compaction are those that the backup recorded, and users and roles come from a
+full snapshot. It prints a restore point; pass that to the restores of the other members, so that all get the same data.
+For Kubernetes, add --bump-revision 1000000000 --mark-compacted so that its components discard their caches. When run as
+root, it gives the new directory to the owner of the parent directory.
 
 With --prefix, it puts the keys under that prefix back into the running cluster at --endpoints. It shows the
 differences and waits for confirmation. It recreates missing keys, changes existing keys only with --overwrite, skips
@@ -40,10 +42,13 @@ keys whose lease has expired, and never deletes a key.",
     persistent: &[
         Flag::switch("all-keys", "like --prefix, for the entire keyspace"),
         Flag::switch("allow-auth-disabled", "leave authentication disabled even if it was enabled after the full snapshot"),
+        Flag::switch("compact", "compact the history up to the restored revision (default: as far as the cluster had)"),
         Flag::switch("dry-run", "with --prefix: show the differences and change nothing"),
+        Flag::switch("keep-history", "do not compact; the database then holds every change since the full snapshot"),
         Flag::switch("list-deletions", "with --prefix: list recent and large deletions, and the revision to restore for each"),
         Flag::switch("overwrite", "with --prefix: also restore keys that exist with another value or lease"),
         Flag::text("prefix", "", "restore the keys with this prefix into the running cluster"),
+        Flag::text("restore-point", "", "restore exactly what the restore that printed this value did"),
         Flag::int("revision", "the revision to restore"),
         Flag::switch("show-values", "with --prefix: include the beginning of each value in the differences"),
         Flag::text("time", "", "the time to restore: 2026-01-31T12:00:00Z, 2026-01-31T13:00:00+01:00 or \"10m ago\""),
@@ -56,6 +61,8 @@ keys whose lease has expired, and never deletes a key.",
 
 /// Flags that apply only to a restore into a running cluster.
 const CLUSTER_FLAGS: [&str; 5] = ["dry-run", "list-deletions", "overwrite", "show-values", "yes"];
+/// Flags that apply only to a new data directory, besides those of `snapshot restore`.
+const DATA_DIR_FLAGS: [&str; 4] = ["allow-auth-disabled", "compact", "keep-history", "restore-point"];
 
 fn run(invocation: &Invocation) -> Outcome {
     if !invocation.is_given("prefix") && !invocation.switch("all-keys") {
@@ -64,8 +71,7 @@ fn run(invocation: &Invocation) -> Outcome {
         }
         return restore_data_dir(invocation);
     }
-    let mut data_dir_flags =
-        RESTORE_SNAPSHOT.flags.iter().map(|flag| flag.name).chain(["allow-auth-disabled"]);
+    let mut data_dir_flags = RESTORE_SNAPSHOT.flags.iter().map(|flag| flag.name).chain(DATA_DIR_FLAGS);
     if let Some(flag) = data_dir_flags.find(|flag| invocation.is_given(flag)) {
         return Err(Exit::arguments(format!(
             "--{flag} applies to a new data directory, but --prefix and --all-keys restore into a running cluster"
@@ -100,8 +106,35 @@ pub(super) fn wanted(invocation: &Invocation) -> Result<Wanted, Exit> {
     }
 }
 
+fn restore_point(invocation: &Invocation) -> Result<Option<Point>, Exit> {
+    if !invocation.is_given("restore-point") {
+        return Ok(None);
+    }
+    if let Some(flag) = ["revision", "time", "timeline"].iter().find(|flag| invocation.is_given(flag)) {
+        return Err(Exit::arguments(format!("--restore-point already selects the state; omit --{flag}")));
+    }
+    let text = invocation.text("restore-point");
+    text.parse().map(Some).map_err(|error| Exit::arguments(format!("--restore-point {text:?}: {error}")))
+}
+
+fn options(invocation: &Invocation) -> Result<Options, Exit> {
+    let compaction = match (invocation.switch("compact"), invocation.switch("keep-history")) {
+        (true, true) => return Err(Exit::arguments("--compact and --keep-history cannot be combined")),
+        (true, false) => Compaction::Full,
+        (false, true) => Compaction::None,
+        (false, false) => Compaction::Recorded,
+    };
+    let allows_disabled = invocation.switch("allow-auth-disabled");
+    let auth = if allows_disabled { AuthPolicy::AllowDisabled } else { AuthPolicy::KeepEnabled };
+    Ok(Options { auth, compaction, first_revision: None })
+}
+
 fn restore_data_dir(invocation: &Invocation) -> Outcome {
-    let wanted = wanted(invocation)?;
+    let (point, options) = (restore_point(invocation)?, options(invocation)?);
+    let (timeline, wanted) = match &point {
+        Some(point) => (Some(point.timeline.as_str()), Wanted::Point(point.pins)),
+        None => (timeline_flag(invocation), wanted(invocation)?),
+    };
     let request = restore_request(invocation, PathBuf::new())?;
     let store = existing(invocation)?;
     // Before anything is downloaded.
@@ -114,15 +147,9 @@ fn restore_data_dir(invocation: &Invocation) -> Outcome {
     reader.skips_snapshot_checksums = request.skip_check;
     let timelines = reader.timelines().map_err(exit)?;
     let target =
-        target::select(&reader, target::filter(&timelines, timeline_flag(invocation)).map_err(exit)?, wanted)
-            .map_err(exit)?;
-    let policy = if invocation.switch("allow-auth-disabled") {
-        AuthPolicy::AllowDisabled
-    } else {
-        AuthPolicy::KeepEnabled
-    };
-    let restored = data_dir::restore(&reader, target, &request, policy).map_err(exit)?;
-    let highest = timelines.iter().fold(0, |highest, timeline| timeline.latest_revision().max(highest));
+        target::select(&reader, target::filter(&timelines, timeline).map_err(exit)?, wanted).map_err(exit)?;
+    let restored = data_dir::restore(&reader, target, &request, options).map_err(exit)?;
+    let highest = target::highest_revision(&timelines);
     if let Some(warning) = bump_warning(restored.revision, request.bump, highest) {
         err(&warning);
     }
@@ -147,9 +174,14 @@ fn summary(restored: &Replayed<Contents>, data_dir: &Path, members: usize) -> St
         precise(contents.auth_time),
         precise(contents.lease_time)
     );
+    if contents.compact_revision > 0 {
+        text += &format!("The history is compacted up to revision {}.\n", contents.compact_revision);
+    }
+    text += &format!("Restore point: {}\n", contents.point);
     if members > 1 {
         // A backup can grow between the restores of two members, whose data would then differ for good.
-        text += "These times, the revision and the timeline must be the same for all members.\n";
+        text +=
+            "The restore point must be the same for all members; pass it to the others as --restore-point.\n";
     }
     let keys = counted(contents.keys, "key");
     text + &format!("Restored revision {revision} into {}; {origin}, {keys}\n", data_dir.display())
@@ -169,7 +201,7 @@ mod tests {
     /// Two members that were restored from a running backup had different keys.
     #[test]
     fn a_restore_of_several_members_says_what_must_match() {
-        let output = Contents { keys: 2, is_auth_enabled: true, auth_time: 0, lease_time: 0 };
+        let output = Contents { keys: 2, is_auth_enabled: true, ..Contents::default() };
         let restored = Replayed { output, revision: 31, origin: "timeline t, recorded at noon".into() };
         let [one, three] = [1, 3].map(|members| summary(&restored, Path::new("d"), members));
         assert!(!one.contains("all members") && three.contains("must be the same for all members"));

@@ -1,0 +1,149 @@
+//! Decides which snapshot a restore takes the users and roles from.
+//!
+//! Change files hold only keys. Users, roles and the authentication setting come from a full snapshot, so
+//! authentication that was enabled after that snapshot needs care: the restored cluster must not be open by surprise.
+
+use super::reader::{Reader, Snapshot};
+use super::target::{Target, pinned_snapshot};
+use super::time::precise;
+use super::warn;
+use crate::Error;
+use crate::checkpoint::{AuthState, Checkpoint};
+
+/// What to do if the snapshot has authentication disabled although the cluster had it enabled later.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum AuthPolicy {
+    /// Take authentication from the next snapshot, or fail if there is none.
+    #[default]
+    KeepEnabled,
+    /// `--allow-auth-disabled`.
+    AllowDisabled,
+}
+
+/// Warns if the cluster is known to have had newer users and roles at the target than `source` may have.
+fn warn_of_outdated_users(target: Target<'_>, source: &Snapshot) {
+    let (timeline, point) = (target.timeline, target.point);
+    let skipped = timeline.life.full.iter().chain(timeline.lost_snapshot()).rfind(|full| {
+        **full > source.full
+            && full.revision <= point.revision
+            && point.time.is_none_or(|time| full.at <= time)
+    });
+    let cause = match skipped {
+        Some(full) => format!("the full snapshot of {} is missing or corrupt", precise(full.at)),
+        None if target.is_latest
+            && timeline.checkpoint.as_ref().is_some_and(Checkpoint::has_unsaved_auth) =>
+        {
+            "no full snapshot holds their last change".to_owned()
+        }
+        None => return,
+    };
+    warn(&format!(
+        "users and roles are as of {}, because {cause}. Deleted users, old passwords and revoked permissions may be \
+         back; review them before clients can connect",
+        precise(source.full.at)
+    ));
+}
+
+/// Where users, roles and the authentication setting come from.
+pub(super) enum AuthSource {
+    /// The snapshot that the keys come from. Nothing suggests that it is wrong.
+    Base,
+    /// The same snapshot, with authentication disabled, and the reason why it may have been enabled.
+    Doubtful(String),
+    /// A later snapshot, which has authentication enabled.
+    LaterSnapshot(Snapshot),
+}
+
+impl AuthSource {
+    pub(super) fn select(
+        reader: &Reader,
+        target: Target<'_>,
+        base: &Snapshot,
+        policy: AuthPolicy,
+    ) -> Result<AuthSource, Error> {
+        let life = &target.timeline.life;
+        let Some(pins) = target.pins else { return auth_source(reader, target, base, policy) };
+        if pins.auth == base.full.at {
+            return Ok(AuthSource::Base);
+        }
+        let later = reader.snapshot(life, pinned_snapshot(life, pins.auth)?);
+        later.map(AuthSource::LaterSnapshot).map_err(|bad| Error::Unrestorable(bad.message))
+    }
+
+    /// The snapshot with the users, unless it is the one with the keys.
+    pub(super) fn later_snapshot(&self) -> Option<&Snapshot> {
+        match self {
+            AuthSource::LaterSnapshot(later) => Some(later),
+            AuthSource::Base | AuthSource::Doubtful(_) => None,
+        }
+    }
+
+    pub(super) fn report(&self, target: Target<'_>, base: &Snapshot) {
+        let base_time = precise(base.full.at);
+        match self {
+            AuthSource::Base => {}
+            AuthSource::Doubtful(reason) => warn(&format!(
+                "authentication is disabled in the restored data, as in the full snapshot of {base_time}, but \
+                 {reason}. If the cluster needs authentication, enable it before clients can connect"
+            )),
+            AuthSource::LaterSnapshot(later) => warn(&format!(
+                "authentication was enabled between {base_time} and {}, possibly before the restored revision, so \
+                 it is enabled in the restored data. To restore without it, use --allow-auth-disabled",
+                precise(later.full.at)
+            )),
+        }
+        // The restore that printed the point has warned, and snapshots taken since then are skipped on purpose.
+        if target.pins.is_none() {
+            warn_of_outdated_users(target, self.later_snapshot().unwrap_or(base));
+        }
+    }
+}
+
+fn auth_source(
+    reader: &Reader,
+    target: Target<'_>,
+    base: &Snapshot,
+    policy: AuthPolicy,
+) -> Result<AuthSource, Error> {
+    if base.is_auth_enabled {
+        return Ok(AuthSource::Base);
+    }
+    let (timeline, life) = (target.timeline, &target.timeline.life);
+    // A checkpoint from before the revision says nothing about it.
+    let checkpoint =
+        timeline.checkpoint.as_ref().filter(|checkpoint| checkpoint.revision >= target.point.revision);
+    let recorded = checkpoint.and_then(|checkpoint| checkpoint.auth);
+    if recorded == Some(AuthState::UNUSED) {
+        return Ok(AuthSource::Base);
+    }
+    let follows_base = target.point.revision > base.full.revision;
+    let must_keep = policy == AuthPolicy::KeepEnabled && (follows_base || target.is_latest);
+    let mut unreadable = None;
+    for full in life.full.iter().filter(|full| **full > base.full) {
+        match reader.snapshot(life, full) {
+            Ok(later) if later.is_auth_enabled && must_keep && follows_base => {
+                return Ok(AuthSource::LaterSnapshot(later));
+            }
+            Ok(later) if later.is_auth_enabled => {
+                return Ok(AuthSource::Doubtful(format!("it was enabled by {}", precise(full.at))));
+            }
+            Ok(_) => return Ok(AuthSource::Base),
+            Err(bad) => unreadable = Some(bad),
+        }
+    }
+    if timeline.ends_with_auth_enabled() {
+        if must_keep {
+            return Err(Error::AuthNotSaved);
+        }
+        return Ok(AuthSource::Doubtful("it was enabled later".into()));
+    }
+    let reason = match (unreadable, &timeline.checkpoint) {
+        (Some(bad), _) => format!("a later snapshot may have had it enabled ({})", bad.message),
+        (None, _) if recorded.is_some() => return Ok(AuthSource::Base),
+        (None, Some(Checkpoint { auth: Some(_), revision, .. })) => {
+            format!("the backup last checked the setting at revision {revision}")
+        }
+        (None, _) => "this backup does not record whether it was enabled later".to_owned(),
+    };
+    Ok(AuthSource::Doubtful(reason))
+}
