@@ -124,6 +124,14 @@ impl Recipients {
         let encryptor = self.encryptor(fingerprints).map_err(encryption_failed)?;
         Ok(Encryption { writer: encryptor.wrap_output(output.clone()).map_err(encryption_failed)?, output })
     }
+
+    /// Encrypts a file that fits in memory.
+    pub(super) fn encrypt(&self, fingerprints: &[Fingerprint], content: &[u8]) -> Result<Vec<u8>, Error> {
+        let mut encryption = self.begin(fingerprints)?;
+        let mut encrypted = encryption.push(content)?;
+        encrypted.extend(encryption.finish()?);
+        Ok(encrypted)
+    }
 }
 
 fn encryption_failed(error: impl fmt::Display) -> Error {

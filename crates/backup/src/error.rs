@@ -98,6 +98,10 @@ pub enum Disruption {
     OtherCluster,
     /// The current revision was compacted before it was read.
     Compacted,
+    /// The cluster compacts faster than its compaction revision can be found.
+    CompactedAgain,
+    /// No endpoint is a voting member with a leader.
+    NoVoter,
     /// The member closed the watch.
     WatchClosed,
     /// The watch sent nothing although the cluster has later revisions.
@@ -203,6 +207,10 @@ impl fmt::Display for Disruption {
             Disruption::NoEndpoint => "no endpoint is configured",
             Disruption::OtherCluster => "the endpoints now belong to another cluster",
             Disruption::Compacted => "the cluster was compacted while the backup was starting",
+            Disruption::CompactedAgain => {
+                "the cluster kept compacting while its compaction revision was read"
+            }
+            Disruption::NoVoter => "no endpoint is a voting member that has a leader",
             Disruption::WatchClosed => "the member closed the watch",
             Disruption::WatchSilent => "the member did not send the changes since the last backup",
             Disruption::SnapshotEmpty => "the member sent an empty snapshot",

@@ -1,5 +1,6 @@
 //! The writer: follows the cluster, writes its changes every few seconds, and saves full snapshots when they are due.
-//! This file holds what outlives a connection; `keep/follow.rs` is the loop for one connection.
+//! This file holds what outlives a connection; `keep/follow.rs` is the loop for one connection, and
+//! `keep/recorder.rs` records leases, compaction and hashes beside it.
 //!
 //! Invariants:
 //! - Changes are received while old files are deleted and a snapshot is saved, however long that takes, and while the
@@ -9,16 +10,20 @@
 //! - Changes that were received are written before the process exits on a signal.
 
 mod follow;
+mod ledger;
 pub(super) mod login;
+mod recorder;
 
 use std::collections::VecDeque;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::time::Duration;
 
 use client::Client;
 use tokio::sync::watch;
 
 use self::follow::Follower;
+use self::recorder::Recorder;
 use super::auth::Method;
 use super::changes::{Change, Fingerprint, Writer};
 use super::checkpoint::Checkpoint;
@@ -50,6 +55,8 @@ pub struct Keep {
     pub full_every: Duration,
     /// How long changes may wait in memory.
     pub flush_every: Duration,
+    /// Time between two recorded hashes; `None` records none.
+    pub hash_every: Option<Duration>,
     /// Exit as soon as everything up to now is saved.
     pub once: bool,
     /// The retention and the recipients to apply.
@@ -163,6 +170,7 @@ struct Backup<'a> {
     life: Life,
     checkpoint: Checkpoint,
     checkpoint_writes: Recurring,
+    recorder: Rc<Recorder<'a>>,
     /// The newest raft term that was seen.
     term: u64,
     /// It outlives the watch, because a large snapshot takes longer than many connections last.
@@ -188,6 +196,7 @@ impl<'a> Backup<'a> {
             life: Life::default(),
             checkpoint: Checkpoint::default(),
             checkpoint_writes: Recurring::default(),
+            recorder: Rc::new(Recorder::new(job, &Life::default())),
             term: 0,
             snapshot: None,
             cancel: watch::Sender::new(false),
@@ -242,7 +251,9 @@ impl<'a> Backup<'a> {
         if life.name != self.life.name {
             self.cancel_snapshot().await;
             self.checkpoint = checkpoint;
+            self.recorder = Rc::new(Recorder::new(job, &life));
         }
+        self.recorder.recipients.replace(self.recipients().cloned());
         // Earlier releases did not record it.
         self.checkpoint.snapshot = self.checkpoint.snapshot.take().or_else(|| life.full.last().cloned());
         self.life = recent_files(&life);
@@ -336,15 +347,15 @@ impl<'a> Backup<'a> {
         let mut content = writer.finish();
         let bytes = content.len() as u64;
         if let Some(recipients) = self.recipients() {
-            let mut encryption = recipients.begin(&recent.iter().map(Fingerprint::of).collect::<Vec<_>>())?;
-            content = encryption.push(&content)?;
-            content.extend(encryption.finish()?);
+            content =
+                recipients.encrypt(&recent.iter().map(Fingerprint::of).collect::<Vec<_>>(), &content)?;
         }
         if let Err(error) = self.job.store.write(&self.life.path(&changes.name()), content).await {
             self.free_space().await;
             return Err(error);
         }
         self.life.changes.push(changes);
+        self.recorder.flushed();
         self.job.metrics.update(|values| values.written_bytes += bytes);
         self.publish();
         Ok(())
@@ -472,7 +483,7 @@ mod tests {
         let client = Client::connect(config).await.unwrap();
         let policy = Policy { retention: Some(Retention::For(hour)), recipients: None };
         let request = Request { policy, replace_recipients: false };
-        let wanted = Keep { full_every: hour, flush_every: hour, once: false, request };
+        let wanted = Keep { full_every: hour, flush_every: hour, hash_every: None, once: false, request };
         let (metrics, (_sender, stop)) = (Metrics::new(hour), watch::channel(false));
         let job = Job { client: &client, store: &store, wanted: &wanted, metrics: &metrics, stop: &stop };
         test(Backup::new(job), directory.path()).await;

@@ -1,11 +1,21 @@
-//! Polls the cluster for what a watch does not report: its current revision, and the state of authentication.
+//! Polls the cluster for what a watch does not report: its current revision, the state of authentication, the
+//! compaction revision, and a hash.
 
-use api::etcdserverpb::{RangeRequest, ResponseHeader};
+use std::time::Duration;
+
+use api::ErrorCode;
+use api::etcdserverpb::{HashKvRequest, HashKvResponse, RangeRequest, ResponseHeader, StatusRequest};
 use client::{Client, Context, Error};
 
 use super::auth::{self, Method};
 use super::checkpoint::AuthState;
 use super::feed::{ANSWER_WAIT, now};
+use crate::Disruption;
+
+/// A member reads its entire database for a hash.
+const HASH_WAIT: Duration = Duration::from_secs(600);
+/// Searches for the compaction revision that further compactions may overtake.
+const SEARCHES_MAX: usize = 8;
 
 /// The result of one poll.
 pub(super) struct Observation {
@@ -33,6 +43,64 @@ pub(super) async fn present(client: &Client) -> Result<ResponseHeader, Error> {
     let request = RangeRequest { key: "\0".into(), count_only: true, ..Default::default() };
     let answer = client.call(request, Context::timeout(ANSWER_WAIT)).await?;
     Ok(answer.header.unwrap_or_default())
+}
+
+/// Like [`present`], but reads at a past revision. `None` if that is compacted.
+pub(super) async fn read_at(client: &Client, revision: i64) -> Result<Option<ResponseHeader>, Error> {
+    let request = RangeRequest { key: "\0".into(), count_only: true, revision, ..Default::default() };
+    match client.call(request, Context::timeout(ANSWER_WAIT)).await {
+        Ok(answer) => Ok(Some(answer.header.unwrap_or_default())),
+        Err(error) if error.is(ErrorCode::Compacted) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// The compaction revision, which is at least `known`, and a header from when it was current. It is 0 for none.
+///
+/// It takes one read unless the cluster has compacted again, and then a binary search. A watch would report the
+/// revision at once, but would make a member that has not compacted yet read its entire history.
+pub(super) async fn compact_revision(
+    client: &Client,
+    known: i64,
+) -> Result<(i64, ResponseHeader), crate::Error> {
+    let read = async |revision| read_at(client, revision).await.map_err(crate::Error::Request);
+    let mut candidate = known;
+    for _ in 0..SEARCHES_MAX {
+        let mut compacted = candidate.max(1);
+        if let Some(header) = read(compacted).await? {
+            return Ok((candidate, header));
+        }
+        candidate = present(client).await.map_err(crate::Error::Request)?.revision;
+        while compacted + 1 < candidate {
+            let middle = compacted.midpoint(candidate);
+            match read(middle).await? {
+                Some(_) => candidate = middle,
+                None => compacted = middle,
+            }
+        }
+    }
+    Err(crate::Error::Disrupted(Disruption::CompactedAgain))
+}
+
+/// Hashes the current revision, on a follower if an endpoint is one.
+pub(super) async fn hash_kv(client: &Client) -> Result<HashKvResponse, crate::Error> {
+    let mut chosen = Err(crate::Error::Disrupted(Disruption::NoVoter));
+    for endpoint in client.endpoints() {
+        let member = client.only(&endpoint).map_err(crate::Error::Request)?;
+        match member.call(StatusRequest {}, Context::timeout(ANSWER_WAIT)).await {
+            Ok(status) if status.is_learner || status.leader == 0 => {}
+            Ok(status) => {
+                chosen = Ok(member);
+                if status.header.is_some_and(|header| header.member_id != status.leader) {
+                    break;
+                }
+            }
+            Err(error) => chosen = chosen.or(Err(crate::Error::Request(error))),
+        }
+    }
+    // For the revision of a compaction, a member would return that compaction's hash, which follows other rules.
+    let request = HashKvRequest { revision: 0 };
+    chosen?.call(request, Context::timeout(HASH_WAIT)).await.map_err(crate::Error::Request)
 }
 
 /// The revisions of the watch and of the cluster at the last comparison.

@@ -17,8 +17,9 @@ use sha2::{Digest, Sha256};
 
 use super::changes::{self, Change, Fingerprint};
 use super::checkpoint::{Checkpoint, Origin};
-use super::feed::{ANSWER_WAIT, Begun, Feed, now};
+use super::feed::{Begun, Feed, now};
 use super::log::log;
+use super::probe::read_at;
 use super::restore::diff::is_too_large;
 use super::{Life, Store, encryption, record};
 use crate::{Disruption, Error};
@@ -81,7 +82,8 @@ impl Resume<'_> {
             }
         }
         // The watch starts at the current revision, not after it, so that the next run has something to compare.
-        let is_compacted = until > 1 && self.is_compacted(until - 1).await?;
+        let is_compacted =
+            until > 1 && read_at(self.client, until - 1).await.map_err(Error::Request)?.is_none();
         let just_compacted = || Error::Disrupted(Disruption::Compacted);
         let Begun::Changes(feed, changes) = Feed::begin_at_present(self.client, until, is_compacted).await?
         else {
@@ -182,15 +184,6 @@ impl Resume<'_> {
             life.changes.retain(|changes| *changes != newest);
         }
         Ok(Vec::new())
-    }
-
-    async fn is_compacted(&self, revision: i64) -> Result<bool, Error> {
-        let request = RangeRequest { key: "\0".into(), count_only: true, revision, ..Default::default() };
-        match self.client.call(request, Context::timeout(ANSWER_WAIT)).await {
-            Ok(_) => Ok(false),
-            Err(error) if error.is(ErrorCode::Compacted) => Ok(true),
-            Err(error) => Err(Error::Request(error)),
-        }
     }
 
     /// Hashes the keyspace at a revision; `None` if that is compacted. `HashKV` does not serve here, because its

@@ -10,7 +10,7 @@ use api::leasepb::Lease;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::changes::unseal;
+use crate::changes::{seal, unseal};
 
 const STATE_HEAD: &[u8] = b"etcd state 1\n";
 const HASH_HEAD: &[u8] = b"etcd hash 1\n";
@@ -122,10 +122,15 @@ impl HashFile {
     }
 }
 
-#[cfg(test)]
 impl StateRecord {
     pub(crate) fn to_file(&self) -> Vec<u8> {
-        crate::changes::seal([STATE_HEAD, &self.encode_to_vec()].concat())
+        seal([STATE_HEAD, &self.encode_to_vec()].concat())
+    }
+}
+
+impl HashRecord {
+    pub(crate) fn to_file(self) -> Vec<u8> {
+        seal([HASH_HEAD, &self.encode_to_vec()].concat())
     }
 }
 

@@ -1,9 +1,11 @@
 //! The writer's loop for one connection: receives changes, polls the cluster, starts snapshots, and drains on a signal.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::time::{Instant, Interval, MissedTickBehavior, sleep_until, timeout};
 
+use super::recorder::Occasion;
 use super::{Backup, Buffer, End, Task};
 use crate::Error;
 use crate::auth::{self, Method};
@@ -27,6 +29,9 @@ const PACE_EVERY: Duration = Duration::from_secs(120);
 const LAST_POLL_WAIT: Duration = Duration::from_secs(1);
 const SNAPSHOT_GRACE: Duration = Duration::from_secs(2);
 const CHANGES_GRACE: Duration = Duration::from_secs(5);
+/// The time for the TTLs that are still unknown: after a signal, and at the end of a single pass.
+const TTL_GRACE: Duration = Duration::from_secs(2);
+const SINGLE_PASS_TTL_WAIT: Duration = Duration::from_secs(10);
 
 /// The state of one connection.
 pub(super) struct Follower<'b, 'a> {
@@ -45,6 +50,8 @@ pub(super) struct Follower<'b, 'a> {
     auth_polled: Instant,
     auth_polls: Recurring,
     poll: Option<Task<'a, Observation>>,
+    /// The recorder's poll.
+    state_poll: Option<Task<'a, ()>>,
     pace: Pace,
     pace_at: Instant,
     snapshot_at: Instant,
@@ -81,6 +88,7 @@ impl<'b, 'a> Follower<'b, 'a> {
             auth_polled: start,
             auth_polls: Recurring::default(),
             poll: None,
+            state_poll: None,
             pace: Pace { told: revision, present: revision },
             pace_at: start + PACE_EVERY,
             snapshot_at: start,
@@ -94,15 +102,31 @@ impl<'b, 'a> Follower<'b, 'a> {
         changes: Vec<Change>,
         observation: Observation,
     ) -> Result<End, Error> {
+        let (job, recorder) = (self.backup.job, Rc::clone(&self.backup.recorder));
+        recorder.received(&changes);
         // Written at once, because the files decide whether a snapshot is due.
         self.buffer.extend(changes);
         self.flush().await?;
         self.observed(observation).await;
-        let end = self.run().await;
+        self.begin_state_poll(Occasion::Connected);
+        let end = tokio::select! {
+            end = self.run() => end,
+            never = recorder.run() => match never {},
+        };
         self.flush().await?;
         if matches!(end, Ok(End::Complete | End::Stopped)) {
             self.backup.save_checkpoint().await;
         }
+        let is_pass_complete = job.wanted.once && end == Ok(End::Complete) && self.stopped_at.is_none();
+        if is_pass_complete {
+            let rest = async { tokio::join!(recorder.finish(SINGLE_PASS_TTL_WAIT), recorder.record_hash()) };
+            tokio::select! {
+                _ = rest => return end,
+                () = job.stopped() => {}
+            }
+        }
+        // Also when the cluster was just lost, the TTLs that are known must reach the repository.
+        recorder.finish(if end == Ok(End::Complete) { TTL_GRACE } else { Duration::ZERO }).await;
         end
     }
 
@@ -136,7 +160,11 @@ impl<'b, 'a> Follower<'b, 'a> {
                         self.observed(observation).await;
                     }
                 }
+                () = finished(&mut self.state_poll) => self.state_poll = None,
                 result = finished(&mut self.backup.snapshot) => {
+                    if matches!(result, Ok(Some(_))) {
+                        self.begin_state_poll(Occasion::AfterSnapshot);
+                    }
                     self.backup.end_snapshot(result).await?;
                     self.flush().await?;
                     // With a short interval the next snapshot would already be due, and the pass would never end.
@@ -164,7 +192,11 @@ impl<'b, 'a> Follower<'b, 'a> {
             self.backup.begin_snapshot()?;
         }
         let is_ending = self.backup.job.wanted.once || self.stopped_at.is_some();
-        if is_ending && self.backup.snapshot.is_none() && self.revision >= self.cluster_revision {
+        let (recorder, has_snapshot) = (&self.backup.recorder, self.backup.snapshot.is_some());
+        recorder.may_hash.set(!is_due && !has_snapshot && !self.backup.life.full.is_empty());
+        let is_recorded =
+            is_late || (self.state_poll.is_none() && self.revision >= recorder.polled_revision());
+        if is_ending && !has_snapshot && is_recorded && self.revision >= self.cluster_revision {
             return Ok(Some(if is_due { End::Stopped } else { End::Complete }));
         }
         Ok(is_late.then_some(End::Stopped))
@@ -181,6 +213,7 @@ impl<'b, 'a> Follower<'b, 'a> {
     async fn received(&mut self, changes: Vec<Change>, term: u64) -> Result<(), Error> {
         self.backup.term = self.backup.term.max(term);
         self.revision = changes.last().map_or(self.revision, Change::revision);
+        self.backup.recorder.received(&changes);
         self.buffer.extend(changes);
         if self.buffer.len() > BYTES_MAX { self.flush().await } else { Ok(()) }
     }
@@ -194,10 +227,15 @@ impl<'b, 'a> Follower<'b, 'a> {
     /// Saves what was received, then learns what else the cluster acknowledged before the signal.
     async fn begin_stop(&mut self) -> Result<(), Error> {
         self.stopped_at = Some(Instant::now());
-        self.poll = None;
+        (self.poll, self.state_poll) = (None, None);
         self.flush().await?;
         match timeout(LAST_POLL_WAIT, observe(self.backup.job.client, Some(self.method))).await {
-            Ok(observation) => self.observed(observation).await,
+            Ok(observation) => {
+                if observation.header.is_ok() {
+                    self.begin_state_poll(Occasion::Exit);
+                }
+                self.observed(observation).await;
+            }
             Err(_) => log("the cluster did not respond; it may have changes that were not received"),
         }
         Ok(())
@@ -213,7 +251,16 @@ impl<'b, 'a> Follower<'b, 'a> {
             self.auth_polled = Instant::now();
         }
         self.poll = Some(Box::pin(observe(job.client, method)));
+        if self.state_poll.is_none() && !job.wanted.once {
+            self.begin_state_poll(Occasion::Periodic);
+        }
         Ok(())
+    }
+
+    /// It replaces a running poll, whose result would be older.
+    fn begin_state_poll(&mut self, occasion: Occasion) {
+        let recorder = Rc::clone(&self.backup.recorder);
+        self.state_poll = Some(Box::pin(async move { recorder.poll(occasion).await }));
     }
 
     fn is_stalled(&mut self, observation: &Observation) -> bool {

@@ -105,9 +105,11 @@ pub(super) fn keep(invocation: &Invocation) -> Result<Keep, Exit> {
     if replace_recipients && recipients.is_none() {
         return Err(Exit::arguments("--replace-recipients needs --recipient or --recipients-file"));
     }
+    let records_hashes = invocation.text("hash-every") != "never";
     Ok(Keep {
         full_every: positive_duration(invocation, "full-every")?,
         flush_every: positive_duration(invocation, "flush-every")?,
+        hash_every: records_hashes.then(|| positive_duration(invocation, "hash-every")).transpose()?,
         once: invocation.switch("once"),
         request: Request { policy: Policy { retention, recipients }, replace_recipients },
     })

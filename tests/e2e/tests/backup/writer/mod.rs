@@ -1,6 +1,7 @@
 //! The writing side: retention, signals, authentication, timelines, status, metrics and encryption.
 
 mod encryption;
+mod faithful;
 mod lifecycle;
 mod memory;
 mod mistakes;

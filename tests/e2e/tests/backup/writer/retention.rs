@@ -71,7 +71,7 @@ fn an_expired_timeline_is_deleted_with_its_directory() {
     assert_eq!(timelines.len(), 2);
     let log = site.log_of("backup bk --once --keep 1ms");
     assert_eq!(site.timelines(), timelines[1..]);
-    assert_eq!(log.matches("deleted").count(), files.len() - site.files("").len(), "{log}");
+    assert_eq!(log.matches("deleted").count(), files.iter().filter(|file| !file.exists()).count(), "{log}");
 }
 
 #[test]
