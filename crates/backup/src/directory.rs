@@ -20,7 +20,7 @@ use crate::store::lives_in;
 const COPIES_MAX: u32 = 10_000;
 
 /// A file that is being written. It is removed if it is dropped before [`NewFile::finish`].
-pub(crate) struct NewFile {
+pub struct NewFile {
     file: File,
     /// `None` once it has its name.
     unfinished: Option<PathBuf>,
@@ -29,19 +29,21 @@ pub(crate) struct NewFile {
 
 impl NewFile {
     /// The directory must exist.
-    pub(crate) fn create(target: PathBuf) -> io::Result<NewFile> {
+    pub fn create(target: PathBuf) -> io::Result<NewFile> {
         let (unfinished, file) = create_unfinished(&target, |path| File::create_new(path))?;
         let new = NewFile { file, unfinished: Some(unfinished), target };
         hand_over(&new.file, &new.target)?;
         Ok(new)
     }
 
-    pub(crate) fn append(mut self, bytes: &[u8]) -> io::Result<NewFile> {
+    /// Writes at its end.
+    pub fn append(mut self, bytes: &[u8]) -> io::Result<NewFile> {
         self.file.write_all(bytes)?;
         Ok(self)
     }
 
-    pub(crate) fn finish(mut self) -> io::Result<()> {
+    /// Syncs it, and gives it its name.
+    pub fn finish(mut self) -> io::Result<()> {
         self.file.sync_all()?;
         if let Some(unfinished) = &self.unfinished {
             fs::rename(unfinished, &self.target)?;

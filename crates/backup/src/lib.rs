@@ -27,18 +27,18 @@ mod auth;
 mod changes;
 mod checkpoint;
 pub mod checksum;
-mod directory;
+pub mod directory;
 pub mod duration;
 pub mod encryption;
 mod error;
 mod feed;
 mod keep;
-mod log;
+pub mod log;
 pub mod metrics;
 pub mod past;
 pub mod policy;
 mod probe;
-mod record;
+pub mod record;
 pub mod restore;
 mod resume;
 mod retention;
@@ -179,6 +179,11 @@ impl Life {
 fn life_of(directory: &str) -> Option<(i64, u64)> {
     let (begun, cluster) = directory.split_once('-')?;
     Some((begun.parse().ok()?, u64::from_str_radix(cluster, 16).ok()?))
+}
+
+/// The id of the cluster in the name of a timeline.
+pub fn cluster_of(timeline: &str) -> Option<u64> {
+    life_of(timeline).map(|(_, cluster)| cluster)
 }
 
 /// All lives that have files, oldest first. Files that do not belong to a backup are ignored.

@@ -7,7 +7,7 @@ use super::past::shown;
 use crate::Error;
 
 /// Logs a message with the time in UTC.
-pub(super) fn log(text: &str) {
+pub fn log(text: &str) {
     err(&format!("{} {text}\n", shown(now())));
 }
 

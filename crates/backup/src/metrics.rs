@@ -51,48 +51,57 @@ impl Metrics {
 
     /// Serves `/metrics` until the runtime is dropped.
     pub async fn serve(self, listener: TcpListener) {
-        let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        while let Ok(slot) = slots.clone().acquire_owned().await {
-            let Ok((socket, _)) = listener.accept().await else {
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-                continue;
-            };
-            let metrics = self.clone();
-            let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
-                std::future::ready(Ok::<_, Infallible>(metrics.respond(request.uri().path())))
-            });
-            let mut server = hyper::server::conn::http1::Builder::new();
-            let connection = server.keep_alive(false).serve_connection(TokioIo::new(socket), service);
-            tokio::spawn(async move {
-                // A client that disconnects or stalls is no error of the backup.
-                drop(tokio::time::timeout(REQUEST_WAIT, connection).await);
-                drop(slot);
-            });
-        }
-    }
-
-    fn respond(&self, path: &str) -> Response<Full<Bytes>> {
-        let (status, body) = match path {
-            "/metrics" => (StatusCode::OK, self.update(|values| values.page())),
-            _ => (StatusCode::NOT_FOUND, "metrics are at /metrics\n".to_owned()),
-        };
-        let mut response = Response::new(Full::from(body));
-        *response.status_mut() = status;
-        let text = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-        response.headers_mut().insert(CONTENT_TYPE, text);
-        response
+        serve(listener, move || self.update(|values| values.page())).await;
     }
 }
 
+/// The lines that precede the samples of a metric. Its name decides whether it is a counter.
+pub fn header(name: &str, help: &str) -> String {
+    let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+    format!("# HELP {name} {help}\n# TYPE {name} {kind}\n")
+}
+
+/// Serves a page at `/metrics` until the runtime is dropped.
+pub async fn serve(listener: TcpListener, page: impl Fn() -> String + Clone + Send + 'static) {
+    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    while let Ok(slot) = slots.clone().acquire_owned().await {
+        let Ok((socket, _)) = listener.accept().await else {
+            tokio::time::sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        let page = page.clone();
+        let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
+            std::future::ready(Ok::<_, Infallible>(respond(request.uri().path(), &page)))
+        });
+        let mut server = hyper::server::conn::http1::Builder::new();
+        let connection = server.keep_alive(false).serve_connection(TokioIo::new(socket), service);
+        tokio::spawn(async move {
+            // A client that disconnects or stalls is no error of the backup.
+            drop(tokio::time::timeout(REQUEST_WAIT, connection).await);
+            drop(slot);
+        });
+    }
+}
+
+fn respond(path: &str, page: impl Fn() -> String) -> Response<Full<Bytes>> {
+    let (status, body) = match path {
+        "/metrics" => (StatusCode::OK, page()),
+        _ => (StatusCode::NOT_FOUND, "metrics are at /metrics\n".to_owned()),
+    };
+    let mut response = Response::new(Full::from(body));
+    *response.status_mut() = status;
+    let text = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+    response.headers_mut().insert(CONTENT_TYPE, text);
+    response
+}
 impl Values {
     /// The text exposition format.
     fn page(&self) -> String {
         let point = self.recovery_point.unwrap_or_default();
         let seconds = |milliseconds: i64| milliseconds as f64 / 1000.0;
         let metric = |name: &str, help: &str, value: f64| {
-            let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
             let name = format!("mainstay_backup_{name}");
-            format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
+            format!("{}{name} {value}\n", header(&name, help))
         };
         [
             metric(

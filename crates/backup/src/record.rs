@@ -11,7 +11,8 @@ const VERSION: u32 = 1;
 
 /// Why a file cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Error {
+pub enum Error {
+    /// The file does not match its checksum, or is not a record.
     Corrupt,
     /// The file is intact, but a later release wrote it in another format.
     Newer,
@@ -33,7 +34,8 @@ fn checksum(version: u32, data: &Value) -> String {
     hex(Sha256::new_with_prefix(format!("{version} {data}")))
 }
 
-pub(super) fn encode(data: &impl Serialize) -> Vec<u8> {
+/// The content of a file that holds `data`.
+pub fn encode(data: &impl Serialize) -> Vec<u8> {
     let data = serde_json::to_value(data).expect("records hold only numbers and strings");
     let envelope = Envelope { version: VERSION, sha256: checksum(VERSION, &data), data };
     let mut bytes = serde_json::to_vec_pretty(&envelope).expect("a JSON value can be printed");
@@ -41,7 +43,8 @@ pub(super) fn encode(data: &impl Serialize) -> Vec<u8> {
     bytes
 }
 
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
+/// Checks and reads what [`encode`] wrote.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
     let envelope: Envelope = serde_json::from_slice(bytes).map_err(|_| Error::Corrupt)?;
     if envelope.sha256 != checksum(envelope.version, &envelope.data) {
         return Err(Error::Corrupt);

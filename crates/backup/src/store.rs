@@ -117,6 +117,22 @@ impl Store {
         Ok(names)
     }
 
+    /// The files in ranges that do not overlap. Unlike `list`, it does not check the identities.
+    pub(crate) async fn list_ranges(&self, ranges: &[NameRange]) -> Result<Vec<String>, Error> {
+        let Some(bucket) = &self.bucket else {
+            let mut names = self.names().await?;
+            names.retain(|name| ranges.iter().any(|range| range.contains(name)));
+            return Ok(names);
+        };
+        let mut names = Vec::new();
+        for range in ranges {
+            let listed =
+                bucket.list_range(range).await.map_err(|error| Error::storage(&self.shown, error))?;
+            names.extend(listed.into_iter().filter(|name| range.contains(name)));
+        }
+        Ok(names)
+    }
+
     /// Reports a missing or wrong identity once, so that it is not mistaken for corruption of every file.
     async fn check_identities(&self, identities: &Identities, names: &[String]) -> Result<(), Error> {
         let mut is_rejected = false;
@@ -341,6 +357,18 @@ impl Store {
             }
         }
         decryption.map_or(Ok(()), |decryption| take(decryption.finish().map_err(undecryptable)?))
+    }
+}
+
+/// The names that start with `prefix` and sort after `after`.
+pub(crate) struct NameRange {
+    pub(crate) prefix: String,
+    pub(crate) after: String,
+}
+
+impl NameRange {
+    fn contains(&self, name: &str) -> bool {
+        name.starts_with(&self.prefix) && name > self.after.as_str()
     }
 }
 

@@ -37,18 +37,23 @@ pub struct Target<'a> {
 }
 
 impl Target<'_> {
-    /// Creates the directories and the marker.
-    ///
-    /// # Errors
-    /// They cannot be created.
-    pub fn begin(config: &Config) -> Result<Target<'_>, Exit> {
-        let mut target = Target {
+    /// Takes note of the directories as they are, and creates nothing.
+    pub fn new(config: &Config) -> Target<'_> {
+        Target {
             config,
             had_data_dir: config.data_dir.exists(),
             had_wal_dir: config.wal_path().exists(),
             new_trees: [outermost_new(&config.data_dir), outermost_new(&config.wal_path())],
             _mark: None,
-        };
+        }
+    }
+
+    /// Creates the directories and the marker.
+    ///
+    /// # Errors
+    /// They cannot be created.
+    pub fn begin(config: &Config) -> Result<Target<'_>, Exit> {
+        let mut target = Target::new(config);
         disk::create_dir_durable(&*disk(), &config.snap_dir(), DIR_MODE)
             .map_err(|error| target.fail(Exit::error(error)))?;
         let path = mark(config);

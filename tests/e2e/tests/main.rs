@@ -54,6 +54,7 @@ mod setup;
 mod setup_hosts;
 mod space;
 mod stalled_disk;
+mod standby;
 mod start_stop;
 mod stock_kernel;
 mod tarball;

@@ -44,19 +44,19 @@ impl Package {
     pub(super) fn description(self) -> &'static str {
         match self {
             Package::Server => {
-                "Contains etcd, etcdctl and etcdutl, and services for a member and for backups.\n\
+                "Contains etcd, etcdctl and etcdutl, and services for a member, backups and a standby.\n\
                  It replaces the distribution's etcd package and copies its data first.\n\
                  See /usr/share/doc/mainstay-etcd/docs/install.md."
             }
-            Package::Client => "Contains etcdctl and etcdutl, and a service for backups.",
+            Package::Client => "Contains etcdctl and etcdutl, and services for backups and a standby.",
         }
     }
 
     /// The services, which are also the names of their files in `/etc/default`.
     pub(super) fn services(self) -> &'static [&'static str] {
         match self {
-            Package::Server => &["etcd", "etcd-backup"],
-            Package::Client => &["etcd-backup"],
+            Package::Server => &["etcd", "etcd-backup", "etcd-standby"],
+            Package::Client => &["etcd-backup", "etcd-standby"],
         }
     }
 

@@ -66,7 +66,8 @@ fn spec(input: &Input<'_>) -> Result<String> {
         spec,
         "%files\n/usr/bin/*\n/usr/lib/systemd/*/*\n/{SHARE}\n%doc /usr/share/doc/{name}\n/usr/share/man/man1/*\n\
          /usr/share/bash-completion/*/*\n/usr/share/fish/*/*\n/usr/share/zsh/*/*\n\
-         %config(noreplace) %attr(600,root,root) /etc/default/etcd-backup"
+         %config(noreplace) %attr(600,root,root) /etc/default/etcd-backup\n\
+         %config(noreplace) %attr(600,root,root) /etc/default/etcd-standby"
     );
     if package == Package::Server {
         spec += "%config(noreplace) /etc/default/etcd\n";

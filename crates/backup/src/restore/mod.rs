@@ -15,6 +15,7 @@ pub mod reader;
 mod rebuild;
 pub mod replay;
 mod states;
+pub mod tail;
 pub mod target;
 pub mod time;
 mod users;

@@ -87,7 +87,7 @@ impl Timeline {
     }
 
     /// Whether the writer last saw authentication enabled.
-    pub(super) fn ends_with_auth_enabled(&self) -> bool {
+    pub fn ends_with_auth_enabled(&self) -> bool {
         let auth = self.checkpoint.as_ref().and_then(|checkpoint| checkpoint.auth.as_ref());
         auth.is_some_and(|auth| auth.enabled)
     }
@@ -112,8 +112,8 @@ impl Snapshot {
 
 /// Blocking access to a backup.
 pub struct Reader {
-    store: Store,
-    runtime: Handle,
+    pub(super) store: Store,
+    pub(super) runtime: Handle,
     /// Dropping it stops the thread that drives the runtime.
     _stop: oneshot::Sender<()>,
     /// Where temporary files go. It need not exist unless one is written.

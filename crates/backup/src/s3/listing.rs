@@ -36,6 +36,15 @@ struct Entry {
 
 /// The keys that start with `prefix`, without it.
 pub(super) async fn list(service: &Service, prefix: &str) -> Result<Vec<String>, RequestError> {
+    list_after(service, prefix, "").await
+}
+
+/// Like [`list`], but lets the service skip the keys up to `after`.
+pub(super) async fn list_after(
+    service: &Service,
+    prefix: &str,
+    after: &str,
+) -> Result<Vec<String>, RequestError> {
     let (mut names, mut token) = (Vec::new(), String::new());
     for _ in 0..PAGES_MAX {
         // Without URL encoding, a control character in any key makes the XML invalid.
@@ -44,6 +53,7 @@ pub(super) async fn list(service: &Service, prefix: &str) -> Result<Vec<String>,
             ("encoding-type", "url"),
             ("list-type", "2"),
             ("prefix", prefix),
+            ("start-after", if token.is_empty() { after } else { "" }),
         ];
         pairs.retain(|(_, value)| !value.is_empty());
         let operation = Operation { query: Some(encode_pairs(&pairs)), ..Operation::default() };

@@ -43,6 +43,7 @@ use self::service::{Operation, Service};
 pub use self::settings::{Setting, Settings};
 use self::upload::Uploads;
 pub(super) use self::upload::part_size;
+use crate::store::NameRange;
 
 /// The files below a prefix of a bucket. All names are relative to that prefix.
 #[derive(Clone, Debug)]
@@ -81,6 +82,14 @@ impl Bucket {
     pub(super) fn list(&self) -> BoxFuture<'_, Result<Vec<String>, RequestError>> {
         // Nested in those of its callers, this future would exceed the compiler's depth limit.
         Box::pin(self.router.prefix.list(&self.router.service))
+    }
+
+    /// At least the names in a range.
+    pub(super) fn list_range<'a>(
+        &'a self,
+        range: &'a NameRange,
+    ) -> BoxFuture<'a, Result<Vec<String>, RequestError>> {
+        Box::pin(self.router.prefix.list_range(&self.router.service, range))
     }
 
     /// Starts a multipart upload, which is aborted if it is dropped before it is complete.

@@ -13,9 +13,10 @@ use object_store::path::PathPart;
 use tokio::sync::OnceCell;
 
 use super::error::RequestError;
-use super::listing::list;
+use super::listing::{list, list_after};
 use super::service::Service;
 use crate::lives;
+use crate::store::NameRange;
 
 #[derive(Debug)]
 enum Layout {
@@ -68,6 +69,22 @@ impl Prefix {
                 Ok(files.into_iter().collect())
             }
         }
+    }
+
+    /// At least the names in a range.
+    pub(super) async fn list_range(
+        &self,
+        service: &Service,
+        range: &NameRange,
+    ) -> Result<Vec<String>, RequestError> {
+        let base = match self.layout(service).await? {
+            Layout::Typed => &self.typed,
+            Layout::Legacy => &self.legacy,
+            Layout::Both { .. } => return self.list(service).await,
+        };
+        let after = if range.after.is_empty() { String::new() } else { format!("{base}{}", range.after) };
+        let names = list_after(service, &format!("{base}{}", range.prefix), &after).await?;
+        Ok(names.iter().map(|name| format!("{}{name}", range.prefix)).collect())
     }
 
     async fn layout(&self, service: &Service) -> Result<&Layout, RequestError> {

@@ -2,8 +2,10 @@
 
 use std::path::PathBuf;
 
+use serde::{Deserialize, Serialize};
+
 /// A value and the flag, variable or profile setting that it came from, which error messages name.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setting {
     pub(super) origin: String,
     pub(super) value: String,
@@ -18,7 +20,7 @@ impl Setting {
 }
 
 /// How to reach a bucket. The values are checked only when a bucket is opened.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Settings {
     /// The URL of the service.
     pub endpoint: Option<Setting>,

@@ -1,12 +1,12 @@
 //! `backup` and the commands below it.
 
-mod flags;
+pub(super) mod flags;
 mod restore;
 mod restore_keys;
-mod s3;
+pub(super) mod s3;
 mod status;
 mod verify;
-mod write;
+pub(super) mod write;
 
 use std::path::{Path, PathBuf};
 
@@ -86,7 +86,7 @@ static LIST: Command = Command {
 };
 
 /// The message and the exit code for an error of a backup.
-fn exit(error: Error) -> Exit {
+pub(super) fn exit(error: Error) -> Exit {
     match error {
         Error::UnsupportedScheme(_)
         | Error::BucketSettings(_)
@@ -101,7 +101,7 @@ fn exit(error: Error) -> Exit {
 }
 
 /// Only the owner may read what is written: it holds everything, password hashes included.
-fn keep_private() {
+pub(super) fn keep_private() {
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
 }
 

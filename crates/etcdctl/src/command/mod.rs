@@ -26,6 +26,7 @@ mod put;
 mod role;
 mod setup;
 mod snapshot;
+mod standby;
 mod top;
 mod txn;
 mod user;
@@ -73,6 +74,7 @@ static ROOT: Command = Command {
         &move_leader::COMMAND,
         &setup::COMMAND,
         &snapshot::COMMAND,
+        &standby::COMMAND,
         &top::COMMAND,
         &elect::COMMAND,
         &lock::COMMAND,

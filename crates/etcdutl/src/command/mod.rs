@@ -12,7 +12,7 @@ mod version;
 
 pub use crate::copy::{IfRunning, copy_member};
 pub use defrag::defrag_dir;
-pub use snapshot::{RESTORE, STATUS, restore_request};
+pub use snapshot::{RESTORE, STATUS, restore_config, restore_request};
 
 use cli::{Command, Flag, Kind, Tool};
 

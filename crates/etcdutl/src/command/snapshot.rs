@@ -87,6 +87,18 @@ pub fn restore_request(invocation: &Invocation, file: PathBuf) -> Result<Request
     if mark != (bump > 0) {
         return Err(Exit::arguments("--mark-compacted required if --revision-bump > 0"));
     }
+    let config = restore_config(invocation, invocation.text("initial-cluster"))?;
+    Ok(Request {
+        file,
+        config,
+        skip_check: invocation.switch("skip-hash-check"),
+        map_size: invocation.uint("initial-memory-map-size"),
+        bump,
+    })
+}
+
+/// The name and the directories of a restored member, in a cluster of these `members`.
+pub fn restore_config(invocation: &Invocation, members: &str) -> Result<Config, Exit> {
     let name = invocation.text("name").to_owned();
     let data_dir = match invocation.text("data-dir") {
         "" => format!("{name}.etcd"),
@@ -97,7 +109,7 @@ pub fn restore_request(invocation: &Invocation, file: PathBuf) -> Result<Request
         .map(|url| url.map(|url| url.to_string()))
         .collect::<Result<_, _>>()
         .map_err(Exit::error)?;
-    let initial_cluster = url::parse_members(invocation.text("initial-cluster")).map_err(Exit::error)?;
+    let initial_cluster = url::parse_members(members).map_err(Exit::error)?;
     if initial_cluster.is_empty() {
         let text = format!("couldn't find local name {name:?} in the initial cluster configuration");
         return Err(Exit::error(text));
@@ -114,13 +126,7 @@ pub fn restore_request(invocation: &Invocation, file: PathBuf) -> Result<Request
         ..Config::default()
     };
     datadir::locate::in_image(&mut config.data_dir, config.wal_dir.as_mut());
-    Ok(Request {
-        file,
-        config,
-        skip_check: invocation.switch("skip-hash-check"),
-        map_size: invocation.uint("initial-memory-map-size"),
-        bump,
-    })
+    Ok(config)
 }
 
 struct Status {

@@ -5,7 +5,7 @@ mod front;
 mod operator;
 mod real_server;
 mod requests;
-mod seaweed;
+pub(crate) mod seaweed;
 mod tls;
 
 use std::collections::BTreeMap;

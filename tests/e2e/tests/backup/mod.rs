@@ -1,11 +1,11 @@
 //! `etcdctl backup`: what it keeps through kills of members and of itself, in a folder and in a bucket. Any
 //! revision can be made into a member's directory again.
 
-mod bucket;
+pub(crate) mod bucket;
 mod history;
 mod restore;
 mod restore_keys;
-mod writer;
+pub(crate) mod writer;
 
 use std::path::Path;
 use std::process::{Command, Stdio};

@@ -53,7 +53,7 @@ fn every_rules_file_and_the_copyright_are_shipped() {
 #[test]
 fn systemd_accepts_the_units_and_rates_them_as_hardened() {
     let Some(root) = unpacked().filter(|_| has("systemd-analyze")) else { return };
-    let units = ["etcd.service", "etcd-backup.service"];
+    let units = ["etcd.service", "etcd-backup.service", "etcd-standby.service"];
     for name in units {
         // `verify` checks that the command exists, so the copy refers to the unpacked binary.
         let text = std::fs::read_to_string(root.path().join("usr/lib/systemd/system").join(name));

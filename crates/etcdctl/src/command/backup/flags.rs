@@ -7,7 +7,7 @@ use std::time::Duration;
 use backup::encryption::{Identities, Recipients};
 use backup::policy::{Policy, Request, Retention};
 use backup::{Keep, duration};
-use cli::{Exit, Invocation};
+use cli::{BAD_FEATURE, Exit, Invocation};
 use gotext::for_shell;
 
 use super::exit;
@@ -25,7 +25,7 @@ const COMMAND_WORDS: &str = "abort add cancel cat check clean cleanup clear comp
 const RECIPIENTS_FILE_MAX: u64 = 1 << 20;
 
 /// The directory or URL in the arguments.
-pub(super) fn location(invocation: &Invocation) -> Result<&str, Exit> {
+pub(in crate::command) fn location(invocation: &Invocation) -> Result<&str, Exit> {
     let expected = || Exit::arguments("expected one repository: a directory, or s3://BUCKET/PREFIX");
     let [location] = &invocation.arguments[..] else { return Err(expected()) };
     let location =
@@ -39,7 +39,7 @@ pub(super) fn location(invocation: &Invocation) -> Result<&str, Exit> {
 
 /// Rejects S3 flags with a directory: `s3://` was probably forgotten, and the backup would stay on this machine. Call it
 /// before `ETCDCTL_*` variables are read, because those may be set for other commands.
-pub(super) fn reject_unused_s3_flags(invocation: &Invocation) -> Result<(), Exit> {
+pub(in crate::command) fn reject_unused_s3_flags(invocation: &Invocation) -> Result<(), Exit> {
     let location = location(invocation)?;
     let is_set = |name| invocation.is_given(name) && !matches!(invocation.text(name), "" | "false");
     match S3_FLAGS.iter().map(|flag| flag.name).find(|name| is_set(*name)) {
@@ -82,12 +82,21 @@ fn invalid(invocation: &Invocation, name: &str, why: impl std::fmt::Display) -> 
 }
 
 /// A duration, which may be in days or weeks.
-pub(super) fn positive_duration(invocation: &Invocation, name: &str) -> Result<Duration, Exit> {
+pub(in crate::command) fn positive_duration(invocation: &Invocation, name: &str) -> Result<Duration, Exit> {
     let text = invocation.text(name);
     match duration::parse(text.strip_prefix('-').unwrap_or(text)) {
         Ok(duration) if !duration.is_zero() && !text.starts_with('-') => Ok(duration),
         Ok(_) => Err(Exit::arguments(format!("--{name} must be more than 0"))),
         Err(error) => Err(invalid(invocation, name, error)),
+    }
+}
+
+/// Whether `-w` selects JSON, for a command that prints only that or text.
+pub(in crate::command) fn is_json(invocation: &Invocation, command: &str) -> Result<bool, Exit> {
+    match invocation.text("write-out") {
+        "json" => Ok(true),
+        "simple" | "table" => Ok(false),
+        _ => Err(Exit::new(BAD_FEATURE, format!("{command} supports -w simple and -w json"))),
     }
 }
 

@@ -7,7 +7,7 @@ use backup::encryption::Recipients;
 use backup::past::{RestorableRange, shown};
 use backup::status::{RecoveryPoint, Status, Timeline, now};
 use backup::{Error, duration};
-use cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Outcome, out};
+use cli::{Command, Exit, Flag, Invocation, Outcome, out};
 use serde_json::{Value, json};
 
 use super::flags::positive_duration;
@@ -75,11 +75,7 @@ fn run(invocation: &Invocation) -> Outcome {
     super::flags::reject_unused_s3_flags(invocation)?;
     let mut invocation = invocation.clone();
     take_environment(&mut invocation)?;
-    let is_json = match invocation.text("write-out") {
-        "json" => true,
-        "simple" | "table" => false,
-        _ => return Err(Exit::new(BAD_FEATURE, "backup status supports -w simple and -w json")),
-    };
+    let is_json = super::flags::is_json(&invocation, "backup status")?;
     let max_age =
         invocation.is_given("max-age").then(|| positive_duration(&invocation, "max-age")).transpose()?;
     block_on(async {

@@ -57,7 +57,7 @@ pub(super) fn run(invocation: &Invocation) -> Outcome {
 }
 
 /// Listens as a member does: `0.0.0.0`, or no host, stands for all addresses of both IPv4 and IPv6.
-fn listen(address: &str) -> Result<TcpListener, Exit> {
+pub(in crate::command) fn listen(address: &str) -> Result<TcpListener, Exit> {
     let invalid = |why: String| {
         Exit::arguments(format!(
             "--metrics-addr {address}: {why}; expected a free HOST:PORT, such as 127.0.0.1:2382"

@@ -13,8 +13,8 @@ const IDENTITIES: &str = r#"{"identities": [{"name": "test", "actions": ["Admin"
     "credentials": [{"accessKey": "id", "secretKey": "secret"}]}]}"#;
 const SERVICES: [&str; 4] = ["master", "volume", "filer", "s3"];
 
-pub(super) struct Seaweed {
-    pub(super) url: String,
+pub(crate) struct Seaweed {
+    pub(crate) url: String,
     process: Process,
     /// It creates these in /tmp, whatever its directory is.
     sockets: Vec<String>,
@@ -40,7 +40,7 @@ fn binary() -> Option<PathBuf> {
 
 impl Seaweed {
     /// Starts a server with the bucket `backups`.
-    pub(super) fn start() -> Option<Seaweed> {
+    pub(crate) fn start() -> Option<Seaweed> {
         let weed = binary()?;
         let directory = tempfile::tempdir().expect("scratch is writable");
         std::fs::write(directory.path().join("s3.json"), IDENTITIES).expect("scratch is writable");

@@ -19,27 +19,27 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 /// A member, and a working directory in which the repository is `bk`.
-struct Site {
-    member: Member,
+pub(crate) struct Site {
+    pub(crate) member: Member,
     scratch: TempDir,
 }
 
 impl Site {
-    fn new() -> Site {
+    pub(crate) fn new() -> Site {
         Site::with(&ours())
     }
 
-    fn with(server: &Binaries) -> Site {
+    pub(crate) fn with(server: &Binaries) -> Site {
         let scratch = tempfile::tempdir().expect("scratch is writable");
         Site { member: Member::start(server, &scratch.path().join("m"), Options::default()), scratch }
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.scratch.path().join(name)
     }
 
     /// Runs a program in the working directory. Arguments are separated by spaces.
-    fn run(&self, program: impl AsRef<Path>, arguments: &str) -> Output {
+    pub(crate) fn run(&self, program: impl AsRef<Path>, arguments: &str) -> Output {
         let mut command = Command::new(program.as_ref());
         let ended = output(command.args(arguments.split(' ')).current_dir(self.scratch.path()), PATIENCE);
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -50,26 +50,26 @@ impl Site {
         }
     }
 
-    fn ctl(&self, arguments: &str) -> Output {
+    pub(crate) fn ctl(&self, arguments: &str) -> Output {
         self.run(ours().etcdctl, &format!("--endpoints={} {arguments}", self.member.endpoint()))
     }
 
     /// Runs a command that must succeed, and returns what it logged.
-    fn log_of(&self, arguments: &str) -> String {
+    pub(crate) fn log_of(&self, arguments: &str) -> String {
         let ended = self.ctl(arguments);
         assert_eq!(ended.code, 0, "{arguments}: {}", ended.stderr);
         ended.stderr
     }
 
     /// Runs a command that must fail with this text.
-    fn rejects(&self, arguments: &str, text: &str) {
+    pub(crate) fn rejects(&self, arguments: &str, text: &str) {
         let ended = self.ctl(arguments);
         assert!(ended.code > 0 && ended.stderr.contains(text), "{arguments}: {ended:?}");
         assert_eq!(ended.stderr.matches("Error: ").count(), 1, "{arguments}: {ended:?}");
     }
 
     /// Starts a continuous backup, and waits for its first snapshot.
-    fn service(&self, flags: &str) -> Process {
+    pub(crate) fn service(&self, flags: &str) -> Process {
         let arguments = format!("--endpoints={} backup bk {flags}", self.member.endpoint());
         let arguments: Vec<String> = arguments.split(' ').map(str::to_owned).collect();
         let mut service = Process::start(&ours().etcdctl, &arguments, &self.path("backup.log"));
@@ -81,14 +81,14 @@ impl Site {
         serde_json::from_str(&self.ctl("backup status bk -w json").stdout).expect("status prints JSON")
     }
 
-    fn timelines(&self) -> Vec<PathBuf> {
+    pub(crate) fn timelines(&self) -> Vec<PathBuf> {
         let mut found = entries(&self.path("bk"));
         found.retain(|path| path.is_dir());
         found
     }
 
     /// The files of all timelines whose names start with `prefix`, in order.
-    fn files(&self, prefix: &str) -> Vec<PathBuf> {
+    pub(crate) fn files(&self, prefix: &str) -> Vec<PathBuf> {
         let files = self.timelines().into_iter().flat_map(|timeline| entries(&timeline));
         files.filter(|file| name_of(file).starts_with(prefix) && !name_of(file).contains('#')).collect()
     }
@@ -120,7 +120,7 @@ fn name_of(path: &Path) -> &str {
     path.file_name().and_then(|name| name.to_str()).expect("a plain name")
 }
 
-fn eventually(what: &str, holds: impl Fn() -> bool) {
+pub(crate) fn eventually(what: &str, holds: impl Fn() -> bool) {
     let start = Instant::now();
     while !holds() {
         assert!(start.elapsed() < PATIENCE, "timed out: {what}");
@@ -128,7 +128,7 @@ fn eventually(what: &str, holds: impl Fn() -> bool) {
     }
 }
 
-fn is_installed(tool: &str) -> bool {
+pub(crate) fn is_installed(tool: &str) -> bool {
     let is_there = Command::new(tool).arg("--version").output().is_ok_and(|output| output.status.success());
     if !is_there {
         harness::skip(&format!("{tool} is not installed"));
@@ -136,6 +136,6 @@ fn is_installed(tool: &str) -> bool {
     is_there
 }
 
-fn in_project(path: &str) -> PathBuf {
+pub(crate) fn in_project(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)
 }

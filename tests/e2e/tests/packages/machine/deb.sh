@@ -21,7 +21,7 @@ repack_debian() {
 # Mainstay's packages before the epoch: the settings were a conffile, and postinst called systemctl directly.
 install_3_7_4() {
   dpkg-deb -x "$server" old
-  rm -r old/usr/share old/usr/lib/systemd/system-preset old/usr/lib/systemd/system/etcd-backup.service
+  rm -r old/usr/share old/usr/lib/systemd/system-preset old/usr/lib/systemd/system/etcd-{backup,standby}.service
   install -D -m 644 /dev/null old/etc/default/etcd
   mkdir old/DEBIAN
   echo /etc/default/etcd > old/DEBIAN/conffiles
@@ -40,6 +40,7 @@ scenario_dpkg_replaces_a_running_member() {
   check_taken_over
   check is enabled
   check is disabled etcd-backup
+  check is disabled etcd-standby
   check intact mainstay-etcd
   check grep -qx ETCD_NAME=node1 /etc/default/etcd
   check_copy_starts /tmp/debian-etcd

@@ -135,6 +135,7 @@ scenario_first_installation_follows_masks_and_presets() {
   pkg -i "$server"
   check is enabled
   check is disabled etcd-backup
+  check is disabled etcd-standby
   check ctl put key before
 }
 

@@ -1,7 +1,7 @@
 #!/bin/bash
-# The packaged member and its backup service under a real systemd, with their sandboxes, through repairs and a rejoin.
+# The packaged member and its backup and standby services under a real systemd, with their sandboxes, through repairs and a rejoin.
 set -eE
-trap 'echo "failed in line $LINENO: $BASH_COMMAND"; journalctl -u etcd -u etcd-backup -n 30 -o cat' ERR
+trap 'echo "failed in line $LINENO: $BASH_COMMAND"; journalctl -u etcd -u etcd-backup -u etcd-standby -n 30 -o cat' ERR
 # shellcheck source=/dev/null
 . /run/machine/checks.sh
 
@@ -90,4 +90,19 @@ check eventually has fourth-value
 
 ctl put key fifth-value
 check eventually is_backed_up fifth-value
+
+echo 'Root promotes the standby, which stops its service, and the member starts on the result.'
+standby=/var/lib/etcd-standby/default
+check test "$(stat -c '%U %a' /etc/default/etcd-standby)" = 'root 600'
+echo STANDBY_REPOSITORY=/var/lib/etcd-backup >> /etc/default/etcd-standby
+systemctl start etcd-standby
+check eventually etcdctl standby status --dir "$standby"
+systemctl stop etcd-backup etcd peer1 peer2
+etcdctl standby promote --dir "$standby" --data-dir /var/lib/etcd/default --yes
+is_inactive() { [ "$(show ActiveState "$1")" = inactive ]; }
+check eventually is_inactive etcd-standby
+echo ETCD_NAME=default > /etc/default/etcd
+systemctl reset-failed
+systemctl start etcd
+check has fifth-value
 finish

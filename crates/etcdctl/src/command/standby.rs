@@ -1,0 +1,66 @@
+//! `standby` and the commands below it.
+
+mod follow;
+mod promote;
+mod status;
+
+use std::path::PathBuf;
+
+use ::standby::Error;
+use cli::{Command, Exit, Flag, Invocation};
+
+pub(super) static COMMAND: Command = Command {
+    name: "standby",
+    usage: "<subcommand>",
+    short: "Keeps a database current from a backup, and promotes it to a cluster",
+    long: "A standby is a restore that is kept nearly finished, usually at another site. It reads only the repository that
+`etcdctl backup` writes, and compares its hash with the source's. It serves no clients until it is promoted.",
+    examples: "  # At the standby site, as a service
+  etcdctl standby follow s3://backups/etcd --dir /srv/standby
+
+  # After the loss of the cluster
+  etcdctl standby promote --dir /srv/standby --data-dir /srv/etcd",
+    group: super::MAINTENANCE,
+    is_new: true,
+    children: &[&follow::COMMAND, &promote::COMMAND, &status::COMMAND],
+    ..Command::EMPTY
+};
+
+const DIR: Flag = Flag::text(
+    "dir",
+    "",
+    "the standby's directory (the packaged service uses /var/lib/etcd-standby/default)",
+);
+
+fn dir(invocation: &Invocation) -> Result<PathBuf, Exit> {
+    match invocation.text(DIR.name) {
+        "" => Err(Exit::arguments("--dir is required: the standby's directory")),
+        dir => Ok(dir.into()),
+    }
+}
+
+/// For the commands that take no repository.
+fn reject_arguments(invocation: &Invocation) -> Result<(), Exit> {
+    match invocation.argument(0) {
+        Some(word) => {
+            Err(Exit::arguments(format!("unexpected argument {word:?}; give the standby with --dir")))
+        }
+        None => Ok(()),
+    }
+}
+
+/// The message and the exit code. The packaged service is not restarted after `Exit::arguments`.
+fn exit(error: Error) -> Exit {
+    match error {
+        Error::Backup(error) => super::backup::exit(error),
+        Error::NotAStandby(_)
+        | Error::NotEmpty(_)
+        | Error::OtherTimeline(_)
+        | Error::Promoting(_)
+        | Error::Promoted(_)
+        | Error::SeveralMembers
+        | Error::SameClusterId
+        | Error::Bump(_) => Exit::arguments(error),
+        _ => Exit::error(error),
+    }
+}

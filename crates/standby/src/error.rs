@@ -1,0 +1,160 @@
+//! Why a command on a standby failed.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use gotext::for_shell;
+
+use crate::Problem;
+
+/// An error of this crate. Its message describes the problem and, where possible, what to do.
+#[derive(Debug)]
+pub enum Error {
+    /// This directory holds no standby.
+    NotAStandby(PathBuf),
+    /// This directory holds other files, so no standby is created in it.
+    NotEmpty(PathBuf),
+    /// Another process follows into this directory, or promotes it.
+    InUse(PathBuf),
+    /// The state file in this directory is corrupt, or from a later release.
+    StateUnreadable(PathBuf),
+    /// `--timeline` is not the timeline that the standby follows, which is this one.
+    OtherTimeline(String),
+    /// The first copy of the database is not complete.
+    NoData,
+    /// A promotion into this data directory has begun.
+    Promoting(PathBuf),
+    /// The standby was promoted into this data directory.
+    Promoted(PathBuf),
+    /// This database is also linked into a data directory.
+    Shared(PathBuf),
+    /// A single pass ended with this problem.
+    Problem(Problem),
+    /// This problem prevents a promotion.
+    Unsafe(Problem),
+    /// The source had authentication enabled, but the standby does not.
+    AuthNotSaved,
+    /// The new cluster would have several initial members.
+    SeveralMembers,
+    /// The new cluster would have the id of the source.
+    SameClusterId,
+    /// The revision cannot be increased by this amount.
+    Bump(u64),
+    /// A file operation failed.
+    File {
+        /// The operation, such as `remove`.
+        doing: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// What the system reported.
+        cause: std::io::Error,
+    },
+    /// The repository or the database cannot be used.
+    Backup(backup::Error),
+}
+
+impl Error {
+    /// For `map_err`.
+    pub(crate) fn file(doing: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error {
+        move |cause| Error::File { doing, path: path.to_owned(), cause }
+    }
+}
+
+impl From<backup::Error> for Error {
+    fn from(error: backup::Error) -> Error {
+        Error::Backup(error)
+    }
+}
+
+impl From<cli::Exit> for Error {
+    fn from(exit: cli::Exit) -> Error {
+        Error::Backup(exit.into())
+    }
+}
+
+impl std::error::Error for Error {}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::NotAStandby(dir) => write!(
+                f,
+                "{} is not a standby; give the directory that `etcdctl standby follow --dir` writes",
+                dir.display()
+            ),
+            Error::NotEmpty(dir) => {
+                write!(f, "{} holds files that are not a standby's; choose a new or empty directory", dir.display())
+            }
+            Error::InUse(dir) => {
+                write!(f, "{} is in use by another `etcdctl standby` command; stop that one first", dir.display())
+            }
+            Error::StateUnreadable(dir) => describe_unreadable(dir, f),
+            Error::OtherTimeline(name) => write!(
+                f,
+                "this standby follows timeline {name}; omit --timeline, or follow the other one into a new directory"
+            ),
+            Error::NoData => f.write_str(
+                "the standby has no data yet; wait for `etcdctl standby follow` to restore the first full snapshot",
+            ),
+            Error::Promoting(data_dir) => write!(
+                f,
+                "a promotion into {} has begun; run `etcdctl standby promote` again to complete it, or follow the \
+                 repository into a new directory",
+                data_dir.display()
+            ),
+            Error::Promoted(data_dir) => write!(
+                f,
+                "this standby was already promoted, and its data is in {}. A new standby needs a new directory",
+                data_dir.display()
+            ),
+            Error::Shared(database) => write!(
+                f,
+                "an interrupted promotion has linked the database into a data directory that has since been moved, \
+                 so a member may be using it. Move that directory back and run the command again. To locate it, \
+                 run: find / -samefile {}",
+                quoted(database)
+            ),
+            Error::Problem(problem) => f.write_str(&problem.message),
+            Error::Unsafe(problem) => write!(
+                f,
+                "{}. Nothing was promoted; to promote the standby's data as it is, run `etcdctl standby promote` \
+                 with --force",
+                problem.message
+            ),
+            Error::AuthNotSaved => f.write_str(
+                "authentication was enabled in the source, but the standby has no full snapshot with its users and \
+                 roles. To promote it with authentication disabled, use --allow-auth-disabled",
+            ),
+            Error::SeveralMembers => f.write_str(
+                "a standby becomes a cluster of one member; name only this one in --initial-cluster, and add the \
+                 others once it runs",
+            ),
+            Error::SameClusterId => f.write_str(
+                "the new cluster would have the id of the old one, whose members could then join it; omit \
+                 --initial-cluster-token",
+            ),
+            Error::Bump(bump) => write!(
+                f,
+                "the revision cannot be increased by {bump}; omit --bump-revision. Without an increase, revisions \
+                 would be reused and watchers would miss changes"
+            ),
+            Error::File { doing, path, cause } => write!(f, "{doing} {}: {}", path.display(), gotext::os_words(cause)),
+            Error::Backup(error) => error.fmt(f),
+        }
+    }
+}
+
+fn quoted(path: &Path) -> String {
+    for_shell(&path.to_string_lossy())
+}
+
+fn describe_unreadable(dir: &Path, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    write!(
+        f,
+        "{} is corrupt, or a later release wrote it. Follow the repository into a new directory. If the \
+         repository is lost, run: etcdutl snapshot restore {} --skip-hash-check --bump-revision 1000000000 \
+         --mark-compacted --initial-cluster-token NEW_TOKEN --data-dir NEW_DIRECTORY",
+        dir.join(crate::directory::STATE).display(),
+        quoted(&dir.join(crate::directory::DATABASE))
+    )
+}

@@ -1,0 +1,213 @@
+//! Promotes a standby to a cluster of one member. Only an operator does that, because only stopping the old members
+//! prevents two clusters.
+//!
+//! Invariants:
+//! - The new cluster has another id, and starts above every revision that the repository is known to have had.
+//! - The standby's database is removed only after the data directory is complete, and a second attempt never replaces
+//!   that directory.
+//! - Data that the repository is known to have is left behind only with `is_forced`.
+
+use std::path::Path;
+use std::time::Duration;
+
+use backup::past::shown;
+use backup::restore::{counted, warn};
+use datadir::restore::Request;
+use datadir::snapshot_db::SnapshotDb;
+use datadir::target::Target;
+use etcdserver::bootstrap::{Founding, check_founding};
+
+use crate::directory::{self, Directory, absolute, remove};
+use crate::replica::Replica;
+use crate::staging::{Staging, Transfer};
+use crate::state::{Stage, State};
+use crate::{Error, Position, ProblemKind, Status};
+
+/// How long the repository may take to respond before it is taken for unreachable.
+const REPOSITORY_WAIT: Duration = Duration::from_secs(30);
+
+/// The operator's decisions.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PromoteOptions {
+    /// Do not read the repository.
+    pub is_offline: bool,
+    /// Promote although the data is known to be outdated, or its hash was wrong.
+    pub is_forced: bool,
+    /// Promote although authentication is disabled in the standby and was enabled in the source.
+    pub allows_auth_disabled: bool,
+}
+
+/// The result of a promotion.
+#[derive(Clone, Debug)]
+pub struct Promoted {
+    /// The source's data that the new cluster has.
+    pub position: Position,
+    /// The revision at which it starts. All earlier ones are compacted.
+    pub first_revision: i64,
+}
+
+/// The status of a standby that can be promoted, as far as is known. Changes nothing, and leaves the follower running.
+pub fn check(dir: &Path, options: PromoteOptions) -> Result<Status, Error> {
+    let (mut state, is_in_use) = (directory::read_state(dir)?, directory::is_in_use(dir));
+    let status = Status::of(&state, is_in_use);
+    if !is_in_use && !options.is_offline {
+        // Nobody has retried since, and the promotion will.
+        state.problems.retain(|kind, _| *kind <= ProblemKind::NewTimeline);
+        state.is_source_auth_enabled = false;
+    }
+    approve(&state, options)?;
+    Ok(status)
+}
+
+/// Checks the new cluster's configuration and directories before the follower is stopped.
+pub fn check_request(dir: &Path, request: &Request) -> Result<(), Error> {
+    founding(&directory::read_state(dir)?, request).map(drop)
+}
+
+/// Stops the follower, applies what remains, and moves the database into the data directory of `request`, whose `bump`
+/// is added to the highest revision of any timeline. After a failure or a crash, another call completes the promotion.
+pub fn promote(dir: &Path, request: &Request, options: PromoteOptions) -> Result<Promoted, Error> {
+    check(dir, options)?;
+    let founding = founding(&directory::read_state(dir)?, request)?;
+    let mut directory = Directory::for_promotion(dir)?;
+    let mut state = directory.state()?;
+    directory.clean()?;
+    match state.stage.clone() {
+        Stage::Standby if options.is_offline => {}
+        Stage::Standby => {
+            let source = state.source.clone();
+            let mut replica = Replica::new(directory, state, source);
+            let listing = replica.list_within(REPOSITORY_WAIT);
+            replica.catch_up(listing);
+            (directory, state) = replica.close()?;
+        }
+        Stage::Promoting(staging) if staging.is_published() => {
+            let promoted = complete(&directory, state, &staging)?;
+            let is_same = absolute(&request.config.data_dir)? == staging.data_dir;
+            return if is_same { Ok(promoted) } else { Err(Error::Promoted(staging.data_dir)) };
+        }
+        Stage::Promoting(staging) => staging.discard(&directory.database())?,
+        Stage::Promoted(data_dir) => return Err(Error::Promoted(data_dir)),
+    }
+    approve(&state, options)?;
+    datadir::restore::check_request(request)?;
+    let staging = Staging::new(&request.config, first_revision(&directory, &mut state, request.bump)?)?;
+    stage(&directory, &mut state, &staging, &founding)?;
+    complete(&directory, state, &staging)
+}
+
+fn approve(state: &State, options: PromoteOptions) -> Result<(), Error> {
+    match &state.stage {
+        Stage::Standby => {}
+        Stage::Promoting(_) => return Ok(()),
+        Stage::Promoted(data_dir) => return Err(Error::Promoted(data_dir.clone())),
+    }
+    let position = state.position.as_ref().ok_or(Error::NoData)?;
+    // A disaster may well have taken the repository too.
+    let is_expected = |kind| matches!(kind, ProblemKind::Repository | ProblemKind::ForeignRepository);
+    if let Some(problem) = state.problems().find(|problem| !is_expected(problem.kind) && !options.is_forced) {
+        return Err(Error::Unsafe(problem));
+    }
+    if state.is_source_auth_enabled && !position.is_auth_enabled && !options.allows_auth_disabled {
+        return Err(Error::AuthNotSaved);
+    }
+    Ok(())
+}
+
+fn founding(state: &State, request: &Request) -> Result<Founding, Error> {
+    let founding = check_founding(&request.config).map_err(cli::Exit::error)?;
+    if founding.members.len() > 1 {
+        return Err(Error::SeveralMembers);
+    }
+    if state.timeline.as_deref().and_then(backup::cluster_of) == Some(founding.cluster_id) {
+        return Err(Error::SameClusterId);
+    }
+    bumped(state.highest_revision, request.bump)?;
+    // The directories of an interrupted promotion are checked once its files are removed.
+    if matches!(state.stage, Stage::Standby) {
+        datadir::restore::check_request(request)?;
+    }
+    Ok(founding)
+}
+
+fn bumped(revision: i64, bump: u64) -> Result<i64, Error> {
+    revision.checked_add_unsigned(bump).filter(|_| bump > 0).ok_or(Error::Bump(bump))
+}
+
+fn first_revision(directory: &Directory, state: &mut State, bump: u64) -> Result<i64, Error> {
+    let db = SnapshotDb::open(&directory.database())?;
+    let revision = db.revision()?;
+    match (&state.stage, &mut state.position) {
+        (Stage::Promoting(earlier), _) if earlier.first_revision == revision => return Ok(revision),
+        // The follower may have been killed before it recorded its last changes.
+        (Stage::Standby, Some(position)) => {
+            (position.revision, position.is_auth_enabled) = (revision, db.is_auth_enabled()?)
+        }
+        _ => {}
+    }
+    bumped(revision.max(state.highest_revision), bump)
+}
+
+/// Writes and publishes the data directory. If that fails before the standby's database was changed, it can go on
+/// following.
+fn stage(
+    directory: &Directory,
+    state: &mut State,
+    staging: &Staging,
+    founding: &Founding,
+) -> Result<(), Error> {
+    let before = state.clone();
+    state.stage = Stage::Promoting(staging.clone());
+    directory.save(state)?;
+    let (staged, mut transfer) = (staging.staged(), None);
+    let published = Target::begin(&staged).map_err(Error::from).and_then(|target| {
+        transfer = Some(staging.transfer(&directory.database())?);
+        staging.publish(founding, &target)
+    });
+    match published {
+        Ok(0) => Ok(()),
+        Ok(count) => {
+            warn(&format!(
+                "the backup had not recorded the TTL of {}, so each gets an hour",
+                counted(count, "lease")
+            ));
+            Ok(())
+        }
+        Err(error) if staging.is_published() => Err(error),
+        Err(error) => {
+            let is_unchanged = transfer != Some(Transfer::Linked);
+            let undone = staging
+                .discard(&directory.database())
+                .and_then(|()| if is_unchanged { directory.save(&before) } else { Ok(()) });
+            if let Err(failure) = undone {
+                warn(&format!("cannot clean up: {failure}"));
+            }
+            Err(error)
+        }
+    }
+}
+
+fn complete(directory: &Directory, mut state: State, staging: &Staging) -> Result<Promoted, Error> {
+    let position = state.position.clone().ok_or(Error::NoData)?;
+    staging.complete()?;
+    remove(&directory.database())?;
+    state.stage = Stage::Promoted(staging.data_dir.clone());
+    directory.save(&state)?;
+    remove(&staging.marker())?;
+    for problem in state.problems() {
+        warn(&problem.message);
+    }
+    if state.has(ProblemKind::Repository) {
+        warn(&format!(
+            "the repository was last read at {}; later changes are not included",
+            shown(state.listed_ms)
+        ));
+    }
+    if position.has_outdated_users {
+        warn(&format!(
+            "users and roles are as of {}, and may have changed since. Review them before clients can connect",
+            shown(position.users_time_ms)
+        ));
+    }
+    Ok(Promoted { position, first_revision: staging.first_revision })
+}

@@ -1,0 +1,323 @@
+//! Keeps the database current: lists the repository, applies changes, and replaces the database with a second copy after
+//! each new full snapshot. Failures become problems in the state, and never remove data.
+//!
+//! Invariants:
+//! - Only one timeline is ever applied. A source that was restored or has started empty gets a new one.
+//! - A second copy replaces the first by a rename, and only once it has at least the same revision.
+//! - After a wrong hash, the database is not changed any more.
+
+use std::path::Path;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use backup::Full;
+use backup::log::log;
+use backup::past::shown;
+use backup::restore::data_dir::AuthPolicy;
+use backup::restore::mirror::{Created, HashCheck, HashOutcome, Mirror, Obstacle};
+use backup::restore::reader::{Reader, Timeline};
+use backup::restore::revisions;
+use backup::restore::tail::Cursor;
+use backup::restore::target::{self, Wanted};
+use backup::status::now;
+
+use crate::directory::{Directory, remove, rename};
+use crate::state::State;
+use crate::{Error, Position, ProblemKind, Source};
+
+/// A database, and the repository that it follows.
+pub(crate) struct Replica {
+    pub(crate) directory: Directory,
+    pub(crate) state: State,
+    source: Source,
+    reader: Option<Arc<Reader>>,
+    /// `None` after a failure, until it is opened again.
+    mirror: Option<Mirror>,
+}
+
+/// A second copy that is complete and closed.
+pub(crate) struct Built {
+    timeline: String,
+    snapshot: Full,
+    users_time_ms: i64,
+}
+
+impl Replica {
+    pub(crate) fn new(directory: Directory, state: State, source: Source) -> Replica {
+        Replica { directory, state, source, reader: None, mirror: None }
+    }
+
+    /// Records a problem or its end, and logs it if it is new.
+    pub(crate) fn note(&mut self, kind: ProblemKind, message: Option<String>) {
+        match message {
+            Some(message) => {
+                if !self.state.has(kind) {
+                    log(&message);
+                }
+                self.state.problems.insert(kind, message);
+            }
+            None => {
+                if self.state.problems.remove(&kind).is_some() {
+                    log(&format!("the problem of kind {:?} is resolved", kind.id()));
+                }
+            }
+        }
+    }
+
+    fn reader(&mut self) -> Result<Arc<Reader>, Error> {
+        if let Some(reader) = &self.reader {
+            return Ok(reader.clone());
+        }
+        self.directory.create_scratch()?;
+        let reader = Reader::new(self.source.open()?, &self.directory.scratch())?;
+        self.directory.hand_over(&self.directory.scratch())?;
+        Ok(self.reader.insert(Arc::new(reader)).clone())
+    }
+
+    /// Lists the repository from the cursor on.
+    pub(crate) fn list(&mut self) -> Result<Vec<Timeline>, Error> {
+        Ok(list(&*self.reader()?, &self.state)?)
+    }
+
+    /// Like `list`, but gives up after `limit`, because a network file system can block forever.
+    pub(crate) fn list_within(&mut self, limit: Duration) -> Result<Vec<Timeline>, Error> {
+        let (source, state, scratch) = (self.source.clone(), self.state.clone(), self.directory.scratch());
+        let (sender, receiver) = mpsc::channel();
+        // Nobody receives the result after the limit.
+        std::thread::spawn(move || {
+            drop(sender.send(source.open().and_then(|store| list(&Reader::new(store, &scratch)?, &state))));
+        });
+        let cause = format!("no response within {}", backup::duration::format(limit));
+        let timeout = backup::Error::Storage { path: self.source.repository.clone(), cause };
+        Ok(receiver.recv_timeout(limit).unwrap_or(Err(timeout))?)
+    }
+
+    /// Applies a listing. Returns the newest full snapshot if a second copy must be built from it.
+    pub(crate) fn apply(&mut self, listing: Result<Vec<Timeline>, Error>) -> Option<Full> {
+        let repository = &self.source.repository;
+        let failure = listing.as_ref().err().map(|error| match error {
+            Error::Backup(backup::Error::NoBackup) => format!("{repository}: {error}"),
+            _ => error.to_string(),
+        });
+        self.note(
+            ProblemKind::Repository,
+            failure.map(|cause| format!("cannot read the repository: {cause}")),
+        );
+        let timelines = listing.ok()?;
+        let timeline = self.find(&timelines)?;
+        if self.state.has(ProblemKind::WrongHash) {
+            return None;
+        }
+        let has_database = self.directory.database().exists();
+        if has_database {
+            let result = self.advance(timeline);
+            let failure = result.err().map(|error| {
+                format!("cannot update the standby's database: {error}; check the free space and the health of its disk")
+            });
+            self.note(ProblemKind::Disk, failure);
+        } else {
+            (self.state.position, self.state.snapshot) = (None, None);
+        }
+        let newest = timeline.life.full.last();
+        if newest.is_none() && !has_database {
+            self.note(ProblemKind::Snapshot, Some("the repository has no full snapshot yet".into()));
+        }
+        let due = newest.filter(|_| newest > self.state.snapshot.as_ref());
+        if due.is_none() && has_database {
+            self.note(ProblemKind::Snapshot, None);
+        }
+        due.filter(|_| !self.state.has(ProblemKind::WrongHash)).cloned()
+    }
+
+    /// The standby's timeline in a listing; the newest if it has none yet.
+    fn find<'a>(&mut self, timelines: &'a [Timeline]) -> Option<&'a Timeline> {
+        let newest = timelines.last()?;
+        let name = self.state.timeline.clone().unwrap_or_else(|| newest.life.name.clone());
+        let found = timelines.iter().find(|timeline| timeline.life.name == name);
+        let foreign = format!(
+            "{} does not have the standby's timeline {name}, so it is another cluster's repository, or that timeline \
+             has expired. Check the repository, or follow it into a new directory",
+            self.source.repository
+        );
+        self.note(ProblemKind::ForeignRepository, found.is_none().then_some(foreign));
+        let found = found?;
+        let replaced = format!(
+            "the repository has a new timeline, {}, so the source may have been restored or have started empty. The \
+             standby keeps its data. If the new timeline is the right one, follow it into a new directory",
+            newest.life.name
+        );
+        self.note(ProblemKind::NewTimeline, (newest.life.name != name).then_some(replaced));
+        let state = &mut self.state;
+        state.highest_revision = state.highest_revision.max(target::highest_revision(timelines));
+        (state.source, state.listed_ms) = (self.source.clone(), now());
+        state.is_source_auth_enabled = found.ends_with_auth_enabled();
+        Some(found)
+    }
+
+    fn advance(&mut self, timeline: &Timeline) -> Result<(), Error> {
+        let mut mirror = self.mirror.take().map_or_else(|| Mirror::open(&self.directory.database()), Ok)?;
+        let progress = mirror.advance(&*self.reader()?, timeline, self.state.hashes.seen_ms)?;
+        self.count(&progress.hashes);
+        let (revision, newest) = (progress.revision, timeline.life.full.last());
+        let (snapshot, before) = (self.state.snapshot.as_ref(), self.state.position.as_ref());
+        self.state.position = Some(Position {
+            timeline: timeline.life.name.clone(),
+            revision,
+            time_ms: timeline.time_at(revision).max(before.map_or(0, |before| before.time_ms)),
+            is_auth_enabled: mirror.db().is_auth_enabled()?,
+            users_time_ms: before.map_or(0, |before| before.users_time_ms),
+            has_outdated_users: timeline.has_unsaved_auth() || newest > snapshot,
+        });
+        self.mirror = Some(mirror);
+        if self.state.has(ProblemKind::WrongHash) {
+            return Ok(());
+        }
+        // A new snapshot is usually ahead of the change files for a few seconds.
+        let is_snapshot_ahead = timeline.life.changes.iter().all(|file| file.last <= revision)
+            && newest.is_some_and(|full| full.revision == timeline.latest_revision());
+        let obstacle =
+            progress.obstacle.filter(|found| !(is_snapshot_ahead && matches!(found, Obstacle::Gap(_))));
+        // Another writer may supply what is missing, in a file that begins before the cursor.
+        self.state.cursor =
+            if obstacle.is_some() { Cursor::default() } else { Cursor::after(timeline, revision) };
+        self.note(ProblemKind::Changes, obstacle.as_ref().map(describe));
+        Ok(())
+    }
+
+    fn count(&mut self, checks: &[HashCheck]) {
+        for HashCheck { time_ms, revision, outcome } in checks {
+            let hashes = &mut self.state.hashes;
+            match outcome {
+                HashOutcome::Mismatch { source, local } => {
+                    let message = format!(
+                        "the standby's hash at revision {revision} is {local}, but the source's was {source}, so the \
+                         standby, the backup or a member is corrupt. The standby keeps its data and applies nothing \
+                         more. Run `etcdctl doctor` on the source, take a full snapshot, and follow the repository \
+                         into a new directory"
+                    );
+                    self.note(ProblemKind::WrongHash, Some(message));
+                }
+                // The first copy has already counted it.
+                _ if *time_ms <= hashes.seen_ms => {}
+                HashOutcome::Matched => {
+                    (hashes.matched_ms, hashes.seen_ms) = (*time_ms, *time_ms);
+                    hashes.matched += 1;
+                    log(&format!("the hash at revision {revision} equals the source's"));
+                }
+                HashOutcome::NotComparable => {
+                    hashes.seen_ms = *time_ms;
+                    hashes.unchecked += 1;
+                }
+            }
+        }
+    }
+
+    /// The work of building a second copy. It may run on another thread while changes are applied to the first.
+    pub(crate) fn builder(&mut self) -> impl FnOnce() -> Result<Built, Error> + Send + use<> {
+        let (reader, path) = (self.reader(), self.directory.new_database());
+        let (timeline, current) = (self.state.timeline.clone(), self.state.snapshot.clone());
+        move || build(&*reader?, timeline.as_deref(), current.as_ref(), &path)
+    }
+
+    /// Replaces the database with a second copy. Returns whether that succeeded.
+    pub(crate) fn adopt(&mut self, built: Result<Built, Error>) -> bool {
+        let replaced = built.and_then(|built| self.replace(built));
+        let result = replaced.and(remove(&self.directory.new_database()));
+        let failure = result.err().map(|error| format!("cannot restore the newest full snapshot: {error}"));
+        self.note(ProblemKind::Snapshot, failure);
+        !self.state.has(ProblemKind::Snapshot)
+    }
+
+    fn replace(&mut self, built: Built) -> Result<(), Error> {
+        let (reader, path) = (self.reader()?, self.directory.new_database());
+        let timelines = reader.timelines()?;
+        let timeline = &target::filter(&timelines, Some(&built.timeline))?[0];
+        let mut copy = Mirror::open(&path)?;
+        let progress = copy.advance(&reader, timeline, built.snapshot.at)?;
+        let is_auth_enabled = copy.db().is_auth_enabled()?;
+        copy.close()?;
+        self.count(&progress.hashes);
+        if self.state.has(ProblemKind::WrongHash) {
+            return Ok(());
+        }
+        let (revision, before) = (progress.revision, self.state.position.as_ref());
+        if let Some(before) = before.filter(|before| before.revision > revision) {
+            let text =
+                format!("its changes end at revision {revision}, but the standby has {}", before.revision);
+            return Err(backup::Error::Unrestorable(text).into());
+        }
+        self.state.timeline = Some(built.timeline.clone());
+        self.directory.save(&self.state)?;
+        self.directory.hand_over(&path)?;
+        self.mirror = None;
+        rename(&path, &self.directory.database())?;
+        log(&format!(
+            "restored the full snapshot of {}; the standby is at revision {revision}",
+            shown(built.snapshot.at)
+        ));
+        self.state.position = Some(Position {
+            timeline: built.timeline,
+            revision,
+            time_ms: timeline.time_at(revision),
+            is_auth_enabled,
+            users_time_ms: built.users_time_ms,
+            has_outdated_users: false,
+        });
+        self.state.hashes.seen_ms = self.state.hashes.seen_ms.max(built.snapshot.at);
+        self.state.snapshot = Some(built.snapshot);
+        // This settles the problems of the first copy.
+        self.apply(Ok(timelines));
+        Ok(())
+    }
+
+    /// Applies a listing, and builds a second copy if one is due.
+    pub(crate) fn catch_up(&mut self, listing: Result<Vec<Timeline>, Error>) {
+        if self.apply(listing).is_some() {
+            let built = self.builder()();
+            self.adopt(built);
+        }
+    }
+
+    /// Closes the database, and saves the state.
+    pub(crate) fn close(mut self) -> Result<(Directory, State), Error> {
+        self.mirror.take().map(Mirror::close).transpose()?;
+        self.reader = None;
+        self.directory.clean()?;
+        self.directory.save(&self.state)?;
+        Ok((self.directory, self.state))
+    }
+}
+
+fn list(reader: &Reader, state: &State) -> Result<Vec<Timeline>, backup::Error> {
+    match &state.timeline {
+        Some(name) => reader.timelines_since(name, state.cursor),
+        None => reader.timelines(),
+    }
+}
+
+fn describe(obstacle: &Obstacle) -> String {
+    let cause = match obstacle {
+        Obstacle::Gap(range) => format!("the repository lacks {}", revisions(range)),
+        Obstacle::BadFile(message) => message.clone(),
+    };
+    format!(
+        "{cause}. The standby continues once that is repaired, or from the next full snapshot. To take one now, run \
+         the backup with --once --full-every 1ms"
+    )
+}
+
+/// Restores a timeline to `path`, from a later snapshot than `current`. Without a name, it selects the timeline as a
+/// restore does, which rejects a source that has started empty.
+fn build(reader: &Reader, name: Option<&str>, current: Option<&Full>, path: &Path) -> Result<Built, Error> {
+    let timelines = reader.timelines()?;
+    let target = target::select(reader, target::filter(&timelines, name)?, Wanted::Latest)?;
+    // Whether authentication may be disabled is decided at the promotion. Until then, the keys matter more.
+    let Created { mirror, snapshot, auth_time } =
+        Mirror::create(reader, target, path, AuthPolicy::AllowDisabled)?.output;
+    mirror.close()?;
+    if Some(&snapshot) <= current {
+        let text = "it is corrupt or unreadable; `etcdctl backup verify` gives the cause";
+        return Err(backup::Error::Unrestorable(text.into()).into());
+    }
+    Ok(Built { timeline: target.timeline.life.name.clone(), snapshot, users_time_ms: auth_time })
+}
