@@ -105,7 +105,7 @@ impl Ledger {
             }
             let urgency = if self.is_listed { Urgency::Listed } else { Urgency::Preexisting };
             for id in listing.ids {
-                if self.entry(id).is_some_and(|entry| entry.ttl == UNKNOWN_TTL) {
+                if self.entry(id).is_some_and(|entry| entry.ttl == UNKNOWN_TTL && entry.queued.is_none()) {
                     self.enqueue(id, urgency);
                 }
             }
