@@ -78,6 +78,7 @@ struct Listeners {
     metrics: Vec<MaybeTlsListener>,
     /// The TLS settings, for the log line about client TLS.
     client_tls: Option<String>,
+    presented: Arc<tls::Presented>,
     /// Makes connections to peers.
     dialer: Dialer,
 }
@@ -174,6 +175,7 @@ fn start(
         autopilot,
         limits: limits.as_ref().map(|_| ::limits::Limiter::default()),
         audit,
+        presented: listeners.presented.clone(),
         start,
     });
     run_until_stopped(&shared, lanes, listeners, signals, exporter, limits)
@@ -556,5 +558,12 @@ fn listen(config: &Config, logger: &Logger) -> Result<Listeners, String> {
     let dialer = Dialer::new(DIAL_TIMEOUT + config.election, peer_tls.dialling)
         .within(config.raft_read_timeout, config.raft_write_timeout)
         .coming_from(local::choose(config, logger));
-    Ok(Listeners { client, peer, metrics, client_tls: client_tls.info, dialer })
+    Ok(Listeners {
+        client,
+        peer,
+        metrics,
+        client_tls: client_tls.info,
+        presented: client_tls.presented,
+        dialer,
+    })
 }

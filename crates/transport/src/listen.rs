@@ -85,7 +85,7 @@ mod tests {
                 "--advertise-client-urls=http://127.0.0.1:0",
                 &format!("--listen-client-http-urls=http://{http}:0"),
             ]);
-            let tls = ServedTls { clients: None, metrics: None, info: None };
+            let tls = ServedTls { clients: None, metrics: None, info: None, presented: Default::default() };
             let listeners = bind_clients(&config.unwrap(), SocketOptions::default(), &tls);
             listeners.map(|listeners| listeners.len())
         };

@@ -2,8 +2,10 @@
 //!
 //! Must not know: sockets, threads, clocks, how a request is served.
 //!
-//! Reading order: `report.rs` and `history.rs` (the JSON that members serve), `key.rs` (keys as text).
+//! Reading order: `report.rs` and `history.rs` (the JSON that members serve), `certificates.rs` (those of clients),
+//! `key.rs` (keys as text).
 
+pub mod certificates;
 pub mod history;
 mod key;
 pub mod listeners;

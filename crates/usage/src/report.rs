@@ -7,6 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::Key;
+use crate::certificates::ClientCertificates;
 
 /// The route, which needs the root role while authentication is enabled.
 pub const PATH: &str = "/mainstay/usage";
@@ -41,6 +42,8 @@ pub struct Report {
     pub limits_file_invalid: bool,
     /// The certificates that the member presents or trusts.
     pub certificates: Vec<Certificate>,
+    /// The certificates that clients have recently used; `None` if the member is too old to report them.
+    pub client_certificates: Option<ClientCertificates>,
     /// Records that the audit log has dropped; `None` without an audit log.
     pub audit_dropped: Option<u64>,
 }

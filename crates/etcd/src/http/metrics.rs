@@ -15,6 +15,7 @@ pub(super) async fn metrics(shared: &Shared, headers: &HeaderMap) -> Response {
     let report = if shared.config.raw.is_on("usage-metrics") { shared.usage_report().await } else { None };
     let mut page = super::scrape::page(shared);
     super::scrape::certificates(&mut page, &shared.config).await;
+    super::scrape::client_certificates(&mut page, shared);
     if let Some(report) = report {
         super::usage_metrics::put(&mut page, report);
     }

@@ -127,6 +127,18 @@ pub(super) async fn certificates(page: &mut Page, config: &Config) {
     }
 }
 
+/// Without names, because metrics need no login.
+pub(super) fn client_certificates(page: &mut Page, shared: &Shared) {
+    let recent = shared.usage.client_certificates.report().recent;
+    let Some(first) = recent.first() else { return };
+    page.value("mainstay_client_certificate_expiry_timestamp_seconds", first.not_after_unix as f64);
+    let now = shared.now().wall_ns / etcdserver::now::MILLISECOND;
+    for validity in usage::certificates::Validity::ALL {
+        let count = recent.iter().filter(|one| one.validity(now) == validity).count();
+        page.labelled("mainstay_client_certificates", &[("state", validity.name())], count as f64);
+    }
+}
+
 /// A configured file of certificates.
 pub(super) struct CertificateFile {
     pub(super) flag: String,

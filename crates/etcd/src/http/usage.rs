@@ -47,5 +47,6 @@ async fn report(shared: &Shared) -> Response {
     let certificates = super::scrape::certificate_expiry(&shared.config).await.into_iter();
     report.certificates =
         certificates.map(|file| Certificate { flag: file.flag, not_after_unix: file.expiry }).collect();
+    report.client_certificates = Some(shared.usage.client_certificates.report());
     json(serde_json::to_string(&report).expect("a report has no maps") + "\n")
 }

@@ -161,6 +161,7 @@ pub(crate) struct Parts {
     pub(crate) repairs: Arc<Repairs>,
     pub(crate) limits: Option<limits::Limiter>,
     pub(crate) audit: Option<Arc<audit::AuditLog>>,
+    pub(crate) presented: Arc<transport::tls::Presented>,
     pub(crate) start: Instant,
 }
 
@@ -212,7 +213,7 @@ impl Shared {
             repairs: parts.repairs,
             rejected_grpc: RejectedHosts::default(),
             rejected_json: RejectedHosts::default(),
-            usage: Usage::new(unix_ms),
+            usage: Usage::new(unix_ms, parts.presented),
             limits: parts.limits,
             audit: parts.audit,
             recorder: Recorder::default(),

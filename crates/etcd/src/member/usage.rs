@@ -10,6 +10,7 @@ use etcdserver::now::MILLISECOND;
 use mvcc::accounting::TrackedPrefix;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use transport::tls::Presented;
 use usage::report::{Report, SlowRequest};
 
 use super::handle::Shared;
@@ -27,6 +28,7 @@ pub(crate) struct Usage {
     threshold_until_ms: AtomicU64,
     /// The prefixes of the last `MemberInput::Track`, in its order.
     pub(crate) tracked: ArcSwap<Vec<Arc<TrackedPrefix>>>,
+    pub(crate) client_certificates: Arc<Presented>,
 }
 
 impl Usage {
@@ -37,9 +39,9 @@ impl Usage {
         Some(limits::Size { keys: size.keys.cast_signed(), bytes: size.bytes.cast_signed() })
     }
 
-    pub(crate) fn new(started_unix_ms: u64) -> Usage {
+    pub(crate) fn new(started_unix_ms: u64, client_certificates: Arc<Presented>) -> Usage {
         let (slow, threshold_us, threshold_until_ms, tracked) = Default::default();
-        Usage { started_unix_ms, slow, threshold_us, threshold_until_ms, tracked }
+        Usage { started_unix_ms, slow, threshold_us, threshold_until_ms, tracked, client_certificates }
     }
 }
 

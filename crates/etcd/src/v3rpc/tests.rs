@@ -149,6 +149,7 @@ fn shared(store: &Store, audit_path: &Path) -> Arc<Shared> {
     });
     transport.stop();
     Shared::new(Parts {
+        presented: Arc::default(),
         auth: authn::Authority::new(&config, &logger).unwrap(),
         autopilot: Arc::new(crate::member::autopilot::Autopilot::new(&logger)),
         repairs: Arc::new(crate::member::repair::Repairs::new(&config, &logger)),

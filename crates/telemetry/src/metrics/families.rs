@@ -168,6 +168,8 @@ static FAMILIES: &[Family] = &[
     family("mainstay_autopilot_waiting", Kind::Gauge, "1 while this member has no usable data and waits to become part of the cluster; otherwise absent.").with(&["reason"]),
     family("mainstay_certificate_expiry_timestamp_seconds", Kind::Gauge, "Unix time at which the certificate in a configured file expires, or 0 if the file has no readable certificate.").with(&["file", "flag"]),
     family("mainstay_checksums_untrusted", Kind::Gauge, "1 while the database checksums are rebuilt ones that no comparison has confirmed; otherwise absent."),
+    family("mainstay_client_certificate_expiry_timestamp_seconds", Kind::Gauge, "Unix time at which the first of the certificates that clients have recently used expires. Absent if there are none."),
+    family("mainstay_client_certificates", Kind::Gauge, "Certificates that clients have recently used, by state: valid, expiring or expired. Absent if there are none.").with(&["state"]),
     family("mainstay_client_lease_grants_total", Kind::Counter, "Leases that a client has requested. Only with --usage-metrics.").with(&["address", "certificate", "user"]),
     family("mainstay_client_received_bytes_total", Kind::Counter, "Bytes of requests from a client. Only with --usage-metrics.").with(&["address", "certificate", "user"]),
     family("mainstay_client_requests_total", Kind::Counter, "Calls and stream messages from a client. Only with --usage-metrics.").with(&["address", "certificate", "user"]),

@@ -13,6 +13,7 @@ use std::io::{self, IoSlice, Read, Write};
 use rustls::ServerConnection;
 
 use crate::net::io::Socket;
+use crate::tls::InUse;
 
 /// Bytes read from the socket at a time.
 const CHUNK_BYTES: usize = 16 << 10;
@@ -26,16 +27,22 @@ pub struct Session {
     pending: Vec<u8>,
     /// The common name of the other side's certificate.
     common_name: Option<String>,
+    _certificate: Option<InUse>,
     /// The last read ended because the caller's buffer was full.
     was_full: bool,
 }
 
 impl Session {
     /// Wraps a session whose handshake is done. `pending` was read from the socket after the handshake.
-    pub fn new(mut tls: ServerConnection, pending: Vec<u8>, common_name: Option<String>) -> Session {
+    pub(crate) fn new(
+        mut tls: ServerConnection,
+        pending: Vec<u8>,
+        common_name: Option<String>,
+        certificate: Option<InUse>,
+    ) -> Session {
         tls.set_buffer_limit(Some(WRITE_BYTES));
         // The first request may have arrived with the end of the handshake.
-        Session { tls, pending, common_name, was_full: true }
+        Session { tls, pending, common_name, _certificate: certificate, was_full: true }
     }
 
     /// Lowers the number of encrypted bytes that may wait for the socket.

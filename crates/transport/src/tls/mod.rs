@@ -4,11 +4,12 @@
 //! authorities and revocation lists can be replaced without a restart.
 //!
 //! Reading order: this file (the settings and their errors), `server.rs` with `gate.rs`, `sni.rs` and `address.rs`,
-//! `client.rs`.
+//! `presented.rs`, `client.rs`.
 
 mod address;
 mod client;
 mod gate;
+mod presented;
 mod server;
 mod sni;
 
@@ -29,6 +30,8 @@ use telemetry::logging::Logger;
 
 use crate::ListenError;
 pub use client::ClientTls;
+pub(crate) use presented::InUse;
+pub use presented::Presented;
 use server::Purpose;
 pub use server::ServerTls;
 
@@ -47,6 +50,8 @@ pub struct ServedTls {
     pub metrics: Option<ServerTls>,
     /// The TLS settings for a log line, if there is a certificate.
     pub info: Option<String>,
+    /// The certificates of the clients of both.
+    pub presented: Arc<Presented>,
 }
 
 /// Sets up TLS for peers, with etcd's lines; the error is its text.
@@ -134,8 +139,10 @@ pub fn for_clients(config: &Config, logger: &Logger) -> Result<ServedTls, Listen
             "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url".into(),
         ));
     }
+    let presented = Arc::<Presented>::default();
     let build = |purpose: Purpose, is_wanted: bool| -> Result<Option<ServerTls>, String> {
-        is_wanted.then(|| ServerTls::new(purpose, &security, &policy, logger)).transpose()
+        let tls = is_wanted.then(|| ServerTls::new(purpose, &security, &policy, logger)).transpose()?;
+        Ok(tls.map(|tls| tls.recording_in(presented.clone())))
     };
     let clients = build(Purpose::Clients, urls.iter().any(|url| url.is_secure()))
         .and_then(|tls| if has_secure_http(config) { policy.check_http2().map(|()| tls) } else { Ok(tls) });
@@ -145,6 +152,7 @@ pub fn for_clients(config: &Config, logger: &Logger) -> Result<ServedTls, Listen
             metrics: build(Purpose::Metrics, config.listen_metrics.iter().any(Address::is_secure))
                 .map_err(ListenError::Tls)?,
             info: (!security.is_empty()).then(|| security.to_string()),
+            presented,
         }),
         // etcd notices this only when it begins to serve, and calls it by another name.
         Err(error) => {

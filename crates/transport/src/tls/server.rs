@@ -22,7 +22,7 @@ use rustls::{HandshakeKind, PeerMisbehaved, ServerConfig, ServerConnection};
 use telemetry::logging::{Level, Logger};
 
 use super::gate::{Gate, Pass};
-use super::{address, allowed, check_client_pair, pair, sni, trust};
+use super::{Presented, address, allowed, check_client_pair, pair, sni, trust};
 use crate::net::io::{Socket, Stream};
 use crate::net::session::{Session, Sink};
 
@@ -66,6 +66,7 @@ pub struct ServerTls {
     inner: Arc<Inner>,
     gate: Arc<Gate>,
     is_http1_only: bool,
+    presented: Option<Arc<Presented>>,
 }
 
 struct Inner {
@@ -126,7 +127,11 @@ impl ServerTls {
             current: Mutex::new((stamp, config)),
             revoked: Mutex::default(),
         };
-        Ok(ServerTls { inner: Arc::new(inner), gate: Arc::default(), is_http1_only: false })
+        Ok(ServerTls { inner: Arc::new(inner), gate: Arc::default(), is_http1_only: false, presented: None })
+    }
+
+    pub(super) fn recording_in(self, presented: Arc<Presented>) -> ServerTls {
+        ServerTls { presented: Some(presented), ..self }
     }
 
     /// The same settings for another listener, which has its own limit of handshakes.
@@ -210,7 +215,12 @@ impl ServerTls {
         }
         flush(&mut tls, socket).await?;
         match self.check(socket, &tls).await {
-            Ok(common_name) => Ok(Session::new(tls, input.bytes.split_off(input.at), common_name)),
+            Ok(common_name) => {
+                let leaf = tls.peer_certificates().and_then(<[_]>::first);
+                let recorded = self.presented.as_ref().zip(leaf);
+                let in_use = recorded.and_then(|(all, leaf)| all.record(leaf, socket.remote_address()));
+                Ok(Session::new(tls, input.bytes.split_off(input.at), common_name, in_use))
+            }
             Err(refusal) => {
                 tls.send_close_notify();
                 let _told = tls.write_tls(&mut Sink(socket));
