@@ -131,6 +131,18 @@ tests:
           - { labels: '{alertname="EtcdCertificateExpiresSoon", file="weeks"}', value: 1 }
           - { labels: '{alertname="EtcdCertificateExpiryCritical", file="day"}', value: 1 }
           - { labels: '{alertname="EtcdCertificateExpiryCritical", file="unreadable"}', value: 1 }
+  - interval: 1m
+    input_series:
+      - { series: 'mainstay_client_certificates{job="etcd", instance="a", state="valid"}', values: '3x20' }
+      - { series: 'mainstay_client_certificates{job="etcd", instance="a", state="expiring"}', values: '0x20' }
+      - { series: 'mainstay_client_certificates{job="etcd", instance="b", state="expiring"}', values: '1x20' }
+      - { series: 'mainstay_client_certificates{job="etcd", instance="c", state="expired"}', values: '2x20' }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="EtcdClientCertificateExpiresSoon", instance="b"}', value: 1 }
+          - { labels: '{alertname="EtcdClientCertificateExpiresSoon", instance="c"}', value: 1 }
   # One burst of failures, and a member that is scraped earlier than the leader, raise no alert.
   - interval: 1m
     input_series:

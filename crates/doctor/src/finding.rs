@@ -91,6 +91,7 @@ kinds! {
     Versions = "versions", "Members run different versions";
     Settings = "settings", "Members have different settings";
     Certificate = "certificate", "A member's certificate expires soon or cannot be read";
+    ClientCertificate = "client-certificate", "A client's certificate expires soon";
     Clock = "clock", "A member's clock differs from this machine's";
     Slow = "slow", "Reads are slow";
     SlowDisk = "slow-disk", "Disk writes are slow";

@@ -4,13 +4,14 @@
 //! Must not know: argument parsing, exit codes, the terminal, the files of a member.
 //!
 //! Reading order: `facts.rs` and `finding.rs` (input and output of the rules), `pages.rs`, `links.rs`, `metrics.rs` and `latency.rs`
-//! (what a member reports without a login), `activity.rs` (what it reports to root), `samples.rs`, `monitor/` (all requests),
+//! (what a member reports without a login), `activity.rs` and `client_certificates.rs` (what it reports to root), `samples.rs`, `monitor/` (all requests),
 //! `settings.rs`, `command_line.rs` (the commands in remedies), `rules/` (no clock, no sockets), `report.rs` (the output
 //! of `doctor`), `overview.rs` (the facts that live views show).
 
 #![allow(clippy::disallowed_methods, reason = "deadlines and the comparison of clocks")]
 
 mod activity;
+mod client_certificates;
 mod command_line;
 mod facts;
 mod finding;
@@ -29,6 +30,7 @@ use std::fmt;
 use std::time::Duration;
 
 pub use activity::Unavailable;
+pub use client_certificates::UsedCertificate;
 pub use command_line::GlobalFlags;
 pub use facts::MemberId;
 pub use finding::{Action, Check, Finding, Kind, Remedy, Severity, Step, Subject};

@@ -1,6 +1,7 @@
 //! The metrics that the rules and the live views use. Upstream etcd and Mainstay serve them without a login.
 
 use client::page;
+use usage::certificates::Validity;
 
 use super::facts::MemberId;
 use super::latency::{self, Latency};
@@ -20,6 +21,7 @@ pub(crate) struct Metrics {
     /// The members to which it has a peer connection.
     pub(crate) active_peers: Vec<MemberId>,
     pub(crate) certificates: Vec<Certificate>,
+    pub(crate) has_expiring_client_certificate: bool,
     pub(crate) revision: Option<i64>,
     pub(crate) compact_revision: Option<i64>,
     pub(crate) keys: Option<i64>,
@@ -115,6 +117,9 @@ impl Metrics {
                 .filter_map(id)
                 .collect(),
             certificates: text.lines().filter_map(|line| certificate(line, now)).collect(),
+            has_expiring_client_certificate: active_labels(text, "mainstay_client_certificates", "state")
+                .iter()
+                .any(|state| *state != Validity::Valid.name()),
             revision: integer("etcd_debugging_mvcc_current_revision"),
             compact_revision: integer("etcd_debugging_mvcc_compact_revision"),
             keys: integer("etcd_debugging_mvcc_keys_total"),

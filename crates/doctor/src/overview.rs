@@ -29,6 +29,8 @@ pub struct Overview {
     pub leader: Option<MemberId>,
     /// The active alarms.
     pub alarms: BTreeSet<Alarm>,
+    /// The certificates that clients have recently used, the most urgent first. Empty without the root role.
+    pub client_certificates: Vec<crate::UsedCertificate>,
     /// Whether [`crate::Monitor::examine`] may supply hashes that are missing.
     pub needs_examination: bool,
 }
@@ -163,6 +165,7 @@ impl Overview {
             has_member_list: cluster.has_member_list,
             strays: strays.map(|stray| (stray.endpoint.clone(), reason(cluster, stray))).collect(),
             leader: cluster.leader(),
+            client_certificates: crate::client_certificates::of(cluster),
             alarms: cluster.alarms.iter().filter_map(alarm).collect(),
         }
     }

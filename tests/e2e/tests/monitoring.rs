@@ -14,13 +14,14 @@ const LIMIT: Duration = Duration::from_secs(60);
 const OF_SLOWNESS: [&str; 4] =
     ["EtcdProposalsFailing", "EtcdManyElections", "EtcdSlowDisk", "EtcdSlowCommits"];
 /// Metrics that exist only with a full disk, an alarm, TLS, corruption, or after a scrub. Other tests check them.
-const CONDITIONAL: [&str; 10] = [
+const CONDITIONAL: [&str; 11] = [
     "mainstay_files_lost",
     "mainstay_data_divergent",
     "mainstay_data_divergent_peers",
     "mainstay_disk_full",
     "etcd_debugging_server_alarms",
     CERTIFICATE_EXPIRY,
+    "mainstay_client_certificates",
     "mainstay_database_corrupt",
     "mainstay_corrupt_files_total",
     "mainstay_scrub_last_pass_timestamp_seconds",

@@ -1,17 +1,22 @@
-//! The connections between members, and their certificates.
+//! The connections between members, and the certificates of members and clients.
 
 use std::collections::BTreeSet;
 
-use doctor::{Certificate, Link};
+use doctor::{Certificate, Link, UsedCertificate};
 use maud::{Markup, html};
+use usage::certificates::Validity;
 
 use crate::cluster::Cluster;
-use crate::ui::{Tone, badge, card, text};
+use crate::ui::{Tone, badge, card, text, units};
+
+/// The most client certificates in the table.
+const CLIENTS_MAX: usize = 20;
 
 pub(super) fn render(cluster: &Cluster) -> Markup {
     html! {
         @if cluster.members.len() > 1 { (connections(cluster)) }
         (certificates(cluster))
+        @if !cluster.client_certificates.is_empty() { (clients(&cluster.client_certificates)) }
     }
 }
 
@@ -57,6 +62,31 @@ fn certificates(cluster: &Cluster) -> Markup {
         } } }
     } } };
     html! { @if !flags.is_empty() { (card("Certificates", "Expiry dates, in UTC", body)) } }
+}
+
+fn clients(all: &[UsedCertificate]) -> Markup {
+    let body = html! { div.scroll { table #client-certificates {
+        thead { tr { th.word { "Name" } th { "Address" } th { "Issuer" } th { "Connections" } th { "Expires" } } }
+        tbody { @for UsedCertificate { details, validity, expiry } in all.iter().take(CLIENTS_MAX) { tr {
+            td { @if details.name.0.is_empty() { span.muted { "No name" } } @else { strong { (text::inline(&details.name.0)) } } }
+            td { (text::inline(details.address.as_bytes())) }
+            td.wrap { (text::inline(&details.issuer.0)) }
+            td { (units::count(details.connections)) }
+            td.wrap {
+                span title=(expiry.describe()) { (expiry.date()) } " "
+                @match validity {
+                    Validity::Valid => {},
+                    Validity::Expiring => (badge(Tone::Warning, expiry.describe())),
+                    Validity::Expired => (badge(Tone::Bad, expiry.describe())),
+                }
+            }
+        } } }
+    } } };
+    let aside = match all.len() {
+        count if count > CLIENTS_MAX => format!("The {CLIENTS_MAX} most urgent of {count} in recent use"),
+        _ => "In recent use".to_owned(),
+    };
+    card("Client certificates", aside, body)
 }
 
 fn expiry(certificate: &Certificate) -> Markup {

@@ -6,6 +6,7 @@
 //! - A rule that lacks its facts stays silent, and `coverage.rs` names the check that is missing.
 //! - No remedy deletes files. A remedy that discards history or may lose writes says so.
 
+mod client_certificates;
 mod clients;
 mod configuration;
 mod consistency;
@@ -48,6 +49,7 @@ pub(crate) fn diagnose(cluster: &Cluster) -> Vec<Finding> {
     findings.extend(space::check(cluster));
     findings.extend(consistency::check(cluster));
     findings.extend(configuration::check(cluster));
+    findings.extend(client_certificates::check(cluster));
     findings.extend(clients::check_limits(cluster));
     findings.extend(coverage::check(cluster));
     for finding in &mut findings {

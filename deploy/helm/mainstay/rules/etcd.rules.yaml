@@ -158,3 +158,10 @@ groups:
         annotations:
           summary: "{{ $labels.file }} on {{ $labels.instance }} expires within 7 days, has expired, or is unreadable"
           description: Replace the file with a renewed certificate that the member can read. No restart is needed.
+      - alert: EtcdClientCertificateExpiresSoon
+        expr: sum without (state) (mainstay_client_certificates{job=~".*etcd.*", state!="valid"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Clients of {{ $labels.instance }} use {{ $value }} certificates that expire soon or have expired"
+          description: Run etcdctl doctor as root to see which clients. Give them new certificates, and restart them.

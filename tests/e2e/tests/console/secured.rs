@@ -82,4 +82,5 @@ fn a_certificate_user_finds_their_keys(browser: &Browser, connection: &[&str]) {
     browser.sees("#users", "node");
     browser.click("Overview");
     browser.sees("#certificates", "--trusted-ca-file");
+    browser.sees("#client-certificates", "127.0.0.1");
 }

@@ -120,7 +120,7 @@ pub(crate) fn separate_http_port() {
 }
 
 /// Starts a single member that requires client certificates.
-fn start_with_tls(mut fixture: Fixture) -> Fixture {
+pub(super) fn start_with_tls(mut fixture: Fixture) -> Fixture {
     let url = format!("https://{}", fixture.members[0].endpoint());
     let dir = fixture.scratch().display().to_string();
     let flags = [

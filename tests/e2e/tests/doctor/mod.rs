@@ -5,6 +5,7 @@
 //! `DOCTOR_SCENARIO=TEXT` runs only the scenarios whose names contain the text.
 
 mod access;
+mod client_certificates;
 mod data;
 mod fixture;
 mod host;
@@ -68,6 +69,7 @@ const SCENARIOS: &[(&str, fn())] = scenarios![
     space::uncompacted_history,
     space::fragmentation_and_growth,
     access::separate_http_port,
+    client_certificates::expiring,
     usage::limits,
     usage::limits_on_some_members,
     usage::lagging_watcher,
