@@ -98,10 +98,10 @@ echo STANDBY_REPOSITORY=/var/lib/etcd-backup >> /etc/default/etcd-standby
 systemctl start etcd-standby
 check eventually etcdctl standby status --dir "$standby"
 systemctl stop etcd-backup etcd peer1 peer2
-etcdctl standby promote --dir "$standby" --data-dir /var/lib/etcd/default --yes
+etcdctl standby promote --dir "$standby" --data-dir /var/lib/etcd/promoted --yes
 is_inactive() { [ "$(show ActiveState "$1")" = inactive ]; }
 check eventually is_inactive etcd-standby
-echo ETCD_NAME=default > /etc/default/etcd
+printf 'ETCD_NAME=default\nETCD_DATA_DIR=/var/lib/etcd/promoted\n' > /etc/default/etcd
 systemctl reset-failed
 systemctl start etcd
 check has fifth-value
