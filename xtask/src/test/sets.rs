@@ -107,6 +107,7 @@ pub(super) const SECONDS: &[(&str, u32)] = &[
     ("drill/corruption_loop", 40),
     ("e2e/docs", 40),
     ("e2e/tls", 40),
+    ("e2e/standby", 35),
     ("sim/seeds", 30),
     ("e2e/cluster_guards", 25),
     ("etcdserver/unit", 25),

@@ -47,8 +47,6 @@ pub struct Created {
 pub struct Progress {
     /// The revision of the database.
     pub revision: i64,
-    /// When the backup received the last change that was applied, in Unix milliseconds.
-    pub time_ms: Option<i64>,
     /// The hashes that were due, in order.
     pub hashes: Vec<HashCheck>,
     /// Why the database is not at the end of the timeline, or a file could not be used.
@@ -211,11 +209,7 @@ impl Mirror {
                 // Revisions that the database has are not compared, so that nothing is ever removed from its end.
                 let changes = revisions_in(reader, life, &files, &mut failure)
                     .filter(|read| !read.as_ref().is_ok_and(|change| change.revision() <= start));
-                let mut changes = changes.map(|read| {
-                    let change = read?;
-                    progress.time_ms = Some(change.at);
-                    Ok(change.events)
-                });
+                let mut changes = changes.map(|read| read.map(|change| change.events));
                 self.db.go_to(Replay { revision, changes: &mut changes }, compact_to)
             };
             progress.revision = self.db.revision()?;
@@ -259,13 +253,6 @@ impl Mirror {
         self.db.replace_leases(&leases)?;
         self.lease_files = files;
         Ok(())
-    }
-
-    /// Replaces the users, roles and authentication setting with those of a full snapshot.
-    pub fn take_users(&mut self, reader: &Reader, timeline: &Timeline, full: &Full) -> Result<(), Error> {
-        let snapshot =
-            reader.snapshot(&timeline.life, full).map_err(|bad| Error::Unrestorable(bad.message))?;
-        Ok(self.db.copy_auth(&SnapshotDb::open(snapshot.path())?)?)
     }
 
     /// Prepares the database for a member, and closes it. Returns the number of leases that keys use and no file has

@@ -125,7 +125,9 @@ fn skeleton(help: &str) -> Vec<String> {
 fn help_has_the_shape_of_gos() {
     let mut root = skeleton(&command_help(&TOOL, &[&ROOT]));
     // Upstream etcdctl 3.7 has none of these.
-    root.retain(|line| !["backup", "certs", "console", "doctor", "setup", "top"].contains(&line.as_str()));
+    root.retain(|line| {
+        !["backup", "certs", "console", "doctor", "setup", "standby", "top"].contains(&line.as_str())
+    });
     assert_eq!(root, skeleton(GO_ROOT));
     let mut seen = 0;
     // The separator counts only at the start of a line, because descriptions contain command lines too.

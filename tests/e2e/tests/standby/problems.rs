@@ -64,6 +64,17 @@ fn corrupt_files_are_reported_until_a_snapshot_replaces_them() {
 }
 
 #[test]
+fn the_advice_for_a_corrupt_state_file_recovers_the_data() {
+    let site = with_standby();
+    flip_a_byte(&site.path("sb/standby.json"));
+    site.rejects(CATCH_UP, "standby.json is corrupt");
+    let message = site.ctl(PROMOTE).stderr;
+    let (_, advice) = message.trim().split_once("run: etcdutl ").expect("it gives a command");
+    etcdutl(&site, &advice.replace("NEW_DIRECTORY", "new"));
+    assert_eq!(on(&site, &start_promoted(&site, &ours()), "get a --print-value-only").ok(), "1\n");
+}
+
+#[test]
 fn a_source_that_has_started_empty_is_not_followed() {
     let mut site = with_standby();
     for key in ["b", "c", "d"] {
