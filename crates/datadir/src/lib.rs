@@ -10,6 +10,7 @@
 mod compaction;
 pub mod database;
 mod edit;
+pub mod first_start;
 pub mod history;
 pub mod leases;
 pub mod locate;

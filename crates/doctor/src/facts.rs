@@ -97,6 +97,8 @@ pub(crate) struct Observation {
     pub(crate) read: Option<Result<Duration, String>>,
     /// Whether a raft entry that it proposed was applied. `None` if none could be tried.
     pub(crate) write: Option<Result<(), WriteError>>,
+    /// Whether it has authentication disabled, although that should be enabled.
+    pub(crate) lacks_auth: bool,
     /// The certificate that its endpoint presented.
     pub(crate) certificate: Option<Certificate>,
     pub(crate) pages: Pages,

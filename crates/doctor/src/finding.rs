@@ -90,6 +90,7 @@ kinds! {
     Downgrade = "downgrade", "A downgrade was enabled and not finished";
     Versions = "versions", "Members run different versions";
     Settings = "settings", "Members have different settings";
+    AuthDisabled = "auth-disabled", "Authentication is disabled in a cluster that was set up with it";
     Certificate = "certificate", "A member's certificate expires soon or cannot be read";
     ClientCertificate = "client-certificate", "A client's certificate expires soon";
     Clock = "clock", "A member's clock differs from this machine's";

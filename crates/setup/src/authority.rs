@@ -21,7 +21,7 @@ use sha2::{Digest, Sha256};
 
 use crate::{Address, Error, Holder, Result, files};
 
-/// The common name that may use the peer port.
+/// The common name that may use the peer port, in a CA's first cluster. See [`crate::Generation`].
 pub(crate) const MEMBER: &str = "etcd-member";
 /// Certificates are valid for this many seconds before they were issued, for hosts whose clocks are behind.
 pub(crate) const BACKDATE: i64 = 3600;
@@ -121,11 +121,11 @@ impl Authority {
     }
 
     pub(crate) fn issue(&self, holder: &Holder, validity: &Validity) -> Result<Issued> {
-        let mut params = params(holder.common_name()?, validity);
+        let mut params = params(holder.common_name()?.as_deref(), validity);
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        if let Holder::Member(addresses) = holder {
+        if let Holder::Member(addresses, _) = holder {
             let own = addresses.iter().map(Address::to_string).filter(|name| !LOOPBACK.contains(&&name[..]));
             let names: Vec<String> = own.chain(LOOPBACK.map(str::to_owned)).collect();
             params.subject_alt_names = CertificateParams::new(names)?.subject_alt_names;
@@ -140,21 +140,17 @@ impl Authority {
         Ok(Issued { chain: pem(&chain), key: key.serialize_pem() })
     }
 
-    pub(crate) fn issue_for_host(
-        &self,
-        addresses: &[Address],
-        validity: &Validity,
-    ) -> Result<HostCertificates> {
+    pub(crate) fn issue_for_host(&self, member: &Holder, validity: &Validity) -> Result<HostCertificates> {
         Ok(HostCertificates {
             trust: pem(self.roots()),
-            member: self.issue(&Holder::Member(addresses.to_vec()), validity)?.combined(),
+            member: self.issue(member, validity)?.combined(),
             root: self.issue(&Holder::root(), validity)?.combined(),
         })
     }
 
     /// Certificates for checks, which stay in memory. Members accept them however wrong this host's clock is.
-    pub(crate) fn issue_for_probes(&self, addresses: &[Address]) -> Result<HostCertificates> {
-        self.issue_for_host(addresses, &(self.certificate.not_before()..=self.certificate.not_after()))
+    pub(crate) fn issue_for_probes(&self, member: &Holder) -> Result<HostCertificates> {
+        self.issue_for_host(member, &(self.certificate.not_before()..=self.certificate.not_after()))
     }
 
     fn sign(&self, mut params: CertificateParams, key: &KeyPair) -> Result<Details> {
@@ -177,6 +173,12 @@ pub(crate) fn is_due(certificate: &Details, now: i64) -> bool {
 /// Whether these commands have created the CA of this name.
 pub(crate) fn is_generated(name: &str) -> bool {
     name.starts_with(CA_PREFIX)
+}
+
+/// Whether a file has a CA that these commands have created, as the CA file of each client of their clusters does.
+pub fn has_generated_ca(path: &Path) -> bool {
+    let certificates = files::read(path).ok().and_then(|text| Details::all(text.as_bytes()).ok());
+    certificates.is_some_and(|all| all.iter().any(|it| is_generated(it.name())))
 }
 
 pub(crate) fn pem<'a>(certificates: impl IntoIterator<Item = &'a Details>) -> String {

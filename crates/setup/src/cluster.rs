@@ -22,7 +22,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::files::failed;
-use crate::host::{MEMBER_PEM, State, TRUST};
+use crate::host::{MEMBER_PEM, ROOT_PEM, State, TRUST};
 use crate::{Error, Host, Result, now_millis};
 
 const TIMEOUT: Duration = Duration::from_secs(4);
@@ -117,7 +117,8 @@ impl Dialer {
         if own.is_ok() { own } else { self.cluster_of_others(state).await.map_or(own, Ok) }
     }
 
-    async fn cluster_of_others(&self, state: &State) -> Option<Cluster> {
+    /// The cluster according to any other member that this host has known.
+    pub(crate) async fn cluster_of_others(&self, state: &State) -> Option<Cluster> {
         let (own, urls) = (state.identity.peer_url(), state.cluster.peer_urls());
         let others = urls.iter().filter(|url| **url != own).map(|url| self.cluster_at(url));
         join_all(others).await.into_iter().flatten().next()
@@ -207,6 +208,17 @@ pub(crate) async fn refresh(host: &Host, state: &mut State) -> Result<String> {
     };
     host.remember(state, cluster)?;
     Ok(dialer.tolerance(&state.cluster).await)
+}
+
+/// Whether the running member has authentication enabled. `None` if it does not say.
+pub(crate) async fn is_auth_enabled(host: &Host, state: &State) -> Option<bool> {
+    let Dialer { tls, .. } = Dialer::new(host.path(TRUST), host.path(ROOT_PEM), Vec::new());
+    let config =
+        client::Config { endpoints: vec![state.identity.client_url()], tls: Some(tls), ..Default::default() };
+    let client = client::Client::connect(config).await.ok()?;
+    let status =
+        client.call(api::etcdserverpb::AuthStatusRequest {}, client::Context::timeout(TIMEOUT)).await;
+    status.ok().map(|status| status.enabled)
 }
 
 pub(crate) fn tolerance(voters: usize, responding: usize) -> String {

@@ -44,7 +44,7 @@ errors! {
          directory with --dir",
     OtherSetup { difference: String, settings: String } =>
         "this host was already set up {difference}. To change a setting, edit {settings} and restart the \
-         member. Only to start over without its data, add --move-existing-data",
+         member. Only to start over without its data, as after a restore, add --move-existing-data",
     Rotating =>
         "the CA is being rotated, and an invitation would keep the old one alive. First run etcdctl certs \
          rotate-ca finish, with --force if a member is lost",
@@ -59,8 +59,24 @@ errors! {
     DataLost { path: String, dir: String } =>
         "this host has already created a cluster, but {path} has no data. If a volume is missing, mount it. \
          If other members are running, use etcdctl setup join with a new invitation. Otherwise restore a \
-         backup, \
-         or move {dir} away to create a new, empty cluster",
+         backup with --restore and --move-existing-data, or move {dir} away to create a new, empty cluster",
+    AlreadyRestored { selection: String } =>
+        "this host was already set up with {selection}, and that cluster may have newer data. If other members \
+         are running, use etcdctl setup join. To replace that cluster with a backup, stop all its members and add \
+         --restore-again",
+    RestoreIncomplete { selection: String } =>
+        "a restore on this host was interrupted. To complete it, repeat the command with {selection}",
+    Restore { reason: String } =>
+        "cannot restore the backup: {reason}",
+    NoSavedCa { path: String } =>
+        "there is no CA key at {path}. Check the path, and that its volume is mounted. If the key is lost, omit \
+         --ca-key; every application then needs new certificates",
+    OldMembersRunning { urls: String } =>
+        "another member of this host's cluster is still running, at one of {urls}. If that cluster works, use \
+         etcdctl setup join instead. To replace it with the backup, first stop all its members (systemctl stop etcd)",
+    SupersededInvitation { dir: String } =>
+        "the invitation is for an older cluster than this host's, such as the one that a restore has replaced. Create \
+         a new invitation on a running member. Only to return to the older cluster, first move {dir} away",
     ExistingSetting { path: String, name: String } =>
         "{path} already configures etcd with {name}. Remove that setting if this host is to become a new \
          member",
@@ -157,6 +173,12 @@ errors! {
 }
 
 impl std::error::Error for Error {}
+
+impl From<cli::Exit> for Error {
+    fn from(exit: cli::Exit) -> Error {
+        Error::Restore { reason: exit.message.unwrap_or_default() }
+    }
+}
 
 impl From<rcgen::Error> for Error {
     fn from(error: rcgen::Error) -> Error {

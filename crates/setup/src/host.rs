@@ -14,11 +14,11 @@ use std::time::{Duration, Instant};
 use pki::inspect::Details;
 use serde::{Deserialize, Serialize};
 
-use crate::authority::{Authority, MEMBER, is_generated};
+use crate::authority::{Authority, is_generated};
 use crate::cluster::Cluster;
 use crate::files::{self, MARK, PUBLIC, SECRET, failed, malformed, shown};
 use crate::settings::{self, Settings};
-use crate::{Address, Error, Result};
+use crate::{Address, Error, Generation, Holder, Result};
 
 /// The directory of a member that runs as a service.
 pub const DEFAULT_DIR: &str = "/etc/etcd";
@@ -77,6 +77,12 @@ pub struct Policy {
     pub lifetime: Duration,
     /// Whether compaction is left to the Kubernetes API server.
     pub is_for_kubernetes: bool,
+    /// Which of the clusters with this CA it is.
+    #[serde(default)]
+    pub generation: Generation,
+    /// A revision that this cluster or the one before it has reached, or 0. A restore starts above it.
+    #[serde(default)]
+    pub known_revision: i64,
 }
 
 /// How far a setup has come.
@@ -102,6 +108,9 @@ pub(crate) struct State {
     pub(crate) has_service: bool,
     /// The token from which `init` derives the cluster ID. `None` on a host that has joined.
     pub(crate) token: Option<String>,
+    /// The flags that selected the backup, if `init` has restored one.
+    #[serde(default)]
+    pub(crate) restored: Option<String>,
     /// The cluster ID at the time of the setup. A restore changes the current one.
     pub(crate) first_cluster_id: u64,
     /// The cluster as this host has last seen it.
@@ -111,6 +120,10 @@ pub(crate) struct State {
 impl State {
     pub(crate) fn addresses(&self) -> Vec<Address> {
         [&self.identity.address].into_iter().chain(&self.extra_addresses).cloned().collect()
+    }
+
+    pub(crate) fn holder(&self) -> Holder {
+        Holder::Member(self.addresses(), self.policy.generation)
     }
 }
 
@@ -254,6 +267,11 @@ impl Host {
         })
     }
 
+    /// The names of the CAs that this host trusts.
+    pub(crate) fn trusted_names(&self) -> Result<Vec<String>> {
+        Ok(self.certificates(TRUST)?.iter().map(|it| it.name().to_owned()).collect())
+    }
+
     pub(crate) fn save_authority(&self, authority: &Authority) -> Result<()> {
         // A link to another volume must not be replaced by a copy of the key.
         let path = self.ca_key.canonicalize().unwrap_or_else(|_| self.ca_key.clone());
@@ -282,7 +300,7 @@ impl Host {
             ("ETCD_PEER_KEY_FILE", path(MEMBER_PEM)),
             ("ETCD_PEER_TRUSTED_CA_FILE", path(TRUST)),
             ("ETCD_PEER_CLIENT_CERT_AUTH", "true".into()),
-            ("ETCD_PEER_CERT_ALLOWED_CN", MEMBER.into()),
+            ("ETCD_PEER_CERT_ALLOWED_CN", state.policy.generation.member_name()),
         ];
         if identity.metrics_port != 0 {
             settings.push(("ETCD_LISTEN_METRICS_URLS", listen("http", identity.metrics_port)));

@@ -7,17 +7,22 @@ use std::os::unix::fs::lchown;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
+use pki::inspect::Details;
+
 use crate::authority::{Authority, HostCertificates};
 use crate::cluster::{Cluster, Dialer};
 use crate::files::{self, PUBLIC, SECRET, failed, shown};
-use crate::host::{CA_KEY, FILES, MEMBER_ENV, MEMBER_PEM, ROOT_ENV, ROOT_PEM, STATE, Stage, State, TRUST};
+use crate::host::{CA_KEY, FILES, ISSUED, MEMBER_ENV, MEMBER_PEM, ROOT_PEM, STATE, Stage, State, TRUST};
 use crate::renew::{self, Renewal};
 use crate::service::{self, Service};
-use crate::{Address, Error, Host, Identity, Policy, Result, now, progress};
+use crate::summary::{Outcome, summary};
+use crate::{Address, Error, Host, Identity, Policy, Result, now, progress, settings};
 
 pub(crate) const DRY_RUN: &str =
     "All checks have passed, and nothing was changed. Next, repeat the command without --dry-run.\n";
 const ASIDE: &str = ".before-setup-";
+/// The files that stay when a host gets a new setup with the same CA.
+const CA_FILES: [&str; 2] = [CA_KEY, ISSUED];
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The options of `init` and `join`.
@@ -39,26 +44,69 @@ pub struct Options {
     pub timeout: Duration,
 }
 
+/// Which of our files may be on a host that has no setup.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Existing {
+    Nothing,
+    /// The operator has put the CA key back, or an interrupted command has kept it.
+    SavedCa,
+}
+
 pub(crate) struct Installer<'a> {
     host: &'a Host,
     options: Options,
     service: Option<Service>,
     /// What an earlier command has left.
     pub(crate) previous: Option<State>,
+    /// Whether the new cluster takes the place of that of `previous`, whose quorum then no longer matters.
+    pub(crate) supersedes: bool,
     lock: Option<File>,
 }
 
 impl<'a> Installer<'a> {
-    pub(crate) fn new(host: &'a Host, mut options: Options) -> Result<Installer<'a>> {
+    pub(crate) fn new(host: &'a Host, mut options: Options, existing: Existing) -> Result<Installer<'a>> {
         options.identity.data_dir = files::absolute(&options.identity.data_dir)?;
         let service = options.starts_service.then(Service::find).transpose()?;
         let lock = files::exists(&host.path(STATE))?.then(|| host.lock()).transpose()?;
         let previous = host.state()?;
         if previous.is_none() {
-            FILES.iter().try_for_each(|name| files::require_absent(&host.path(name)))?;
+            let is_allowed = |name: &str| existing == Existing::SavedCa && CA_FILES.contains(&name);
+            FILES
+                .iter()
+                .filter(|name| !is_allowed(name))
+                .try_for_each(|name| files::require_absent(&host.path(name)))?;
             host.check_owner()?;
         }
-        Ok(Installer { host, options, service, previous, lock })
+        Ok(Installer { host, options, service, previous, supersedes: false, lock })
+    }
+
+    pub(crate) fn supersede(&mut self) {
+        self.supersedes = true;
+    }
+
+    /// Applications keep connecting through the same names, such as a load balancer's.
+    pub(crate) fn keep_extra_addresses(&mut self) {
+        let previous =
+            self.previous.as_ref().filter(|it| it.identity.address == self.options.identity.address);
+        if let Some(previous) = previous.filter(|_| self.options.extra_addresses.is_empty()) {
+            self.options.extra_addresses.clone_from(&previous.extra_addresses);
+        }
+    }
+
+    /// A restore beside running members would leave two clusters that accept the same clients.
+    pub(crate) async fn check_old_members_stopped(&self) -> Result<()> {
+        let Some(previous) = self.previous.as_ref().filter(|it| it.stage != Stage::Claimed) else {
+            return Ok(());
+        };
+        let (dialer, own) = (Dialer::of(self.host), previous.identity.peer_url());
+        let cluster = dialer.cluster_at(&own).await.unwrap_or_else(|_| previous.cluster.clone());
+        match dialer.cluster_of_others(&State { cluster, ..previous.clone() }).await {
+            Some(cluster) if cluster.member_at(&own).is_some() => {
+                let urls: Vec<String> = cluster.peer_urls().into_iter().filter(|url| *url != own).collect();
+                Err(Error::OldMembersRunning { urls: urls.join(", ") })
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(crate) fn options(&self) -> &Options {
@@ -86,6 +134,7 @@ impl<'a> Installer<'a> {
             policy,
             has_service: self.service.is_some(),
             token: None,
+            restored: None,
             first_cluster_id: cluster.id,
             cluster,
         };
@@ -124,7 +173,7 @@ impl<'a> Installer<'a> {
                 settings: shown(&self.host.path(MEMBER_ENV)),
             });
         }
-        if !has_data {
+        if !has_data || self.supersedes {
             return Ok(());
         }
         let current = Dialer::of(self.host).cluster(previous).await;
@@ -159,7 +208,7 @@ impl<'a> Installer<'a> {
         }
         check_unused(data_dir)?;
         check_ports(state, &[])?;
-        self.clear(state)?;
+        self.clear(state, certificates)?;
         host.save(state)?;
         let owner = self.service.as_ref().map(|_| service::create_user()).transpose()?;
         if let Some(parent) = data_dir.parent() {
@@ -182,22 +231,49 @@ impl<'a> Installer<'a> {
         host.write_settings(state)
     }
 
-    fn clear(&self, state: &State) -> Result<()> {
+    fn clear(&self, state: &State, certificates: &HostCertificates) -> Result<()> {
         if let Some(previous) = &self.previous {
             // A setup that has lost some of its files must not be resumed.
             self.host.save(&State { stage: Stage::Claimed, ..previous.clone() })?;
             let aside = create_aside(&self.host.path("private/files"))?;
-            for path in FILES.map(|name| self.host.path(name)).iter().filter(|path| path.exists()) {
-                files::rename(path, &aside.join(path.file_name().unwrap_or_default()))
-                    .map_err(failed("move", path))?;
+            let keeps_ca = self.supersedes && self.has_same_ca(certificates)?;
+            let names = FILES.iter().filter(|name| !(keeps_ca && CA_FILES.contains(name)));
+            for path in names.map(|name| self.host.path(name)).filter(|path| path.exists()) {
+                files::rename(&path, &aside.join(path.file_name().unwrap_or_default()))
+                    .map_err(failed("move", &path))?;
             }
             progress(&format!("Moved the earlier settings and certificates to {}.", shown(&aside)));
+            self.report_dropped_settings(state, &aside.join(MEMBER_ENV))?;
         }
         match (state.identity.has_data()?, self.options.may_move_data) {
-            (true, true) => move_data(&state.identity.data_dir),
+            (true, true) => move_aside(&state.identity.data_dir.join("member"), &state.identity.data_dir),
             (true, false) => Err(Error::ExistingData { path: shown(&state.identity.data_dir) }),
             (false, _) => Ok(()),
         }
+    }
+
+    /// Whether the key on this host, or else its newest trusted CA, is the CA of these certificates.
+    fn has_same_ca(&self, certificates: &HostCertificates) -> Result<bool> {
+        let (stored, trusted) = (self.host.certificates(CA_KEY)?, self.host.certificates(TRUST)?);
+        let new = Details::all(certificates.trust.as_bytes()).unwrap_or_default();
+        Ok(stored.first().or(trusted.first()).map(Details::name) == new.first().map(Details::name))
+    }
+
+    /// The operator's own settings, such as a quota, may be as necessary for the new member as for the old one.
+    fn report_dropped_settings(&self, state: &State, old: &Path) -> Result<()> {
+        let mut dropped = settings::parse(&files::read_if_exists(old)?.unwrap_or_default());
+        for (name, _) in self.host.member_settings(state) {
+            dropped.remove(name);
+        }
+        if !dropped.is_empty() {
+            progress(&format!(
+                "Warning: {} also set {}. If the new member needs that too, copy it to {} and restart the member.",
+                shown(old),
+                Vec::from_iter(dropped.into_keys()).join(", "),
+                shown(&self.host.path(MEMBER_ENV))
+            ));
+        }
+        Ok(())
     }
 
     /// Restores what is missing or out of date in an earlier setup of the same member.
@@ -227,6 +303,8 @@ impl<'a> Installer<'a> {
     /// Completes the setup, starts the member unless the caller will, and describes the result.
     pub(crate) async fn start(self, mut state: State) -> Result<String> {
         let (host, dialer) = (self.host, Dialer::of(self.host));
+        // Only data that `init` has just written is known to have authentication enabled.
+        let is_new = state.stage != Stage::Complete && state.token.is_some();
         state.stage = Stage::Complete;
         host.save(&state)?;
         // The service renews its certificates before it starts.
@@ -248,12 +326,21 @@ impl<'a> Installer<'a> {
                 shown(&host.path(MEMBER_ENV)),
                 crate::cluster::tolerance(voters, voters),
             );
-            return Ok(summary(host, &state, &status, voters));
+            return Ok(summary(
+                host,
+                &state,
+                &Outcome { status, voters, is_auth_enabled: is_new.then_some(true) },
+            ));
         };
         let (_lock, mut state) = host.open()?;
         host.remember(&mut state, cluster)?;
         let status = format!("The member is running. {}", dialer.tolerance(&state.cluster).await);
-        Ok(summary(host, &state, &status, state.cluster.voters().count()))
+        let is_auth_enabled = crate::cluster::is_auth_enabled(host, &state).await;
+        Ok(summary(
+            host,
+            &state,
+            &Outcome { status, voters: state.cluster.voters().count(), is_auth_enabled },
+        ))
     }
 }
 
@@ -282,49 +369,6 @@ fn difference(old: &State, new: &State) -> String {
             old.cluster.id
         ),
     }
-}
-
-fn summary(host: &Host, state: &State, status: &str, voters: usize) -> String {
-    let has_key = host.path(CA_KEY).exists();
-    let key = format!(
-        "The CA key is on this host, in {}. Anyone who can read it controls the cluster.",
-        shown(&host.path(CA_KEY))
-    );
-    let renewal = match (has_key, state.has_service) {
-        (true, true) => format!("{key}\netcd-certs.timer renews this host's certificates."),
-        (true, false) => format!("{key}\nRun this regularly and before each start:\n  {}", host.command("certs renew")),
-        (false, _) => "The CA key is not on this host, so you must renew its certificates: see etcdctl certs renew --help.".into(),
-    };
-    let key_flag = if host.ca_key.exists() { "" } else { " --ca-key FILE" };
-    let invitee = if has_key { "" } else { " --member-address ADDRESS" };
-    let next = match voters {
-        1 => {
-            format!(
-                "invite two more hosts:\n  {}{key_flag}{invitee}",
-                host.command("setup invite --output cluster.join")
-            )
-        }
-        _ if voters.is_multiple_of(2) => "run etcdctl setup join on one more host.".to_owned(),
-        _ => format!(
-            "issue a certificate for an application:\n  {}{key_flag}",
-            host.command("certs issue --user app --output app")
-        ),
-    };
-    let reach = if state.identity.address.is_loopback() {
-        "That is a loopback address, so other machines can neither connect nor join. If they should, start over \
-         with another --address and --move-existing-data."
-    } else {
-        "To check that no firewall blocks that port, run etcdctl doctor on another machine."
-    };
-    format!(
-        "Member {} is set up at {}, with mutual TLS and authentication.\n{reach}\n\
-         {renewal}\nTo use etcdctl here, run{}:\n  . {}\n\n\
-         {status}\nNext, {next}\n",
-        state.identity.name,
-        state.identity.client_url(),
-        if state.has_service { " in a root shell" } else { "" },
-        shown(&host.path(ROOT_ENV)),
-    )
 }
 
 /// The service is left running after a timeout: stopping a member that has just been promoted could cost quorum.
@@ -411,16 +455,17 @@ fn create_aside(base: &Path) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// The directory itself stays, because it may be a mount point. In that case the data stays on its volume.
-pub(crate) fn move_data(data_dir: &Path) -> Result<()> {
-    let (member, mut aside) = (data_dir.join("member"), create_aside(data_dir)?);
-    let mut moved = files::rename(&member, &aside.join("member"));
+/// Moves a directory out of `data_dir`, which stays because it may be a mount point. In that case the data stays on
+/// its volume.
+pub(crate) fn move_aside(dir: &Path, data_dir: &Path) -> Result<()> {
+    let (name, mut aside) = (dir.file_name().unwrap_or_default(), create_aside(data_dir)?);
+    let mut moved = files::rename(dir, &aside.join(name));
     if moved.as_ref().is_err_and(|error| error.kind() == ErrorKind::CrossesDevices) {
         std::fs::remove_dir(&aside).map_err(failed("remove", &aside))?;
         aside = create_aside(&data_dir.join("data"))?;
-        moved = files::rename(&member, &aside.join("member"));
+        moved = files::rename(dir, &aside.join(name));
     }
-    moved.map_err(failed("move", &member))?;
+    moved.map_err(failed("move", dir))?;
     progress(&format!("Moved the existing data to {}.", shown(&aside)));
     Ok(())
 }

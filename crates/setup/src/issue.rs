@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 use crate::authority::{MEMBER, pem, validity};
 use crate::files::{self, MARK, Owner, PUBLIC, SECRET, shown};
 use crate::host::{ISSUED, MEMBER_PEM, ROOT_PEM, TRUST};
-use crate::{Address, Error, Host, Result, cluster, date, now, settings};
+use crate::{Address, Error, Generation, Host, Result, cluster, date, now, settings};
 
 const CLIENT_ENV: &str = "client.env";
 const CLIENT_CERT: &str = "client.crt";
@@ -25,8 +25,8 @@ pub enum Holder {
     User(String),
     /// A client that logs in with a password. The JSON API rejects certificates that name a user.
     PasswordLogin,
-    /// The member with these addresses.
-    Member(Vec<Address>),
+    /// The member with these addresses, in this generation of the cluster.
+    Member(Vec<Address>, Generation),
 }
 
 impl Holder {
@@ -35,10 +35,10 @@ impl Holder {
     }
 
     pub(crate) fn addresses(&self) -> &[Address] {
-        if let Holder::Member(addresses) = self { addresses } else { &[] }
+        if let Holder::Member(addresses, _) = self { addresses } else { &[] }
     }
 
-    pub(crate) fn common_name(&self) -> Result<Option<&str>> {
+    pub(crate) fn common_name(&self) -> Result<Option<String>> {
         // Elsewhere in etcdctl, a colon in --user starts the password.
         let is_valid = |name: &str| {
             (1..=COMMON_NAME_MAX).contains(&name.len())
@@ -47,10 +47,10 @@ impl Holder {
                 && !name.starts_with('-')
         };
         match self {
-            Holder::User(name) if is_valid(name) => Ok(Some(name)),
+            Holder::User(name) if is_valid(name) => Ok(Some(name.clone())),
             Holder::User(_) => Err(Error::InvalidUser),
             Holder::PasswordLogin => Ok(None),
-            Holder::Member(_) => Ok(Some(MEMBER)),
+            Holder::Member(_, generation) => Ok(Some(generation.member_name())),
         }
     }
 }
@@ -60,11 +60,16 @@ impl fmt::Display for Holder {
         match self {
             Holder::User(name) => write!(f, "the user {name:?}"),
             Holder::PasswordLogin => f.write_str("a client that logs in with a password"),
-            Holder::Member(addresses) => {
+            Holder::Member(addresses, _) => {
                 addresses.iter().take(1).try_for_each(|it| write!(f, "the member at {it}"))
             }
         }
     }
+}
+
+/// The generation of this host's cluster, or the first one on a machine that only keeps the CA key.
+pub fn generation(host: &Host) -> Result<Generation> {
+    Ok(host.state()?.map(|state| state.policy.generation).unwrap_or_default())
 }
 
 /// Writes a certificate, its key, the CA and the settings of `etcdctl` to a directory. Returns what to do next.
@@ -81,7 +86,7 @@ pub async fn issue(host: &Host, holder: &Holder, output: &Path, lifetime: Durati
         Some((_, state)) => (cluster::refresh(host, state).await? + "\n", state.cluster.endpoints()),
         None => (String::new(), Vec::new()),
     };
-    let (cert, key, pair) = if let Holder::Member(_) = holder {
+    let (cert, key, pair) = if let Holder::Member(..) = holder {
         let root = authority.issue(&Holder::root(), &validity)?.combined();
         (ROOT_PEM, ROOT_PEM, [(MEMBER_PEM, issued.combined(), SECRET), (ROOT_PEM, root, SECRET)])
     } else {
@@ -155,8 +160,10 @@ fn write_outputs(
 
 /// Where the public part is kept. Issuing to the same directory again replaces the record.
 fn record_path(host: &Host, holder: &Holder, output: &Path) -> Result<PathBuf> {
-    let name =
-        holder.common_name()?.unwrap_or("password-login").replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    let name = holder
+        .common_name()?
+        .unwrap_or("password-login".into())
+        .replace(|c: char| !c.is_ascii_alphanumeric(), "-");
     let id = hex::encode(&Sha256::digest(format!("{holder} {}", output.display()))[..4]);
     Ok(host.path(ISSUED).join(format!("{name}-{id}.crt")))
 }
@@ -176,9 +183,13 @@ fn next_steps(holder: &Holder, output: &Path) -> String {
         Holder::PasswordLogin => {
             format!("Next, create a user with a password (etcdctl user add), and {source}")
         }
-        Holder::Member(_) => "Next, copy the directory to the member's host, and run in it:\n  \
+        Holder::Member(_, generation) => format!(
+            "The certificate has the name {}. If ETCD_PEER_CERT_ALLOWED_CN in the member's etcd.env has another,\n\
+             repeat this command with --generation and the number at the end of that name.\n\
+             Next, copy the directory to the member's host, and run in it:\n  \
              sudo install -m 644 ca.crt /etc/etcd/\n  sudo install -m 600 -o etcd member.pem /etc/etcd/\n  \
-             sudo install -m 600 root.pem /etc/etcd/\n"
-            .into(),
+             sudo install -m 600 root.pem /etc/etcd/\n",
+            generation.member_name()
+        ),
     }
 }

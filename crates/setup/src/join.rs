@@ -17,8 +17,8 @@ use crate::authority::{Authority, HostCertificates, validity};
 use crate::cluster::{Cluster, Dialer};
 use crate::envelope::{self, Contents};
 use crate::host::State;
-use crate::install::{DRY_RUN, Installer};
-use crate::{Address, Destination, Error, Host, Key, Options, Policy, Result, Sealed, files, now};
+use crate::install::{DRY_RUN, Existing, Installer};
+use crate::{Address, Destination, Error, Holder, Host, Key, Options, Policy, Result, Sealed, files, now};
 
 #[derive(Serialize, Deserialize)]
 struct Invitation {
@@ -55,7 +55,8 @@ pub async fn invite(host: &Host, destination: &Destination, invitee: &[Address])
             "each new host",
         )
     } else {
-        let certificates = authority.issue_for_host(invitee, &validity(now(), state.policy.lifetime))?;
+        let member = Holder::Member(invitee.to_vec(), state.policy.generation);
+        let certificates = authority.issue_for_host(&member, &validity(now(), state.policy.lifetime))?;
         (Secret::Certificates(certificates), "one host's certificates, but not the CA key", "the new host")
     };
     let key = destination.seal(&Invitation { cluster: state.cluster, policy: state.policy, secret })?;
@@ -73,7 +74,7 @@ pub async fn invite(host: &Host, destination: &Destination, invitee: &[Address])
 /// Sets up a further member, or completes an earlier attempt. Returns what to do next.
 pub async fn join(host: &Host, options: Options, file: &Path, key: &Key) -> Result<String> {
     let Invitation { cluster, policy, secret } = envelope::open(file, key)?;
-    let mut installer = Installer::new(host, options)?;
+    let mut installer = Installer::new(host, options, Existing::Nothing)?;
     let Options { is_dry_run, may_move_data, .. } = *installer.options();
     let earlier = installer
         .resumable()
@@ -96,12 +97,13 @@ pub async fn join(host: &Host, options: Options, file: &Path, key: &Key) -> Resu
             }
         }
     }
+    compare_generations(host, &mut installer, policy, &secret)?;
     let mut state = installer.plan(policy, cluster).await?;
     let (authority, probes, certificates) = match secret {
         Secret::Authority(text) => {
-            let (authority, addresses) = (Authority::parse(&text, file)?, state.addresses());
-            let certificates = authority.issue_for_host(&addresses, &validity(now(), policy.lifetime))?;
-            let probes = authority.issue_for_probes(&addresses)?;
+            let (authority, member) = (Authority::parse(&text, file)?, state.holder());
+            let certificates = authority.issue_for_host(&member, &validity(now(), policy.lifetime))?;
+            let probes = authority.issue_for_probes(&member)?;
             (Some(authority), probes, certificates)
         }
         Secret::Certificates(certificates) => {
@@ -117,6 +119,33 @@ pub async fn join(host: &Host, options: Options, file: &Path, key: &Key) -> Resu
     }
     installer.configure(&mut state, &certificates, authority.as_ref())?;
     installer.start(state).await
+}
+
+/// Lets a host leave the cluster that the invited one has replaced, and keeps it from going the other way.
+fn compare_generations(
+    host: &Host,
+    installer: &mut Installer<'_>,
+    invited: Policy,
+    secret: &Secret,
+) -> Result<()> {
+    let Some(own) = installer.previous.as_ref().map(|state| state.policy.generation) else { return Ok(()) };
+    let (Secret::Authority(pem) | Secret::Certificates(HostCertificates { trust: pem, .. })) = secret;
+    let trusted = host.trusted_names()?;
+    if !Details::all(pem.as_bytes())
+        .is_ok_and(|all| all.iter().any(|ca| trusted.iter().any(|it| it == ca.name())))
+    {
+        return Ok(());
+    }
+    if invited.generation < own {
+        return Err(Error::SupersededInvitation { dir: files::shown(&host.dir) });
+    }
+    if invited.generation > own {
+        installer.supersede();
+        if let Secret::Authority(_) = secret {
+            installer.keep_extra_addresses();
+        }
+    }
+    Ok(())
 }
 
 /// A removed member exits. One that is running may only have a member list from before it was added.

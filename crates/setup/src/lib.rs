@@ -8,8 +8,9 @@
 //! 3. A private key reaches only memory, files of mode 0600 and encrypted envelopes. Types with keys lack `Debug`.
 //!
 //! Reading order: `host.rs` (the files of a host), `authority.rs` (the CA), `install.rs` (what `init.rs` and `join.rs`
-//! share), `renew.rs`, `rotate.rs`, `issue.rs`, `check.rs`. Below them are `cluster.rs` (requests to members),
-//! `service.rs` (systemd), `envelope.rs`, `address.rs`, `settings.rs`, `files.rs` and `error.rs`.
+//! share), `restore.rs` with `generation.rs` and `staging.rs`, `renew.rs`, `rotate.rs`, `issue.rs`, `check.rs`. Below
+//! them are `cluster.rs` (requests to members), `service.rs` (systemd), `summary.rs`,
+//! `envelope.rs`, `address.rs`, `settings.rs`, `files.rs` and `error.rs`.
 
 #![allow(clippy::disallowed_methods, reason = "certificates have dates, and members are polled")]
 
@@ -20,25 +21,32 @@ mod cluster;
 mod envelope;
 mod error;
 mod files;
+mod generation;
 mod host;
 mod init;
 mod install;
 mod issue;
 mod join;
 mod renew;
+mod restore;
 pub mod rotate;
 mod service;
 mod settings;
+mod staging;
+mod summary;
 
 pub use address::Address;
+pub use authority::has_generated_ca;
 pub use envelope::{Destination, Key, Sealed};
 pub use error::Error;
+pub use generation::Generation;
 pub use host::{DEFAULT_DIR, Host, Identity, Policy};
-pub use init::init;
+pub use init::{InitOptions, init};
 pub use install::Options;
-pub use issue::{Holder, issue};
+pub use issue::{Holder, generation, issue};
 pub use join::{invite, join};
 pub use renew::{Renewal, renew};
+pub use restore::{Job, Restore, Source, restore};
 
 type Result<T> = std::result::Result<T, Error>;
 

@@ -59,8 +59,8 @@ pub(crate) fn reconcile(
         files::write(&host.path(TRUST), &bundle, PUBLIC, None)?;
     }
     let mut report = String::new();
-    for (name, holder) in [(MEMBER_PEM, Holder::Member(addresses(host, state)?)), (ROOT_PEM, Holder::root())]
-    {
+    let member = Holder::Member(addresses(host, state)?, state.policy.generation);
+    for (name, holder) in [(MEMBER_PEM, member), (ROOT_PEM, Holder::root())] {
         let (path, chain) = (host.path(name), host.certificates(name)?);
         if chain.first().is_some_and(|leaf| !is_generated(&leaf.issuer())) {
             return Err(Error::ForeignCertificate { path: shown(&path) });
@@ -68,6 +68,7 @@ pub(crate) fn reconcile(
         let file = path.to_string_lossy();
         let is_current = renewal == Renewal::WhenDue
             && authority.has_issued(&chain)
+            && holder.common_name()?.as_deref() == Some(chain[0].name())
             && !is_due(&chain[0], now)
             && holder.addresses().iter().all(|it| chain[0].leaf().check_host(&it.to_string()).is_ok())
             && pki::files::pair(&file, &file).is_ok();

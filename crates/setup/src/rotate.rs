@@ -162,7 +162,8 @@ pub async fn finish(host: &Host) -> Result<String> {
         authority.rotation = None;
         host.save_authority(&authority)?;
         reconcile(host, &state, &authority, Renewal::WhenDue, now())?;
-        key_note = "";
+        key_note =
+            "Replace your saved copy of the CA key with the new one, or a restore will reject all clients.\n";
     }
     if !is_in_progress(host)? {
         return Ok(format!(

@@ -4,6 +4,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
@@ -13,7 +14,9 @@ use super::*;
 use crate::host::{CA_KEY, MEMBER_ENV, MEMBER_PEM, ROOT_ENV, ROOT_PEM, TRUST};
 
 const DAY: i64 = 86_400;
-const POLICY: Policy = Policy { lifetime: Duration::from_secs(90 * DAY as u64), is_for_kubernetes: false };
+const LIFETIME: Duration = Duration::from_secs(90 * DAY as u64);
+const INIT: InitOptions =
+    InitOptions { lifetime: Some(LIFETIME), is_for_kubernetes: false, stores_ca_key: false };
 
 struct Fixture {
     scratch: tempfile::TempDir,
@@ -47,7 +50,7 @@ impl Fixture {
     }
 
     async fn init(&self) -> Result<String> {
-        init(&self.host, self.options(), POLICY).await
+        init(&self.host, self.options(), INIT).await
     }
 
     fn errors_at(&self, time: i64) -> usize {
@@ -81,7 +84,7 @@ async fn init_keeps_foreign_files_and_never_recreates_lost_data() {
     let it = Fixture::new(2);
     fs::create_dir_all(it.host.path("data/member/wal/0.wal")).unwrap();
     fs::write(it.host.path(TRUST), "theirs").unwrap();
-    let moving = || init(&it.host, Options { may_move_data: true, ..it.options() }, POLICY);
+    let moving = || init(&it.host, Options { may_move_data: true, ..it.options() }, INIT);
     assert!(matches!(moving().await, Err(Error::Foreign { .. })));
     fs::remove_file(it.host.path(TRUST)).unwrap();
     assert!(matches!(it.init().await, Err(Error::ExistingData { .. })));
@@ -89,6 +92,93 @@ async fn init_keeps_foreign_files_and_never_recreates_lost_data() {
     assert!(files::list(&it.host.dir).unwrap().iter().any(|dir| dir.join("member/wal/0.wal").exists()));
     fs::remove_dir_all(&it.identity.data_dir).unwrap();
     assert!(matches!(moving().await, Err(Error::DataLost { .. })));
+}
+
+#[tokio::test]
+async fn a_repeated_init_keeps_the_lifetime_unless_it_is_given() {
+    let it = Fixture::new(6);
+    let lifetime_after = async |lifetime| {
+        init(&it.host, it.options(), InitOptions { lifetime, ..INIT }).await.unwrap();
+        it.host.state().unwrap().unwrap().policy.lifetime
+    };
+    assert_eq!(lifetime_after(Some(LIFETIME)).await, LIFETIME);
+    assert_eq!(lifetime_after(None).await, LIFETIME);
+    assert_eq!(lifetime_after(Some(LIFETIME * 2)).await, LIFETIME * 2);
+}
+
+/// The fields that restores have added are missing in the files of earlier releases.
+#[tokio::test]
+async fn a_setup_of_an_earlier_release_keeps_its_member_name() {
+    let it = Fixture::new(7);
+    it.init().await.unwrap();
+    let path = it.host.path(host::STATE);
+    let mut json: serde_json::Value = serde_json::from_str(&files::read(&path).unwrap()).unwrap();
+    json.as_object_mut().unwrap().remove("restored").unwrap();
+    json["policy"] =
+        serde_json::json!({"lifetime": {"secs": 90 * DAY, "nanos": 0}, "is_for_kubernetes": false});
+    fs::write(&path, json.to_string()).unwrap();
+    it.init().await.unwrap();
+    assert!(!it.renews_at(now()).unwrap() && it.renews_at(now() + 61 * DAY).unwrap());
+    assert_eq!(it.host.certificates(MEMBER_PEM).unwrap()[0].name(), "etcd-member");
+}
+
+/// Writes an empty cluster without authentication. If it is consumed, it can do so only once.
+struct EmptyBackup {
+    is_consumed: bool,
+    restores: AtomicUsize,
+}
+
+impl Source for EmptyBackup {
+    fn is_consumed(&self) -> bool {
+        self.is_consumed
+    }
+
+    fn check(&self) -> cli::Outcome {
+        Ok(())
+    }
+
+    fn restore(&self, job: &Job<'_>) -> std::result::Result<String, cli::Exit> {
+        if !job.config.member_dir().exists() {
+            self.restores.fetch_add(1, Ordering::Relaxed);
+            let file = job.scratch.join("db");
+            bolt::Db::open(&datadir::database::disk(), &file, bolt::Options::default())
+                .unwrap()
+                .close()
+                .unwrap();
+            let (config, bump) = (job.config.clone(), job.known_revision.unsigned_abs() + 100);
+            datadir::restore::restore(&datadir::restore::Request {
+                file,
+                config,
+                skip_check: true,
+                map_size: 0,
+                bump,
+            })?;
+        }
+        Ok(String::new())
+    }
+}
+
+#[tokio::test]
+async fn a_restore_on_an_old_host_can_be_repeated_after_any_file_has_failed() {
+    let names = [host::STATE, CA_KEY, TRUST, MEMBER_PEM, ROOT_PEM, ROOT_ENV, MEMBER_ENV];
+    for (name, is_consumed) in names.into_iter().flat_map(|name| [(name, false), (name, true)]) {
+        let it = Fixture::new(8);
+        it.init().await.unwrap();
+        let (old, ca) = (it.host.state().unwrap().unwrap(), it.host.trusted_names().unwrap());
+        let source = EmptyBackup { is_consumed, restores: AtomicUsize::new(0) };
+        let request = Restore { source: &source, selection: "--restore x".into(), is_again: false };
+        let attempt = || restore(&it.host, Options { may_move_data: true, ..it.options() }, INIT, &request);
+        let obstacle = files::suffixed(&it.host.path(name), ".etcdctl-tmp");
+        fs::create_dir_all(&obstacle).unwrap();
+        assert!(attempt().await.is_err(), "{name}");
+        fs::remove_dir(obstacle).unwrap();
+        assert!(attempt().await.unwrap().contains("is now enabled"), "{name}");
+        assert!(attempt().await.unwrap().contains("Nothing was restored"), "{name}");
+        assert_eq!(source.restores.load(Ordering::Relaxed), if is_consumed { 1 } else { 2 }, "{name}");
+        let new = it.host.state().unwrap().unwrap();
+        assert!(new.cluster.id != old.cluster.id && new.policy.generation > old.policy.generation, "{name}");
+        assert_eq!((it.host.trusted_names().unwrap(), it.errors_at(now())), (ca, 0), "{name}");
+    }
 }
 
 #[tokio::test]
@@ -127,9 +217,7 @@ async fn an_earlier_rotation_file_cannot_bring_back_its_ca() {
 async fn issuing_rejects_the_name_of_members_and_the_files_of_others() {
     let it = Fixture::new(5);
     it.init().await.unwrap();
-    let to = async |name: &str, dir: &Path| {
-        issue(&it.host, &Holder::User(name.into()), dir, POLICY.lifetime).await
-    };
+    let to = async |name: &str, dir: &Path| issue(&it.host, &Holder::User(name.into()), dir, LIFETIME).await;
     let dir = it.scratch.path().join("app");
     for name in ["etcd-member", "", "root\0app", "app:password"] {
         assert!(matches!(to(name, &dir).await, Err(Error::InvalidUser)));

@@ -21,6 +21,11 @@ fn the_production_guide_runs_as_printed() {
 }
 
 #[test]
+fn the_disaster_guide_runs_as_printed_twice() {
+    run_on_hosts("disaster.sh");
+}
+
+#[test]
 fn a_client_loses_nothing_through_renewals_and_a_rotation() {
     run_on_hosts("lifetimes.sh");
 }

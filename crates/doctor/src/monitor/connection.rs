@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use api::ErrorCode;
 use api::etcdserverpb as pb;
+use api::version::{Minor, Version};
 use client::probe::{Failure, probe};
 use client::{Client, Config, Context, Credentials, Endpoint, Error, page};
 use futures_util::future::join_all;
@@ -348,6 +349,16 @@ impl Connection {
                 true => WriteError::NotCommitted(error.to_string()),
                 false => WriteError::Rejected(error.to_string()),
             }));
+        }
+    }
+
+    /// `AuthStatus` goes through the raft log, where it crashes early 3.4 releases, which a 3.5 member may have as peers.
+    /// A denial shows that authentication is enabled, and other failures have their own findings.
+    pub(super) async fn probe_auth(&mut self) {
+        let version = self.seen.status.version.parse::<Version>();
+        if matches!(self.seen.write, Some(Ok(()))) && version.is_ok_and(|it| it.minor() > Minor::new(3, 5)) {
+            let status = self.client.call(pb::AuthStatusRequest {}, self.context()).await;
+            self.seen.lacks_auth = status.is_ok_and(|status| !status.enabled);
         }
     }
 

@@ -51,6 +51,7 @@ pub struct Monitor {
     polls: Polls,
     command_line: CommandLine,
     hash_timeout: Duration,
+    expects_auth: bool,
     /// The last member list, which is used while none can be read.
     roster: RefCell<Option<Roster>>,
     examined: RefCell<BTreeMap<MemberId, Examined>>,
@@ -74,10 +75,16 @@ impl Monitor {
             command_line: CommandLine::new(options.flags, options.config)
                 .with_http_endpoints(options.http_endpoints),
             hash_timeout: options.hash_timeout,
+            expects_auth: false,
             roster: RefCell::default(),
             examined: RefCell::default(),
             examined_at: Cell::new(SystemTime::now()),
         })
+    }
+
+    /// Makes examinations report that authentication is disabled.
+    pub fn expect_auth(&mut self) {
+        self.expects_auth = true;
     }
 
     /// Lets polls use the token of this client instead of logging in.
@@ -93,6 +100,9 @@ impl Monitor {
         join_all(open.iter_mut().map(|one| async {
             one.probe_read(ReadProbe::Key).await;
             one.probe_write().await;
+            if self.expects_auth {
+                one.probe_auth().await;
+            }
         }))
         .await;
         let needs_pause = open.len() > 1 || open.iter().any(|one| one.seen.activity.is_suspect());

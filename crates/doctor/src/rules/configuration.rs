@@ -16,7 +16,8 @@ type Groups<'a, T> = BTreeMap<T, Vec<Responder<'a>>>;
 
 pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
     let mut findings: Vec<Finding> = downgrade(cluster).or_else(|| versions(cluster)).into_iter().collect();
-    findings.extend([quotas(cluster), limits(cluster), audit_logs(cluster)].into_iter().flatten());
+    findings
+        .extend([quotas(cluster), limits(cluster), audit_logs(cluster), auth(cluster)].into_iter().flatten());
     findings.extend(Setting::ALL.into_iter().filter_map(|one| setting(cluster, one)));
     findings
 }
@@ -160,6 +161,23 @@ fn audit_logs(cluster: &Cluster) -> Option<Finding> {
     let what = format!("only some members have an audit log, so requests to {without} are not recorded");
     let advice = "Set --audit-log-path on every member. Upstream etcd has no audit log.";
     Some(Finding::new(Severity::Warning, Kind::Settings, what).advice(advice))
+}
+
+fn auth(cluster: &Cluster) -> Option<Finding> {
+    cluster.responders().find(|one| one.seen.lacks_auth)?;
+    let what = "authentication is disabled, so every client certificate has full access. etcdctl setup had enabled it; \
+                restoring a snapshot by hand can disable it";
+    let steps = [
+        Step::run(
+            "Create the user root, unless it exists:",
+            cluster.etcdctl(None, "user add root --no-password"),
+        ),
+        Step::run("Enable authentication:", cluster.etcdctl(None, "auth enable")),
+    ];
+    Some(
+        Finding::new(Severity::Warning, Kind::AuthDisabled, what)
+            .remedy_if("Once every application has a user:", steps),
+    )
 }
 
 fn setting(cluster: &Cluster, setting: Setting) -> Option<Finding> {

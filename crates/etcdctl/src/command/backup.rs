@@ -1,7 +1,7 @@
 //! `backup` and the commands below it.
 
 pub(super) mod flags;
-mod restore;
+pub(super) mod restore;
 mod restore_keys;
 pub(super) mod s3;
 mod status;
@@ -112,7 +112,7 @@ fn store(invocation: &Invocation) -> Result<Store, Exit> {
 }
 
 /// Opens a repository to read snapshots and changes, which are decrypted with `--identity`.
-fn existing(invocation: &Invocation) -> Result<Store, Exit> {
+pub(super) fn existing(invocation: &Invocation) -> Result<Store, Exit> {
     flags::reject_unused_s3_flags(invocation)?;
     Ok(existing_without_keys(invocation)?.with_identities(flags::identities(invocation)?))
 }

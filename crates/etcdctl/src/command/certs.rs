@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 
 use cli::{Command, Exit, Flag, Invocation, Kind, Outcome, out};
 use setup::check::{self, Role, Target};
-use setup::{Holder, Renewal, rotate};
+use setup::{Generation, Holder, Host, Renewal, rotate};
 
 use super::setup::{
     CA_KEY, DIR, LIFETIME, OUTPUT, READ_KEY, WRITE_KEY, addresses, destination, host, key, lifetime, path,
@@ -55,6 +55,7 @@ user or grant permissions. The certificate is not renewed automatically; repeat 
     flags: &[
         CA_KEY,
         DIR,
+        Flag::new(Kind::Uint, "generation", "0", "with --member-address: the number in a restored cluster's ETCD_PEER_CERT_ALLOWED_CN (default this host's)"),
         LIFETIME,
         Flag::new(Kind::Texts, "member-address", "", "issue the certificates of the member with these addresses"),
         Flag::text("output", "", "directory to write"),
@@ -172,7 +173,7 @@ fn issue(invocation: &Invocation) -> Outcome {
     {
         (true, false, false) => Holder::User(invocation.text("user").to_owned()),
         (false, true, false) => Holder::PasswordLogin,
-        (false, false, true) => Holder::Member(member),
+        (false, false, true) => Holder::Member(member, generation(invocation, &host)?),
         _ => {
             return Err(Exit::arguments("give exactly one of --user, --password-login and --member-address"));
         }
@@ -183,6 +184,13 @@ fn issue(invocation: &Invocation) -> Outcome {
         &path(invocation, "output")?.unwrap_or_default(),
         lifetime(invocation)?,
     ))
+}
+
+fn generation(invocation: &Invocation, host: &Host) -> Result<Generation, Exit> {
+    if invocation.is_given("generation") {
+        return Ok(Generation(invocation.uint("generation")));
+    }
+    setup::generation(host).map_err(Exit::error)
 }
 
 fn renew(invocation: &Invocation) -> Outcome {

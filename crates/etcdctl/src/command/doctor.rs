@@ -46,7 +46,12 @@ fn run(invocation: &Invocation) -> Outcome {
     }
     block_on(async {
         let busy = Busy::new("checking the members");
-        let report = monitor(invocation, &session, &session.config)?.examine().await;
+        let mut monitor = monitor(invocation, &session, &session.config)?;
+        if session.config.tls.as_ref().and_then(|tls| tls.ca.as_deref()).is_some_and(setup::has_generated_ca)
+        {
+            monitor.expect_auth();
+        }
+        let report = monitor.examine().await;
         drop(busy);
         out(match session.printer.format {
             Format::Json => report.json(),

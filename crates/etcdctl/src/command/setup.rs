@@ -1,12 +1,15 @@
 //! `setup` and the commands below it, and the flags that they share with `certs`.
 
+mod restore;
+
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cli::{Command, Exit, Flag, Invocation, Kind, Outcome, out};
-use setup::{Address, DEFAULT_DIR, Destination, Host, Identity, Key, Options, Policy, Sealed};
+use setup::{Address, DEFAULT_DIR, Destination, Host, Identity, InitOptions, Key, Options, Sealed};
 
+use super::backup::s3;
 use crate::global::{FLAGS, block_on};
 
 pub(super) const DIR: Flag =
@@ -62,14 +65,46 @@ host before it changes anything, and can be repeated.",
 
 static INIT: Command = Command {
     name: "init",
-    short: "Create a CA and the first member of a cluster",
+    short: "Create the first member of a cluster, empty or from a backup",
     long: "Creates a CA, this host's certificates and settings, and a cluster of one member with authentication enabled. It
 starts etcd.service, and a timer that renews the certificates. The CA key stays on this host, unless --ca-key names
-another place for it.
+another place for it. If that file exists, its CA is used. Save a copy of the key away from the members and the backups.
+
+With --restore, the cluster gets the data of a backup repository, a snapshot file or a standby. Stop all old members
+first. The backup is checked before anything is stopped or moved. The cluster gets a new ID, its revision is bumped and
+compacted, and authentication is enabled. With the saved CA in --ca-key, or still on this host, applications keep their
+certificates. Repeating the command never replaces the restored data, unless you add --restore-again.
 
 With --dir DIR --no-start, it needs neither root nor systemd. A shell can source DIR/etcd.env to run the member, and
 DIR/root.env to use etcdctl.",
-    flags: member_flags![CA_KEY, Flag::switch("kubernetes", "leave compaction to the Kubernetes API server"), LIFETIME],
+    examples: "  # A new cluster
+  sudo etcdctl setup init --address 10.0.0.1
+
+  # After the loss of all hosts
+  sudo etcdctl setup init --address 10.0.0.1 --restore /backups --ca-key /media/ca.key --store-ca-key",
+    flags: member_flags![
+        Flag::switch("allow-auth-disabled", "with --restore: continue without users that the backup has not saved; authentication is enabled anyway"),
+        Flag::new(Kind::Uint, "bump-revision", "1000000000", "with --restore: how much to add to the highest known revision"),
+        CA_KEY,
+        Flag::switch("force", "with a standby: promote it although its data is outdated or its hash was wrong"),
+        Flag::new(Kind::Texts, "identity", "", "with a repository: age identity file that decrypts it"),
+        s3::INSTANCE_CREDENTIALS,
+        Flag::switch("kubernetes", "leave compaction to the Kubernetes API server"),
+        LIFETIME,
+        Flag::switch("offline", "with a standby: do not read its repository again"),
+        Flag::text("restore", "", "backup repository (a directory or s3://BUCKET/PREFIX), snapshot file or standby to restore"),
+        Flag::switch("restore-again", "restore although this host has restored before, and move its data aside"),
+        Flag::text("restore-point", "", "with a repository: the state that etcdctl backup restore has printed this value for"),
+        Flag::int("revision", "with a repository: the revision to restore (default the latest)"),
+        s3::ADDRESSING_STYLE,
+        s3::CACERT,
+        s3::ENDPOINT,
+        s3::REGION,
+        Flag::switch("skip-hash-check", "with a snapshot file: accept a copy of a member's database, which has no checksum"),
+        Flag::switch("store-ca-key", "also keep the key of --ca-key on this host, which then renews its certificates itself"),
+        Flag::text("time", "", "with a repository: the time to restore, such as 2026-01-31T12:00:00Z or \"10m ago\""),
+        Flag::text("timeline", "", "with a repository: the timeline to restore from (default the newest that has the state)")
+    ],
     required: &["address"],
     run: Some(init),
     ..Command::EMPTY
@@ -107,9 +142,15 @@ that has lost its data, it replaces that member.",
 
 fn init(invocation: &Invocation) -> Outcome {
     let (host, options) = (host(invocation, 0)?, options(invocation)?);
-    let policy =
-        Policy { lifetime: lifetime(invocation)?, is_for_kubernetes: invocation.switch("kubernetes") };
-    print(setup::init(&host, options, policy))
+    let init = InitOptions {
+        lifetime: invocation.is_given(LIFETIME.name).then(|| lifetime(invocation)).transpose()?,
+        is_for_kubernetes: invocation.switch("kubernetes"),
+        stores_ca_key: invocation.switch("store-ca-key"),
+    };
+    match restore::Backup::parse(invocation)? {
+        Some(backup) => print(setup::restore(&host, options, init, &backup.request()?)),
+        None => print(setup::init(&host, options, init)),
+    }
 }
 
 fn invite(invocation: &Invocation) -> Outcome {

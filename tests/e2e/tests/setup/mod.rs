@@ -22,6 +22,11 @@ pub(crate) fn run_isolated(arguments: &[&Path]) {
 }
 
 #[test]
+fn a_cluster_is_restored_with_its_ca() {
+    run_isolated(&[&script("restore.sh")]);
+}
+
+#[test]
 fn a_cluster_is_set_up_and_its_ca_is_rotated() {
     run_isolated(&[&script("local.sh")]);
 }

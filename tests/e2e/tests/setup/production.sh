@@ -3,7 +3,17 @@
 
 for n in 1 2 3; do on $n 'ln -s /run/dist/mainstay-etcd_*.deb .'; done
 run_page production.md
-# The restore has changed the cluster ID, which must not make a repeated join look like another setup.
+# A restore by hand changes the cluster ID, which must not make a repeated join look like another setup.
+share backups
+for n in 1 2 3; do on $n 'systemctl stop etcd'; done
+for n in 1 2 3; do
+  on $n '. /etc/etcd/etcd.env; rm -r "$ETCD_DATA_DIR"
+    etcdctl backup restore backups --data-dir "$ETCD_DATA_DIR" --initial-cluster-token restored --name "$ETCD_NAME" \
+      --initial-advertise-peer-urls "$ETCD_INITIAL_ADVERTISE_PEER_URLS" \
+      --initial-cluster "$(for n in 1 2 3; do echo etcd-10.0.0.$n=https://10.0.0.$n:2380; done | paste -sd,)"
+    systemctl start --no-block etcd'
+done
+eventually on 1 '. app/client.env; etcdctl get /app/color | grep blue'
 on 2 'cat > first.join' < cluster.join
 on 2 'etcdctl certs renew; etcdctl setup join first.join --address 10.0.0.2' < cluster.join.key
 run_page certificates.md

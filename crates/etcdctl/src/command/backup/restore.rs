@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use backup::restore::counted;
 use backup::restore::data_dir::{self, AuthPolicy, Compaction, Contents, Options};
 use backup::restore::point::Point;
-use backup::restore::reader::Reader;
+use backup::restore::reader::{Reader, Timeline};
 use backup::restore::replay::Replayed;
-use backup::restore::target::{self, Wanted};
+use backup::restore::target::{self, Target, Wanted};
 use backup::restore::time::{self, precise};
 use cli::{Command, Exit, Flag, Invocation, Outcome, err, out};
 use etcdutl::command::{RESTORE as RESTORE_SNAPSHOT, restore_request};
@@ -124,17 +124,42 @@ fn options(invocation: &Invocation) -> Result<Options, Exit> {
         (false, true) => Compaction::None,
         (false, false) => Compaction::Recorded,
     };
-    let allows_disabled = invocation.switch("allow-auth-disabled");
-    let auth = if allows_disabled { AuthPolicy::AllowDisabled } else { AuthPolicy::KeepEnabled };
-    Ok(Options { auth, compaction, first_revision: None })
+    Ok(Options { auth: auth_policy(invocation), compaction, first_revision: None })
+}
+
+pub(in crate::command) fn auth_policy(invocation: &Invocation) -> AuthPolicy {
+    if invocation.switch("allow-auth-disabled") { AuthPolicy::AllowDisabled } else { AuthPolicy::KeepEnabled }
+}
+
+/// The state that the flags select for a new data directory.
+pub(in crate::command) struct Selection {
+    timeline: Option<String>,
+    wanted: Wanted,
+}
+
+impl Selection {
+    pub(in crate::command) fn parse(invocation: &Invocation) -> Result<Selection, Exit> {
+        Ok(match restore_point(invocation)? {
+            Some(point) => Selection { timeline: Some(point.timeline), wanted: Wanted::Point(point.pins) },
+            None => Selection {
+                timeline: timeline_flag(invocation).map(str::to_owned),
+                wanted: wanted(invocation)?,
+            },
+        })
+    }
+
+    pub(in crate::command) fn target<'a>(
+        &self,
+        reader: &Reader,
+        timelines: &'a [Timeline],
+    ) -> Result<Target<'a>, Exit> {
+        let candidates = target::filter(timelines, self.timeline.as_deref()).map_err(exit)?;
+        target::select(reader, candidates, self.wanted).map_err(exit)
+    }
 }
 
 fn restore_data_dir(invocation: &Invocation) -> Outcome {
-    let (point, options) = (restore_point(invocation)?, options(invocation)?);
-    let (timeline, wanted) = match &point {
-        Some(point) => (Some(point.timeline.as_str()), Wanted::Point(point.pins)),
-        None => (timeline_flag(invocation), wanted(invocation)?),
-    };
+    let (selection, options) = (Selection::parse(invocation)?, options(invocation)?);
     let request = restore_request(invocation, PathBuf::new())?;
     let store = existing(invocation)?;
     // Before anything is downloaded.
@@ -146,8 +171,7 @@ fn restore_data_dir(invocation: &Invocation) -> Outcome {
     let mut reader = Reader::new(store, parent.unwrap_or(&std::env::temp_dir())).map_err(exit)?;
     reader.skips_snapshot_checksums = request.skip_check;
     let timelines = reader.timelines().map_err(exit)?;
-    let target =
-        target::select(&reader, target::filter(&timelines, timeline).map_err(exit)?, wanted).map_err(exit)?;
+    let target = selection.target(&reader, &timelines)?;
     let restored = data_dir::restore(&reader, target, &request, options).map_err(exit)?;
     let highest = target::highest_revision(&timelines);
     if let Some(warning) = bump_warning(restored.revision, request.bump, highest) {

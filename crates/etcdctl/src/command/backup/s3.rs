@@ -32,7 +32,7 @@ pub(in crate::command) const SSE_KMS_KEY_ID: Flag =
     Flag::text("s3-sse-kms-key-id", "", "ID or ARN of the KMS key for server-side encryption");
 
 /// All flags that apply only to a bucket.
-pub(super) static FLAGS: [Flag; 7] =
+pub(in crate::command) static FLAGS: [Flag; 7] =
     [INSTANCE_CREDENTIALS, ADDRESSING_STYLE, CACERT, ENDPOINT, REGION, SSE, SSE_KMS_KEY_ID];
 
 pub(in crate::command) fn settings(invocation: &Invocation) -> Result<Settings, Exit> {
