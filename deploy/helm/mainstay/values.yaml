@@ -154,8 +154,10 @@ backup:
 # Afterwards, change only `enabled`: the other values keep the restored claims in the output of `helm template`.
 restore:
   enabled: false
-  # Required for a backup, so that all members restore the same state. `etcdctl backup status` shows the newest one.
+  # For a backup, one of these two is required, so that all members restore the same state. `etcdctl backup status` shows
+  # the newest revision; stop the backup before you restore it. A restore prints its point, which is exact in any case.
   revision: 0
+  point: ""
   # One of these two is required.
   s3: ""
   existingClaim: ""

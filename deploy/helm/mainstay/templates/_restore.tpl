@@ -36,6 +36,6 @@ the token depends only on the values. Restored members never found a cluster, an
 */}}
 {{- define "mainstay.restoreToken" -}}
 {{- $salt := ternary uuidv4 "" (eq (include "mainstay.isConnected" .) "true") -}}
-{{- $source := pick .Values.restore "s3" "existingClaim" "snapshot" "revision" "bumpRevision" -}}
+{{- $source := pick .Values.restore "s3" "existingClaim" "snapshot" "revision" "point" "bumpRevision" -}}
 {{ include "mainstay.domain" . }}-restored-{{ print $salt (toJson $source) | sha256sum | trunc 16 }}
 {{- end }}

@@ -24,7 +24,7 @@ true
 {{/* `etcdctl doctor` and `etcdutl repair` advise the flag, so it is accepted in extraArgs. */}}
 {{- define "mainstay.isDeclaredExisting" -}}
 {{- $hasFlag := has "--initial-cluster-state=existing" (.Values.extraArgs | default list) -}}
-{{- $isRestored := or .Values.restore.revision .Values.restore.snapshot -}}
+{{- $isRestored := or .Values.restore.revision .Values.restore.point .Values.restore.snapshot -}}
 {{- $isBlindUpgrade := and .Release.IsUpgrade (not (include "mainstay.isConnected" .)) -}}
 {{- if or .Values.existingCluster $hasFlag $isRestored $isBlindUpgrade -}}
 true

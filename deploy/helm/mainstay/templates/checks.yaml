@@ -102,13 +102,16 @@
 {{- if .Values.maintenance }}
 {{- fail "set only one of restore.enabled and maintenance" }}
 {{- end }}
-{{- if and $restore.snapshot (or $restore.s3 $restore.revision) }}
-{{- fail "restore.snapshot names a file in restore.existingClaim: remove restore.s3 and restore.revision" }}
+{{- if and $restore.snapshot (or $restore.s3 $restore.revision $restore.point) }}
+{{- fail "restore.snapshot names a file in restore.existingClaim: remove restore.s3, restore.revision and restore.point" }}
+{{- end }}
+{{- if and $restore.revision $restore.point }}
+{{- fail "set only one of restore.revision and restore.point" }}
 {{- end }}
 {{- if and (include "mainstay.hasRestoreFlag" (list . "--bump-revision")) (ne (include "mainstay.bumpRevision" .) "1000000000") }}
 {{- fail "set only one of restore.bumpRevision and --bump-revision in restore.extraArgs" }}
 {{- end }}
-{{- if not (or $restore.revision $restore.snapshot) }}
+{{- if not (or $restore.revision $restore.point $restore.snapshot) }}
 {{- fail "restore.revision is required: `etcdctl backup status` shows the newest revision. For a snapshot file, set restore.snapshot instead" }}
 {{- end }}
 {{- end }}

@@ -12,7 +12,7 @@ deletes it whatever its annotations are. Without Helm, a claim therefore stays f
 {{- $restored = include "mainstay.initialMembers" . | splitList " " | len }}
 {{- else if and $mayBePruned $restore.snapshot }}
 {{- $restored = 1 }}
-{{- else if and $mayBePruned $restore.revision }}
+{{- else if and $mayBePruned (or $restore.revision $restore.point) }}
 {{- /* The initial members may be fewer by now, because enabling authentication changes them. */}}
 {{- $restored = min 3 .Values.replicas | int }}
 {{- end }}

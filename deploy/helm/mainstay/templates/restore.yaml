@@ -33,7 +33,11 @@ spec:
           command: [/usr/local/bin/etcdctl, backup, restore]
           args:
             {{- include "mainstay.literalArgs" (list ($restore.s3 | default "/backup")) | trim | nindent 12 }}
+            {{- if $restore.point }}
+            - --restore-point={{ $restore.point }}
+            {{- else }}
             - --revision={{ int64 $restore.revision }}
+            {{- end }}
           {{- end }}
             {{- include "mainstay.identityArgs" (list $ $token $pod) | nindent 12 }}
             {{- include "mainstay.bumpArgs" $ | trim | nindent 12 }}

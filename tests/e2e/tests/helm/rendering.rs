@@ -62,6 +62,8 @@ fn mistakes_are_rejected_with_the_name_of_the_value() {
         (json!({"extraArgs": ["--force-new-cluster"]}), "a cluster of its own"),
         (json!({"backup": {"enabled": true}}), "backup.keep is required"),
         (json!({"restore": {"enabled": true, "s3": "s3://b/p"}}), "restore.revision is required"),
+        (json!({"restore": {"enabled": true, "s3": "s3://b/p", "revision": 1, "point": "a"}}), "only one"),
+        (json!({"restore": {"point": "Restore point: a"}}), "point"),
         (json!({"restore": {"bumpRevision": -1}}), "bumpRevision"),
         (
             json!({"restore": {"enabled": true, "s3": "s3://b/p", "bumpRevision": 7, "extraArgs": ["--bump-revision=8"]}}),
@@ -143,6 +145,7 @@ fn a_new_cluster_needs_every_pod_and_no_sign_of_earlier_data() {
         json!({"existingCluster": true}),
         json!({"extraArgs": ["--initial-cluster-state=existing"]}),
         json!({"restore": {"existingClaim": "old", "revision": 7}}),
+        json!({"restore": {"existingClaim": "old", "point": "a.7"}}),
         json!({"restore": {"existingClaim": "old", "snapshot": "snapshot.db"}, "replicas": 1}),
     ] {
         assert_eq!(member_flag(&helm.render("etcd", &values), "initial-cluster-state"), "existing");
@@ -257,8 +260,9 @@ fn claims_stay_in_the_manifest_after_a_restore_and_without_the_backup() {
         of_kind(&helm.render("etcd", values), "PersistentVolumeClaim").into_iter().cloned().collect()
     };
     let snapshot = json!({"restore": {"enabled": true, "existingClaim": "old", "snapshot": "a.db"}});
+    let point = json!({"restore": {"enabled": true, "existingClaim": "old", "point": "a.7"}});
     for (mut values, feature) in
-        [(restoring(), "restore"), (snapshot, "restore"), (with_all_features(), "backup")]
+        [(restoring(), "restore"), (point, "restore"), (snapshot, "restore"), (with_all_features(), "backup")]
     {
         let before = claims(&values);
         assert!(before[0]["metadata"]["annotations"].to_string().contains("Prune=false"));

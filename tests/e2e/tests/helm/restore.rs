@@ -1,5 +1,8 @@
 //! The restore Jobs: their flags, and the data directories that their commands write.
 
+use std::path::Path;
+
+use harness::{Member, Options, ours, run};
 use serde_json::{Value, json};
 
 use super::chart::Helm;
@@ -63,4 +66,68 @@ fn a_restored_cluster_has_a_token_of_its_own() {
         token(&first[0]),
         super::rendering::member_flag(&helm.render("etcd", &json!({})), "initial-cluster-token")
     );
+}
+
+/// What a Job has restored.
+#[derive(Debug, PartialEq)]
+struct Restored {
+    point: String,
+    /// The status of the database, whose hash covers leases and users too.
+    status: Value,
+}
+
+/// Runs a Job's command on an empty volume.
+fn run_job(command: &[String], backup: &Path) -> Restored {
+    let (ours, volume) = (ours(), tempfile::tempdir().expect("scratch is writable"));
+    let data = format!("{}/data", volume.path().display());
+    let mounted = |word: &String| match word.as_str() {
+        "/backup" => backup.display().to_string(),
+        _ => word.replace("/var/lib/etcd/data", &data),
+    };
+    let arguments: Vec<String> = command[1..].iter().map(mounted).collect();
+    let output = run(&ours.etcdctl, &arguments.iter().map(String::as_str).collect::<Vec<_>>()).ok();
+    let point = output.lines().find_map(|line| line.strip_prefix("Restore point: ")).expect("it is printed");
+    let status = ["snapshot", "status", &format!("{data}/member/snap/db"), "-w", "json"];
+    let mut status: Value =
+        serde_json::from_str(&run(&ours.etcdutl.expect("it is built"), &status).ok()).expect("it is JSON");
+    status["totalSize"].take();
+    Restored { point: point.to_owned(), status }
+}
+
+/// Leases, users and the compaction change without a new revision.
+#[test]
+fn jobs_restore_the_same_data_while_the_backup_advances() {
+    let Some(helm) = Helm::find() else { return };
+    let scratch = tempfile::tempdir().expect("scratch is writable");
+    let member = Member::start(&ours(), &scratch.path().join("source"), Options::default());
+    let backup = scratch.path().join("backup");
+    let ctl = |command: &str| {
+        let command = format!("--endpoints={} {command}", member.endpoint());
+        run(&ours().etcdctl, &command.split(' ').collect::<Vec<_>>()).ok()
+    };
+    let change = |command: &str| {
+        ctl(command);
+        ctl(&format!("backup {} --once", backup.display()));
+    };
+    change("put a 1");
+    let lease = ctl("lease grant 600");
+    change(&format!("put b 1 --lease={}", lease.split(' ').nth(1).expect("it prints the id")));
+
+    // The hash also covers the member ids, which depend on the token.
+    let token = ["--initial-cluster-token=same"];
+    let jobs = commands(&helm, json!({"revision": 3, "extraArgs": token}));
+    let first = run_job(&jobs[0], &backup);
+    assert_eq!(first.status["revision"], 1_000_000_003);
+    for (job, command) in jobs[1..].iter().zip(["lease grant 700", "compaction 3"]) {
+        change(command);
+        assert_eq!(run_job(job, &backup).status, first.status, "after {command}");
+    }
+
+    // This causes a newer snapshot of the same revision, which only the point excludes.
+    change("user add app:pw");
+    assert_ne!(run_job(&jobs[1], &backup).point, first.point, "the manual's check detects the difference");
+    change("put c 1");
+    for job in commands(&helm, json!({"point": first.point, "extraArgs": token})) {
+        assert_eq!(run_job(&job, &backup), first);
+    }
 }
