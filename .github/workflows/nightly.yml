@@ -113,6 +113,24 @@ jobs:
       - run: cargo xtask peers 3.7.5
       - run: cargo xtask test e2e/setup_hosts
 
+  disaster:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-go@v5
+        with:
+          go-version: stable
+          cache: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: rustup default 1.95
+      - run: sudo apt-get update -q && sudo apt-get install -y -q age
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - run: micromamba create -y -q -p ~/.cache/mainstay-seaweedfs -c conda-forge seaweedfs=4.18
+      - run: cargo xtask test e2e/disaster
+
   # CI runs these tests only with development builds and upstream's newest patches.
   repetitions:
     runs-on: ubuntu-24.04

@@ -25,6 +25,7 @@ mod connections;
 mod console;
 mod damage;
 mod degraded;
+mod disaster;
 mod docs;
 mod doctor;
 mod earlier_directories;

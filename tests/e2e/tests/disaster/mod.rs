@@ -1,0 +1,49 @@
+//! Disaster recovery beneath a real kube-apiserver, with an encrypted backup in a real S3 server. This suite is in the
+//! nightly set. It needs Go, age and micromamba.
+//!
+//! Reading order: `kubernetes.sh` (the API server and its clients), `scenario.sh`.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use harness::{ours, output, ran_in_a_namespace, with_default_ports};
+
+use crate::backup::bucket::seaweed::Seaweed;
+
+const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/disaster");
+const LIMIT: Duration = Duration::from_secs(1800);
+
+/// Runs a script in `scratch`, with our binaries and `scratch/bin` on the `PATH`.
+fn run(script: &str, scratch: &Path, arguments: &[&str]) {
+    let ours = ours();
+    let binaries = ours.etcd.parent().expect("a binary has a directory").display();
+    let path = format!("{binaries}:{}/bin:{}", scratch.display(), std::env::var("PATH").unwrap());
+    let mut command = Command::new("bash");
+    command.arg(Path::new(SCRIPTS).join(script)).args(arguments).current_dir(scratch).env("PATH", path);
+    let output = output(&mut command, LIMIT);
+    let log = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{log}");
+    log.lines().filter(|line| line.starts_with("=== ")).for_each(harness::say);
+}
+
+#[test]
+fn kubernetes_survives_the_loss_of_all_hosts_through_a_restore_and_a_promotion() {
+    if ran_in_a_namespace() {
+        return;
+    }
+    if ["go", "age-keygen", "micromamba"]
+        .iter()
+        .any(|tool| Command::new(tool).arg("--help").output().is_err())
+    {
+        return harness::skip("this test requires Go, age and micromamba");
+    }
+    let scratch = tempfile::tempdir().unwrap();
+    // The scenario's network has no access to registries.
+    run("install.sh", scratch.path(), &[]);
+    with_default_ports(move || {
+        if let Some(s3) = Seaweed::start() {
+            run("scenario.sh", scratch.path(), &[&s3.url]);
+        }
+    });
+}
