@@ -88,7 +88,8 @@ tls:
   memberSecret: ""
   clientSecret: ""
 
-# Fixed. Each member's volume. Allow four times the quota, which is 2 GiB by default, plus 2 GiB.
+# Each member's volume. Allow four times the quota, which is 2 GiB by default, plus 2 GiB.
+# To change it after the installation, see "Resize the volumes" in docs/helm.md.
 persistence:
   size: 10Gi
   # Empty selects global.storageClass, or else the default class.

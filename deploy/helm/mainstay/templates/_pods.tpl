@@ -137,3 +137,11 @@ resources:
   requests:
     storage: {{ quote $persistence.size }}
 {{- end }}
+
+{{/* Takes a size from the values, or the form in which Kubernetes stores it, and renders it in whole bytes. */}}
+{{- define "mainstay.bytes" -}}
+{{- $decimal := dict "m" 1e-3 "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 -}}
+{{- $binary := dict "Ki" 0x400 "Mi" 0x100000 "Gi" 0x40000000 "Ti" 0x10000000000 "Pi" 0x4000000000000 -}}
+{{- $number := regexFind "^[0-9.]+" . -}}
+{{- mulf $number (get (merge $decimal $binary) (trimPrefix $number .)) | ceil | int64 -}}
+{{- end }}

@@ -363,6 +363,116 @@ scenario_secrets() {
     await_data mainstay-0
 }
 
+# Creates a storage class with the namespace's name and lifetime, so that the scenario changes no class of the cluster.
+create_storage_class() {
+    local provisioner volume
+    provisioner=$(kubectl get storageclass -o 'jsonpath={.items[0].provisioner}')
+    kubectl create -f - <<END
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata:
+  name: $NAMESPACE
+  ownerReferences:
+    - {apiVersion: v1, kind: Namespace, name: $NAMESPACE, uid: $(kubectl get namespace "$NAMESPACE" -o 'jsonpath={.metadata.uid}')}
+provisioner: $provisioner
+volumeBindingMode: WaitForFirstConsumer
+END
+    # The volumes of kube-node.sh are made in advance.
+    if [[ $provisioner == kubernetes.io/no-provisioner ]]; then
+        for volume in pv{1..9}; do kubectl patch pv $volume -p "{\"spec\": {\"storageClassName\": \"$NAMESPACE\"}}"; done
+    fi
+}
+
+# Writes through the Service until the file `stop` exists. A request may fail when its member stops, but not three in a row.
+write_keys() {
+    local number=0 failures=0
+    until [[ -e stop ]]; do
+        if ctl client --dial-timeout=10s --command-timeout=10s put "load/$((++number))" value >/dev/null; then
+            echo "load/$number" >>acknowledged
+            failures=0
+        else
+            ((++failures < 3)) || fail "the cluster stopped accepting writes"
+        fi
+        sleep 0.5
+    done
+    echo "$(wc -l <acknowledged) of $number writes were acknowledged"
+}
+
+# requests SIZE CLAIM...
+requests() {
+    local claim
+    for claim in "${@:2}"; do prints "[$1]" kubectl get pvc "$claim" -o 'jsonpath=[{.spec.resources.requests.storage}]'; done
+}
+
+# resize_template SIZE: the members must neither restart nor lose their controller.
+resize_template() {
+    local format='jsonpath={range .items[*]}{.metadata.uid} {..restartCount} {.metadata.ownerReferences[0].name} {end}' pods
+    pods=$(kubectl get pod mainstay-{0,1,2} -o "$format")
+    set_value persistence "{size: $1, storageClass: $NAMESPACE}"
+    rejects 'Resize the volumes' upgrade
+    documented 'Resize the volumes' 1
+    prints "$pods" kubectl get pod mainstay-{0,1,2} -o "$format"
+}
+
+# Without a CSI driver, no volume grows: this checks the sizes that the claims request.
+scenario_resize() {
+    local backup="enabled: true, keep: 7d, persistence: {storageClass: $NAMESPACE" writer ordinal before revision
+    create_storage_class
+    set_value replicas 1
+    # Kubernetes stores this size as 1536Mi, which later upgrades must not take for a change.
+    set_value persistence "{size: 1.5Gi, storageClass: $NAMESPACE}"
+    set_value backup "{$backup, size: 1Gi}}"
+    documented Install 1
+    ctl mainstay-0 put key precious
+    before=$(claims data-mainstay-0)
+    rejects '-ge 3' documented 'Replace a volume' 1 -N=-0
+    prints "$before" claims data-mainstay-0
+    set_value replicas 3
+    upgrade
+    kubectl rollout status --timeout=10m statefulset/mainstay
+    kubectl run client --image="$MAINSTAY_IMAGE" --env=ETCDCTL_ENDPOINTS=http://mainstay:2379 --command -- etcdctl watch idle
+    eventually ctl client get key
+    write_keys &
+    writer=$!
+    eventually test -s acknowledged
+
+    resize_template 2Gi
+    rejects 'must support resize' documented 'Expand a volume' 1 -N=-0 SIZE=2Gi
+    for ordinal in 0 1 2; do
+        documented 'Replace a volume' 1 -N=-$ordinal
+        prints precious ctl mainstay-$ordinal get key
+    done
+    requests 2Gi data-mainstay-{0,1,2}
+
+    kubectl patch storageclass "$NAMESPACE" -p '{"allowVolumeExpansion": true}'
+    before=$(claims data-mainstay-{0,1,2} mainstay-backup)
+    resize_template 3Gi
+    for ordinal in 0 1 2; do documented 'Expand a volume' 1 -N=-$ordinal SIZE=3Gi; done
+    documented 'Expand a volume' 2 -N=-0
+    set_value backup "{$backup, size: 2Gi}}"
+    upgrade
+    requests 2Gi mainstay-backup
+
+    set_value backup "{$backup, size: 2Gi}, existingClaim: mainstay-backup-2}"
+    documented "Resize the backup's volume" 1 "CLASS=$NAMESPACE" SIZE=4Gi
+    prints mainstay-backup-2 kubectl get pod -l app.kubernetes.io/component=backup -o 'jsonpath={..claimName}'
+    set_value replicas 4
+    upgrade
+    await_data mainstay-3
+    requests 3Gi data-mainstay-{0,1,2,3}
+    prints "$before" claims data-mainstay-{0,1,2} mainstay-backup
+
+    touch stop
+    wait $writer
+    for ordinal in 0 1 2 3; do
+        ctl mainstay-$ordinal get --prefix --keys-only load/ | sort >stored
+        sort acknowledged | comm -23 - stored >lost
+        [[ ! -s lost ]] || fail "mainstay-$ordinal lacks acknowledged writes: $(cat lost)"
+    done
+    revision=$(ctl client put last value -w json | sed 's/.*"revision":\([0-9]*\).*/\1/')
+    eventually prints "revision $revision" documented 'Back up' 1
+}
+
 # Moves to this chart on the volumes of bitnami.yaml, and back.
 scenario_takeover() {
     local chart

@@ -102,6 +102,11 @@ fn chart_keeps_tokens_through_a_restart_without_the_root_secret() {
     chart("secrets");
 }
 
+#[test]
+fn chart_resizes_its_volumes_while_a_client_writes() {
+    chart("resize");
+}
+
 /// This needs a second image, so it runs only on a node of its own.
 #[test]
 fn bitnami_volumes_are_taken_over_and_handed_back() {
