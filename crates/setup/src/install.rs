@@ -23,6 +23,7 @@ pub(crate) const DRY_RUN: &str =
 const ASIDE: &str = ".before-setup-";
 /// The files that stay when a host gets a new setup with the same CA.
 const CA_FILES: [&str; 2] = [CA_KEY, ISSUED];
+const ASIDES_MAX: u32 = 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The options of `init` and `join`.
@@ -449,7 +450,11 @@ pub(crate) fn check_unused(data_dir: &Path) -> Result<()> {
 /// Creates a new directory whose name starts with `base`.
 fn create_aside(base: &Path) -> Result<PathBuf> {
     let suffix = format!("{ASIDE}{}-{}", cli::remedy::timestamp(SystemTime::now()), std::process::id());
-    let path = files::suffixed(base, &suffix);
+    // One command can move several things aside within a second.
+    let first = files::suffixed(base, &suffix);
+    let mut numbered = (2..ASIDES_MAX).map(|number| files::suffixed(&first, &format!("-{number}")));
+    let path =
+        first.exists().then(|| numbered.find(|path| !path.exists())).flatten().unwrap_or(first.clone());
     files::require_absent(&path)?;
     files::create_dir(&path, 0o700, None)?;
     Ok(path)

@@ -59,7 +59,7 @@ on 1 "$init" | grep 'Nothing was restored'
 check test "$(app 1 get /app/newer --print-value-only)" = value
 eventually app 2 put /app/color split
 on 3 'systemctl stop etcd; mv /var/lib/etcd/default/member lost-member; systemctl start --no-block etcd'
-eventually on 3 'curl -s http://10.0.0.3:2381/metrics | grep "^mainstay_autopilot_waiting 1"'
+eventually on 3 'curl -s http://10.0.0.3:2381/metrics | grep "^mainstay_autopilot_waiting.* 1$"'
 on 1 'etcdctl setup invite --output cluster.join' | tee output
 share cluster.join
 join_others --move-existing-data
