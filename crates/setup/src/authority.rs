@@ -40,7 +40,7 @@ pub(crate) struct Authority {
 
 pub(crate) struct Rotation {
     /// The new CA, signed by the previous one, for those who trust only that.
-    cross_signed: Details,
+    pub(crate) cross_signed: Details,
     pub(crate) previous: Details,
 }
 

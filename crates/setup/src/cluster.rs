@@ -19,6 +19,7 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use rustls::sign::SingleCertAndKey;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 
 use crate::files::failed;
@@ -86,6 +87,11 @@ impl Dialer {
         Dialer::new(host.path(TRUST), host.path(MEMBER_PEM), Vec::new())
     }
 
+    /// Connects to client ports as the user root.
+    pub(crate) fn as_root(host: &Host) -> Dialer {
+        Dialer::new(host.path(TRUST), host.path(ROOT_PEM), Vec::new())
+    }
+
     /// Uses certificates that are not installed. Even a killed process leaves no key behind.
     pub(crate) fn in_memory(trust: &str, member: &str) -> Result<Dialer> {
         let descriptors = Path::new("/proc/self/fd");
@@ -97,6 +103,10 @@ impl Dialer {
         let pair = hold(member).map_err(failed("create a file in", descriptors))?;
         let path = |file: &File| descriptors.join(file.as_raw_fd().to_string());
         Ok(Dialer::new(path(&ca), path(&pair), vec![ca, pair]))
+    }
+
+    pub(crate) async fn get(&self, url: &str, path: &str) -> Result<Response<String>> {
+        send(&self.tls, url, path, None).await
     }
 
     pub(crate) async fn cluster_at(&self, url: &str) -> Result<Cluster> {
@@ -212,7 +222,7 @@ pub(crate) async fn refresh(host: &Host, state: &mut State) -> Result<String> {
 
 /// Whether the running member has authentication enabled. `None` if it does not say.
 pub(crate) async fn is_auth_enabled(host: &Host, state: &State) -> Option<bool> {
-    let Dialer { tls, .. } = Dialer::new(host.path(TRUST), host.path(ROOT_PEM), Vec::new());
+    let Dialer { tls, .. } = Dialer::as_root(host);
     let config =
         client::Config { endpoints: vec![state.identity.client_url()], tls: Some(tls), ..Default::default() };
     let client = client::Client::connect(config).await.ok()?;
@@ -234,6 +244,18 @@ pub(crate) fn tolerance(voters: usize, responding: usize) -> String {
         Some(spare) => format!("tolerates {spare} failures"),
     };
     format!("{size}{down} and {verdict}")
+}
+
+/// Whether a process serves this URL, whatever certificates it trusts. The kernel accepts connections for a frozen
+/// process too, so this waits until the server rejects a request without TLS.
+pub(crate) async fn responds(url: &str) -> bool {
+    let attempt = async {
+        let mut socket = tokio::net::TcpStream::connect(url.split_once("://")?.1).await.ok()?;
+        let _reset_or_not = socket.write_all(b"GET /version HTTP/1.0\r\n\r\n").await;
+        let _any_reaction = socket.read_u8().await;
+        Some(())
+    };
+    matches!(tokio::time::timeout(TIMEOUT, attempt).await, Ok(Some(())))
 }
 
 fn field(response: &Response<String>, name: &str) -> Option<String> {

@@ -162,10 +162,25 @@ errors! {
     InvalidUser =>
         "a user name must have 1 to 64 bytes, no leading dash and no control characters, and cannot be etcd-member, which \
          identifies members. Do not add a colon or a password",
-    NotRotated { name: String, reason: String } =>
-        "member {name} does not work with the new CA alone: {reason}. Check that it is running, and run \
-         etcdctl certs rotate-ca apply there; upstream etcd also needs a restart. To finish without it, add \
-         --force",
+    NotRotating =>
+        "no rotation is in progress on this host. If one was started on another host, run etcdctl certs rotate-ca apply \
+         here",
+    NotRotated { members: String } =>
+        "finishing the rotation now would disconnect a running member, so --force does not apply:\n  {members}\nOn the \
+         host of each running one, run etcdctl certs rotate-ca apply; upstream etcd also needs a restart. If it is only \
+         starting, try again",
+    RotationWithoutQuorum { members: String } =>
+        "the members that work with the new CA are not a quorum, so --force does not apply:\n  {members}\nStart those \
+         members, and run etcdctl certs rotate-ca apply on their hosts. If they are lost, see etcdctl doctor",
+    RotationMemberDown { members: String } =>
+        "not every member could be checked:\n  {members}\nStart it, and run etcdctl certs rotate-ca apply on its host. \
+         The others are a quorum, so you can also run etcdctl certs rotate-ca finish with --force",
+    OldClients =>
+        "clients are connected with certificates of the old CA. Give them new files from etcdctl certs issue, and restart \
+         them",
+    NoPreviousCa { path: String } =>
+        "{path} does not have the CA before the current one. Copy that file from a host that has finished the \
+         rotation. If none has it, give the client new files from etcdctl certs issue, and restart it",
     Crypto { reason: String } =>
         "cannot create a certificate or key: {reason}",
     NothingToCheck { path: String } =>

@@ -301,6 +301,7 @@ impl Host {
             ("ETCD_PEER_TRUSTED_CA_FILE", path(TRUST)),
             ("ETCD_PEER_CLIENT_CERT_AUTH", "true".into()),
             ("ETCD_PEER_CERT_ALLOWED_CN", state.policy.generation.member_name()),
+            ("ETCD_WATCH_RECHECK_PERMISSIONS", "true".into()),
         ];
         if identity.metrics_port != 0 {
             settings.push(("ETCD_LISTEN_METRICS_URLS", listen("http", identity.metrics_port)));

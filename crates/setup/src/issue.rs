@@ -86,6 +86,12 @@ pub async fn issue(host: &Host, holder: &Holder, output: &Path, lifetime: Durati
         Some((_, state)) => (cluster::refresh(host, state).await? + "\n", state.cluster.endpoints()),
         None => (String::new(), Vec::new()),
     };
+    let restart = match holder {
+        Holder::User(_) | Holder::PasswordLogin if authority.rotation.is_some() => {
+            format!("The CA is being rotated. {}\n", crate::rotate::RESTART_CLIENTS)
+        }
+        _ => String::new(),
+    };
     let (cert, key, pair) = if let Holder::Member(..) = holder {
         let root = authority.issue(&Holder::root(), &validity)?.combined();
         (ROOT_PEM, ROOT_PEM, [(MEMBER_PEM, issued.combined(), SECRET), (ROOT_PEM, root, SECRET)])
@@ -119,7 +125,7 @@ pub async fn issue(host: &Host, holder: &Holder, output: &Path, lifetime: Durati
         files::write(&record, &format!("{holder} in {}\n{}", shown(&output), issued.chain), PUBLIC, None)?;
     }
     Ok(format!(
-        "Issued a certificate for {holder} in {}: {}.\nIt expires {}. To renew it, repeat this command.\n\n{status}{}",
+        "Issued a certificate for {holder} in {}: {}.\nIt expires {}. To renew it, repeat this command.\n{restart}\n{status}{}",
         shown(&output),
         outputs.iter().map(|(name, ..)| *name).collect::<Vec<_>>().join(", "),
         date(*validity.end()),

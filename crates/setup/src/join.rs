@@ -18,6 +18,7 @@ use crate::cluster::{Cluster, Dialer};
 use crate::envelope::{self, Contents};
 use crate::host::State;
 use crate::install::{DRY_RUN, Existing, Installer};
+use crate::rotate::missed;
 use crate::{Address, Destination, Error, Holder, Host, Key, Options, Policy, Result, Sealed, files, now};
 
 #[derive(Serialize, Deserialize)]
@@ -34,6 +35,44 @@ enum Secret {
     Authority(String),
     /// The certificates of one host, which does not get the CA key.
     Certificates(HostCertificates),
+}
+
+/// What a [`Secret`] gives one host.
+struct Credentials {
+    authority: Option<Authority>,
+    /// For the checks before anything is written.
+    probes: HostCertificates,
+    certificates: HostCertificates,
+}
+
+impl Secret {
+    /// A PEM text that has the CA's certificate.
+    fn ca(&self) -> &str {
+        let (Secret::Authority(pem) | Secret::Certificates(HostCertificates { trust: pem, .. })) = self;
+        pem
+    }
+
+    fn credentials(&self, state: &State, file: &Path) -> Result<Credentials> {
+        Ok(match self {
+            Secret::Authority(text) => {
+                let (authority, member) = (Authority::parse(text, file)?, state.holder());
+                Credentials {
+                    certificates: authority
+                        .issue_for_host(&member, &validity(now(), state.policy.lifetime))?,
+                    probes: authority.issue_for_probes(&member)?,
+                    authority: Some(authority),
+                }
+            }
+            Secret::Certificates(certificates) => {
+                check_invitee(certificates, state, file)?;
+                Credentials {
+                    authority: None,
+                    probes: certificates.clone(),
+                    certificates: certificates.clone(),
+                }
+            }
+        })
+    }
 }
 
 impl Contents for Invitation {
@@ -82,6 +121,15 @@ pub async fn join(host: &Host, options: Options, file: &Path, key: &Key) -> Resu
     if let Some(mut state) = earlier
         && state.identity.has_data()?
     {
+        if missed::has_missed(host, secret.ca())? {
+            let Credentials { authority, probes, certificates } = secret.credentials(&state, file)?;
+            let dialer = Dialer::in_memory(&probes.trust, &probes.member)?;
+            find_cluster(&dialer, &State { cluster: cluster.clone(), ..state.clone() }).await?;
+            if is_dry_run {
+                return Ok(DRY_RUN.into());
+            }
+            missed::catch_up(host, &certificates, authority.as_ref())?;
+        }
         // The others may have no quorum until this member runs again, so their silence is no obstacle.
         let current = Dialer::of(host).cluster(&State { cluster: cluster.clone(), ..state.clone() }).await;
         match current {
@@ -99,18 +147,7 @@ pub async fn join(host: &Host, options: Options, file: &Path, key: &Key) -> Resu
     }
     compare_generations(host, &mut installer, policy, &secret)?;
     let mut state = installer.plan(policy, cluster).await?;
-    let (authority, probes, certificates) = match secret {
-        Secret::Authority(text) => {
-            let (authority, member) = (Authority::parse(&text, file)?, state.holder());
-            let certificates = authority.issue_for_host(&member, &validity(now(), policy.lifetime))?;
-            let probes = authority.issue_for_probes(&member)?;
-            (Some(authority), probes, certificates)
-        }
-        Secret::Certificates(certificates) => {
-            check_invitee(&certificates, &state, file)?;
-            (None, certificates.clone(), certificates)
-        }
-    };
+    let Credentials { authority, probes, certificates } = secret.credentials(&state, file)?;
     let dialer = Dialer::in_memory(&probes.trust, &probes.member)?;
     state.cluster = find_cluster(&dialer, &state).await?;
     check_voters(&dialer, &state).await?;
@@ -129,9 +166,8 @@ fn compare_generations(
     secret: &Secret,
 ) -> Result<()> {
     let Some(own) = installer.previous.as_ref().map(|state| state.policy.generation) else { return Ok(()) };
-    let (Secret::Authority(pem) | Secret::Certificates(HostCertificates { trust: pem, .. })) = secret;
     let trusted = host.trusted_names()?;
-    if !Details::all(pem.as_bytes())
+    if !Details::all(secret.ca().as_bytes())
         .is_ok_and(|all| all.iter().any(|ca| trusted.iter().any(|it| it == ca.name())))
     {
         return Ok(());

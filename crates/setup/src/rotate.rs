@@ -1,19 +1,30 @@
 //! `certs rotate-ca`: replaces the CA in three steps.
 //!
 //! Between `apply` and `finish`, a host trusts both CAs and presents a chain that leads to either. Hosts and clients
-//! can therefore move in any order.
+//! can therefore move in any order. `reopen` returns a host to that state.
+
+pub(crate) mod missed;
+mod readiness;
 
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::authority::{Authority, is_generated, pem};
+use crate::authority::{Authority, Rotation, is_generated, pem};
 use crate::cluster::{self, Dialer};
 use crate::envelope::{self, Contents};
 use crate::files::{self, PUBLIC, shown};
-use crate::host::{ISSUED, MEMBER_PEM, ROOT_PEM, State, TRUST};
+use crate::host::{MEMBER_PEM, ROOT_PEM, State, TRUST};
 use crate::renew::{Renewal, reconcile};
 use crate::{Destination, Error, Host, Key, Result, Sealed, now};
+pub use readiness::{DownMembers, Readiness};
+
+/// The cross-signed certificate and the old CA's certificate of the last rotation that this host has finished.
+const PREVIOUS_CA: &str = "private/previous-ca.crt";
+/// No member can see which CAs a client trusts.
+pub(crate) const RESTART_CLIENTS: &str = "Restart every client after giving it the new files. Go programs such as \
+    kube-apiserver reload their certificate but not their CA file,\nso a client that presents a new certificate may still \
+    trust only the old CA.";
 
 #[derive(Serialize, Deserialize)]
 struct NewAuthority {
@@ -40,7 +51,8 @@ pub async fn start(host: &Host, destination: &Destination) -> Result<Sealed> {
     host.save_authority(&authority)?;
     reconcile(host, &state, &authority, Renewal::WhenDue, now())?;
     let message = format!(
-        "This host now uses {:?}, and still trusts the old CA.\n{}\nNext, copy {} to every other member's host, and run there:\n  {}\n",
+        "This host now uses {:?}, and still trusts the old CA.\n{}\nNext, copy {} to every other member's host, and run there:\n  {}\n\
+         Then give every client new files from etcdctl certs issue.\n{RESTART_CLIENTS}\n",
         authority.name(),
         cluster::refresh(host, &mut state).await?,
         destination.names(),
@@ -82,33 +94,13 @@ pub async fn apply(host: &Host, file: &Path, key: &Key) -> Result<String> {
     reconcile(host, &state, &authority, Renewal::WhenDue, now())?;
     Ok(format!(
         "This host now uses {:?}, and still trusts the old CA.\n{}\nNext, apply the file on the remaining hosts, and give every \
-         client new files from etcdctl certs issue.\nThen run on each host:\n  {}\n",
+         client new files from etcdctl certs issue.\n{RESTART_CLIENTS}\n\
+         Then check which clients still use the old CA, and finish on each host:\n  {}\n  {}\n",
         authority.name(),
         cluster::refresh(host, &mut state).await?,
+        host.command("certs rotate-ca status"),
         host.command("certs rotate-ca finish"),
     ))
-}
-
-/// Checks that every member works with the new CA alone.
-pub async fn check_members(host: &Host) -> Result<()> {
-    let (_lock, state) = host.open()?;
-    let dialer = new_only(host)?;
-    let cluster = Dialer::of(host).cluster(&state).await.unwrap_or(state.cluster);
-    for member in cluster.members {
-        let Some(url) = member.peer_urls.first() else { continue };
-        dialer.cluster_at(url).await.map_err(|error| match error {
-            Error::Unreachable { reason, .. } => Error::NotRotated { name: member.name, reason },
-            _ => error,
-        })?;
-    }
-    Ok(())
-}
-
-/// Trusts only the new CA, and presents this member's certificate without the cross-signed one.
-fn new_only(host: &Host) -> Result<Dialer> {
-    let (current, member) = without_old_ca(host, MEMBER_PEM)?;
-    let trust = pem(host.certificates(TRUST)?.iter().filter(|it| it.name() == current));
-    Dialer::in_memory(&trust, &member)
 }
 
 /// The issuer of one of the host's certificates, and its file without the rest of the chain.
@@ -133,25 +125,13 @@ fn newest_ca(host: &Host) -> Result<String> {
         .unwrap_or_default())
 }
 
-/// Describes the unexpired certificates that this host has issued with an old CA, and has not reissued.
-pub fn outdated_clients(host: &Host) -> Result<Vec<String>> {
-    let (newest, mut outdated) = (newest_ca(host)?, Vec::new());
-    for path in files::list(&host.path(ISSUED))? {
-        let text = files::read(&path)?;
-        let chain = pki::inspect::Details::all(text.as_bytes()).unwrap_or_default();
-        if chain.first().is_some_and(|leaf| leaf.issuer() != newest && leaf.not_after() > now()) {
-            outdated.extend(text.lines().next().map(str::to_owned));
-        }
-    }
-    Ok(outdated)
-}
-
 /// Stops trusting the old CA. This needs no CA key. `ca.crt` changes last, so an interrupted run is still in progress.
 pub async fn finish(host: &Host) -> Result<String> {
     let (_lock, mut state) = host.open()?;
     let mut key_note =
         "Unless you have done so on another host, repeat this with --ca-key, which updates that file.\n";
-    if host.has_external_key() || files::exists(&host.ca_key)? {
+    save_previous_ca(host)?;
+    if has_key(host)? {
         let mut authority = host.authority()?;
         if host.certificates(TRUST)?.iter().all(|it| it.name() != authority.name()) {
             return Err(files::malformed(
@@ -186,9 +166,56 @@ pub async fn finish(host: &Host) -> Result<String> {
     files::write(&host.path(TRUST), &pem(&trusted), PUBLIC, None)?;
     Ok(format!(
         "This host now rejects the certificates and invitations of the old CA. Open connections are not affected.\n{key_note}{}\n\
-         Next, finish on the remaining hosts, and restart the members one at a time to close those connections.\n\
-         Then copy {} to the clients, so that they stop trusting the old CA too.\n",
+         Next, finish on the remaining hosts, and copy {} to the clients, so that they stop trusting the old CA too.\n\
+         To close open connections, restart one member at a time, once etcdctl doctor --can-stop allows it.\n\
+         If a client is locked out, give it new files and restart it, or run on each host:\n  {}\n",
         cluster::refresh(host, &mut state).await?,
         shown(&host.path(TRUST)),
+        host.command("certs rotate-ca reopen"),
     ))
+}
+
+/// Saves what [`reopen`] needs. A repeated `finish` no longer finds the cross-signed certificate, and keeps the file.
+fn save_previous_ca(host: &Host) -> Result<()> {
+    let (chain, trusted) = (host.certificates(ROOT_PEM)?, host.certificates(TRUST)?);
+    let Some(cross_signed) = chain.get(1) else { return Ok(()) };
+    let Some(previous) = trusted.iter().find(|it| it.name() == cross_signed.issuer()) else { return Ok(()) };
+    files::write(&host.path(PREVIOUS_CA), &pem([cross_signed, previous]), PUBLIC, None)
+}
+
+/// Undoes [`finish`], for a client that was forgotten. This needs no CA key. `ca.crt` changes first, because the CA's
+/// file counts as finished until then.
+pub async fn reopen(host: &Host) -> Result<String> {
+    let (_lock, mut state) = host.open()?;
+    let (saved, newest) = (<[_; 2]>::try_from(host.certificates(PREVIOUS_CA)?), newest_ca(host)?);
+    let Some([cross_signed, previous]) = saved.ok().filter(|[it, _]| it.name() == newest) else {
+        return Err(Error::NoPreviousCa { path: shown(&host.path(PREVIOUS_CA)) });
+    };
+    let authority = has_key(host)?.then(|| host.authority()).transpose()?;
+    let mut trusted = host.certificates(TRUST)?;
+    trusted.retain(|it| it.name() != previous.name());
+    files::write(&host.path(TRUST), &pem(trusted.iter().chain([&previous])), PUBLIC, None)?;
+    if let Some(mut authority) = authority {
+        authority.rotation = Some(Rotation { cross_signed, previous });
+        host.save_authority(&authority)?;
+        reconcile(host, &state, &authority, Renewal::WhenDue, now())?;
+    } else {
+        for name in [MEMBER_PEM, ROOT_PEM] {
+            let (path, leaf) = (host.path(name), pem(host.certificates(name)?.first()));
+            let text =
+                without_old_ca(host, name)?.1.replacen(&leaf, &(leaf.clone() + &pem([&cross_signed])), 1);
+            files::write(&path, &text, files::SECRET, files::Owner::of(&path).ok())?;
+        }
+    }
+    Ok(format!(
+        "This host trusts the old CA again, including its invitations and any key that has leaked.\n{}\n\
+         Next, reopen the rotation on the remaining hosts; a member that runs upstream etcd also needs a restart.\n\
+         Once all clients have new files and have been restarted, run on each host:\n  {}\n",
+        cluster::refresh(host, &mut state).await?,
+        host.command("certs rotate-ca finish"),
+    ))
+}
+
+fn has_key(host: &Host) -> Result<bool> {
+    Ok(host.has_external_key() || files::exists(&host.ca_key)?)
 }

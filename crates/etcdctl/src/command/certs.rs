@@ -4,6 +4,7 @@ use std::io::IsTerminal;
 
 use cli::{Command, Exit, Flag, Invocation, Kind, Outcome, out};
 use setup::check::{self, Role, Target};
+use setup::rotate::{DownMembers, Readiness};
 use setup::{Generation, Holder, Host, Renewal, rotate};
 
 use super::setup::{
@@ -83,10 +84,11 @@ If the CA key is kept elsewhere, name it with --ca-key, or run etcdctl certs iss
 static ROTATE: Command = Command {
     name: "rotate-ca",
     usage: "<subcommand>",
-    short: "Replace the CA without downtime",
-    long: "Run start on one host, and apply on the others. Then reissue the certificates of all clients, and run finish on
-every host. Old and new certificates both work until then. Afterwards, old certificates and invitations are rejected.",
-    children: &[&APPLY, &FINISH, &START],
+    short: "Replace the CA while the cluster keeps running",
+    long: "Run start on one host, and apply on the others. Then give every client new files and restart it: Go programs such as
+kube-apiserver reload their certificate but not their CA file. Check with status, and run finish on every host. Old and
+new certificates both work until then. Afterwards, old certificates and invitations are rejected.",
+    children: &[&APPLY, &FINISH, &REOPEN, &START, &STATUS],
     ..Command::EMPTY
 };
 
@@ -114,13 +116,30 @@ static FINISH: Command = Command {
     flags: &[
         CA_KEY,
         DIR,
-        Flag::switch(
-            "force",
-            "finish even if a member is down or still uses the old CA, which disconnects it",
-        ),
-        Flag::switch("yes", "confirm that all clients have new certificates"),
+        Flag::switch("force", "skip members that are down, if the others are a quorum"),
+        Flag::switch("yes", "confirm that all clients have new files and have been restarted"),
     ],
     run: Some(finish),
+    ..Command::EMPTY
+};
+
+static STATUS: Command = Command {
+    name: "status",
+    short: "List the members and clients that still use the old CA",
+    long: "Lists the members and clients that still use the old CA. The exit code is 0 if every member works with the new CA alone,
+and no client is connected with a certificate of the old CA. Other clients cause only warnings.",
+    flags: &[CA_KEY, DIR],
+    run: Some(status),
+    ..Command::EMPTY
+};
+
+static REOPEN: Command = Command {
+    name: "reopen",
+    short: "Trust the old CA again on this host, after finish has locked out a client",
+    long: "Trusts the old CA again, after finish has locked out a client. Run it on every host, and repeat finish later. Do not use
+it after a leak: whatever the old CA has signed works again.",
+    flags: &[CA_KEY, DIR],
+    run: Some(|invocation| print(rotate::reopen(&host(invocation, 0)?))),
     ..Command::EMPTY
 };
 
@@ -203,23 +222,31 @@ fn apply(invocation: &Invocation) -> Outcome {
     print(rotate::apply(&host, &cli::path_of(&invocation.arguments[0]), &key(invocation)?))
 }
 
+fn status(invocation: &Invocation) -> Outcome {
+    let host = host(invocation, 0)?;
+    block_on(async {
+        let readiness = Readiness::check(&host).await.map_err(Exit::error)?;
+        out(readiness.members() + &readiness.clients())?;
+        readiness.require_members(DownMembers::Required).and(readiness.require_clients()).map_err(Exit::error)
+    })
+}
+
 fn finish(invocation: &Invocation) -> Outcome {
     const WARNING: &str =
         "clients whose certificate or CA file is from before the rotation will be unable to connect";
     let host = host(invocation, 0)?;
     if rotate::is_in_progress(&host).map_err(Exit::error)? {
-        if !invocation.switch("force") {
-            block_on(async { rotate::check_members(&host).await.map_err(Exit::error) })?;
-        }
-        for client in rotate::outdated_clients(&host).map_err(Exit::error)? {
-            cli::err(&format!(
-                "Warning: the certificate for {client} has not been reissued with the new CA.\n"
-            ));
-        }
+        let down = if invocation.switch("force") { DownMembers::Skipped } else { DownMembers::Required };
+        block_on(async {
+            let readiness = Readiness::check(&host).await.map_err(Exit::error)?;
+            readiness.require_members(down).map_err(Exit::error)?;
+            cli::err(&(readiness.members() + &readiness.clients()));
+            Ok(())
+        })?;
         let prompt = format!("After this step, {WARNING}.\nType yes to continue: ");
         if !(invocation.switch("yes") || std::io::stdin().is_terminal() && cli::confirm(&prompt)?) {
             return Err(Exit::error(format!(
-                "{WARNING}. Give them new files from etcdctl certs issue, and add --yes"
+                "{WARNING}. Give them new files from etcdctl certs issue, restart them, and add --yes"
             )));
         }
     }

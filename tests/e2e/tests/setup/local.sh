@@ -58,6 +58,10 @@ for n in 2 3; do etcdctl certs rotate-ca apply new.ca --dir m$n < new.key; done
 fails 'from the old CA' etcdctl certs check --dir m2
 fails 'old has not been reissued' etcdctl certs rotate-ca finish --dir m2 < /dev/null
 fails 'add --yes' etcdctl certs rotate-ca finish --dir m1 < /dev/null
+(. old/client.env; exec etcdctl watch /app/key) > /dev/null &
+eventually fails 'clients are connected' etcdctl certs rotate-ca status --dir m3
+kill $!
+eventually etcdctl certs rotate-ca status --dir m3
 for n in 1 2 3; do
   eventually etcdctl certs rotate-ca finish --dir m$n --yes
   etcdctl certs rotate-ca apply new.ca --dir m$n < new.key

@@ -27,6 +27,11 @@ fn a_cluster_is_restored_with_its_ca() {
 }
 
 #[test]
+fn a_rotation_spares_clients_and_the_quorum() {
+    run_isolated(&[&script("rotation.sh")]);
+}
+
+#[test]
 fn a_cluster_is_set_up_and_its_ca_is_rotated() {
     run_isolated(&[&script("local.sh")]);
 }
