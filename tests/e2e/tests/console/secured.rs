@@ -53,6 +53,7 @@ fn the_console_uses_a_client_certificate_and_shows_limits() {
     browser.sees("main", "keeps its previous limits");
     browser.click("Overview");
     browser.sees("#findings", "--limits-file cannot be used");
+    browser.sees("#client-certificates", "127.0.0.1");
     a_certificate_user_finds_their_keys(&browser, &connection);
     browser.assert_no_errors();
 }
@@ -82,5 +83,4 @@ fn a_certificate_user_finds_their_keys(browser: &Browser, connection: &[&str]) {
     browser.sees("#users", "node");
     browser.click("Overview");
     browser.sees("#certificates", "--trusted-ca-file");
-    browser.sees("#client-certificates", "127.0.0.1");
 }
