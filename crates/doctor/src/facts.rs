@@ -93,6 +93,8 @@ pub(crate) struct Observation {
     /// Whether the member has not responded since this was observed, although it should have.
     pub(crate) is_overdue: bool,
     pub(crate) denial: Option<Denial>,
+    /// How long the login took, if that was longer than a request may take.
+    pub(crate) slow_login: Option<Duration>,
     /// How long a linearizable read took. `None` if none could be tried.
     pub(crate) read: Option<Result<Duration, String>>,
     /// Whether a raft entry that it proposed was applied. `None` if none could be tried.

@@ -94,7 +94,7 @@ kinds! {
     Certificate = "certificate", "A member's certificate expires soon or cannot be read";
     ClientCertificate = "client-certificate", "A client's certificate expires soon";
     Clock = "clock", "A member's clock differs from this machine's";
-    Slow = "slow", "Reads are slow";
+    Slow = "slow", "Reads or logins are slow";
     SlowDisk = "slow-disk", "Disk writes are slow";
     Files = "files", "A member is running out of file descriptors";
     Elections = "elections", "The leader changes often";

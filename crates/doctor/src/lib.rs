@@ -37,6 +37,7 @@ pub use finding::{Action, Check, Finding, Kind, Remedy, Severity, Step, Subject}
 pub use latency::Latency;
 pub use links::{Certificate, Link, LinkFailure};
 pub use monitor::Monitor;
+pub use rules::departure::{Departure, UnknownMember, Verdict};
 pub use rules::health::{Health, State};
 pub use samples::Sample;
 

@@ -67,7 +67,7 @@ fn links_line(cluster: &Cluster) -> Option<String> {
 }
 
 /// Names and paths come from the servers, and must not control the terminal or forge a line.
-fn printable(line: &str) -> String {
+pub(crate) fn printable(line: &str) -> String {
     line.chars()
         .map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() })
         .collect()

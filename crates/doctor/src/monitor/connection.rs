@@ -16,6 +16,7 @@ use usage::listeners::{self, Listeners};
 use usage::report::{self, Report};
 
 use super::http::{Source, candidates, decode, uses_tls};
+use super::login;
 use crate::activity::Unavailable;
 use crate::facts::{Denial, HashError, KvHash, MemberId, Observation, Problem, SLOW_READ, WriteError};
 use crate::links::Certificate;
@@ -111,17 +112,17 @@ impl Connector {
         let anonymous = anonymous.map_err(|error| Problem::Request(error.to_string()))?;
         let (mut http_url, mut pages) = self.find_pages(endpoint, &anonymous).await;
         let has_password = matches!(config.credentials, Some(Credentials::Password { .. }));
-        let client = match login {
-            Some(login) => login.only(endpoint),
+        let (client, slow_login) = match login {
+            Some(login) => (login.only(endpoint), None),
             // Logging in would only wait for its timeout.
             None if has_password && pages.status().is_some_and(|status| status.leader == 0) => {
-                Err(ErrorCode::NoLeader.into())
+                (Err(ErrorCode::NoLeader.into()), None)
             }
-            None => Client::connect(config).await,
+            None => login::log_in(config, self.source(http_url.as_deref().unwrap_or(endpoint))).await,
         };
         let denial = client.as_ref().err().map(|error| denial_of(error).unwrap_or(Denial::LoginUnavailable));
         let (client, mut seen) =
-            (client.unwrap_or(anonymous), Observation { denial, ..Observation::default() });
+            (client.unwrap_or(anonymous), Observation { denial, slow_login, ..Observation::default() });
         let status = match client.call(pb::StatusRequest {}, Context::timeout(self.request_timeout)).await {
             Ok(status) => status,
             // The token may have expired while there is no quorum to renew it.
@@ -159,6 +160,13 @@ impl Connector {
         else {
             return (None, pages);
         };
+        // It has no separate port, so the first attempt may only have met a busy member.
+        if http_urls.is_empty() {
+            let urls: Vec<String> =
+                [endpoint.to_owned()].into_iter().chain(self.http_endpoints.clone()).collect();
+            let found = self.pages_of(MemberId(member_id), &urls).await;
+            return found.map_or((None, pages), |(url, pages)| (Some(url), pages));
+        }
         let urls: Vec<String> =
             http_urls.iter().flat_map(|listener| candidates(endpoint, listener)).collect();
         for urls in [&self.http_endpoints, &urls] {

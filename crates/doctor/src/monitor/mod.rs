@@ -2,13 +2,14 @@
 //!
 //! `discover.rs` finds the members, `connection.rs` queries one endpoint, and `http.rs` finds and reads its HTTP routes.
 //! `polls.rs` repeats that for live views, and `compare.rs` collects the hashes of the members' data.
-//! `duplicates.rs` finds servers that share a member ID.
+//! `duplicates.rs` finds servers that share a member ID, and `login.rs` logs in.
 
 mod compare;
 mod connection;
 mod discover;
 mod duplicates;
 mod http;
+mod login;
 mod polls;
 
 use std::cell::{Cell, RefCell};
@@ -25,7 +26,8 @@ use usage::history::{Event, History};
 use crate::activity::Unavailable;
 use crate::command_line::CommandLine;
 use crate::facts::{Cluster, Denial, HashError, KvHash, MemberId, Observation};
-use crate::{Error, Options, Report};
+use crate::rules::departure::judge;
+use crate::{Departure, Error, Options, Report, UnknownMember, Verdict};
 use connection::{Connection, Connector, ReadProbe};
 use discover::{Discovery, Roster, discover};
 use polls::Polls;
@@ -94,6 +96,33 @@ impl Monitor {
 
     /// Runs every check on new connections. Each member reads its whole database.
     pub async fn examine(&self) -> Report {
+        let mut found = self.observe().await;
+        let mut open = found.connections();
+        // Events only explain findings, so no check is missing without them.
+        join_all(open.iter_mut().map(|one| async {
+            one.seen.activity.events = one.history(EVENTS_PERIOD).await.unwrap_or_default().events;
+        }))
+        .await;
+        compare::collect_hashes(&mut open, self.hash_timeout).await;
+        self.examined_at.set(SystemTime::now());
+        self.examined
+            .replace(open.iter().map(|one| (one.seen.member_id(), Examined::of(&one.seen))).collect());
+        self.report(found)
+    }
+
+    /// Checks whether the cluster can do without the member that has this name or ID. It reads no database.
+    ///
+    /// # Errors
+    /// The member list has no such member, or several.
+    pub async fn judge(&self, name: &str, departure: Departure) -> Result<Verdict, UnknownMember> {
+        // An earlier member list may lack a voter.
+        self.roster.take();
+        let report = self.report(self.observe().await);
+        judge(&report.cluster, &report.findings, name, departure)
+    }
+
+    /// Opens new connections, tests reads and writes, and takes samples until they are conclusive.
+    async fn observe(&self) -> Discovery {
         let (connector, started) = (&*self.connector, Instant::now());
         let mut found = self.discover(async |url, login| connector.open(url, login).await).await;
         let mut open = found.connections();
@@ -124,16 +153,7 @@ impl Monitor {
                 break;
             }
         }
-        // Events only explain findings, so no check is missing without them.
-        join_all(open.iter_mut().map(|one| async {
-            one.seen.activity.events = one.history(EVENTS_PERIOD).await.unwrap_or_default().events;
-        }))
-        .await;
-        compare::collect_hashes(&mut open, self.hash_timeout).await;
-        self.examined_at.set(SystemTime::now());
-        self.examined
-            .replace(open.iter().map(|one| (one.seen.member_id(), Examined::of(&one.seen))).collect());
-        self.report(found)
+        found
     }
 
     /// Runs the checks that are cheap enough for a live view, and takes the others from the last examination. A member

@@ -95,21 +95,29 @@ fn advice(target: &Member, failure: LinkFailure) -> String {
     }
 }
 
+fn are_linked(one: &Member, other: &Member) -> bool {
+    let fails = |from: &Member, to: &Member| from.link_to(to).is_some_and(|link| link.failure.is_some());
+    !fails(one, other) && !fails(other, one)
+}
+
+/// Whether one of these voters can connect to a quorum of them, in both directions.
+pub(super) fn have_quorum(voters: &[&Member], quorum: usize) -> bool {
+    voters.iter().any(|leader| voters.iter().filter(|one| are_linked(leader, one)).count() >= quorum)
+}
+
 /// How many of the `available` voters can fail, whichever they are, so that one of the rest can still connect to a
 /// quorum. A link that was not checked counts as working.
 pub(super) fn failure_tolerance(available: &[&Member], quorum: usize) -> usize {
-    let fails = |from: &Member, to: &Member| from.link_to(to).is_some_and(|link| link.failure.is_some());
-    let works = |one: usize, other: usize| {
-        !fails(available[one], available[other]) && !fails(available[other], available[one])
-    };
+    let works = |one: usize, other: usize| are_linked(available[one], available[other]);
     let all = 0..available.len();
     if available.len() > ENUMERATED_VOTERS_MAX {
         let fully_linked = all.clone().filter(|one| all.clone().all(|other| works(*one, other)));
         return fully_linked.count().saturating_sub(quorum);
     }
     let ends_quorum = |lost: &u32| {
-        let rest = all.clone().filter(|one| lost >> one & 1 == 0);
-        !rest.clone().any(|leader| rest.clone().filter(|one| works(leader, *one)).count() >= quorum)
+        let rest: Vec<&Member> =
+            all.clone().filter(|one| lost >> one & 1 == 0).map(|one| available[one]).collect();
+        !have_quorum(&rest, quorum)
     };
     let fewest = (0..1 << available.len()).filter(ends_quorum).map(u32::count_ones).min();
     fewest.unwrap_or_default().saturating_sub(1) as usize

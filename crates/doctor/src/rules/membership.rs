@@ -16,6 +16,7 @@ const OTHER_CLUSTER_SECONDS: u64 = 2;
 pub(super) fn check_member(cluster: &Cluster, responder: Responder<'_>) -> Vec<Finding> {
     let findings = [
         service(cluster, responder),
+        slow_login(responder.seen),
         write(cluster, responder),
         lag(cluster, responder),
         learner(cluster, responder),
@@ -52,7 +53,10 @@ fn service(cluster: &Cluster, Responder { member, seen }: Responder<'_>) -> Opti
             && !seen.status.is_learner
             && !space::is_disk_full(seen) =>
         {
-            error(Kind::Read, "logging in fails, because the member cannot commit requests".into())
+            error(
+                Kind::Read,
+                "logging in does not complete: the member is overloaded, or cannot commit requests".into(),
+            )
         }
         // These causes have their own findings.
         Some(Err(_)) if space::is_disk_full(seen) || seen.is_disk_hung() || seen.is_outvoted() => None,
@@ -64,6 +68,13 @@ fn service(cluster: &Cluster, Responder { member, seen }: Responder<'_>) -> Opti
         }
         _ => None,
     }
+}
+
+fn slow_login(seen: &Observation) -> Option<Finding> {
+    let what = format!("logging in took {}", quantity::duration(seen.slow_login?));
+    let advice = "Check the member's CPU load and --bcrypt-cost, and whether a client logs in for each request. A lower \
+                  cost takes effect when a password is set again. Client certificates need no login.";
+    Some(Finding::new(Severity::Warning, Kind::Slow, what).advice(advice))
 }
 
 fn write(cluster: &Cluster, Responder { seen, .. }: Responder<'_>) -> Option<Finding> {

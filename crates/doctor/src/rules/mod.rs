@@ -11,6 +11,7 @@ mod clients;
 mod configuration;
 mod consistency;
 mod coverage;
+pub(crate) mod departure;
 mod details;
 mod divergence;
 mod duplicates;

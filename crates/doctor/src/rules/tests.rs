@@ -7,6 +7,7 @@ use client::probe::Failure;
 use tokio::time::Instant;
 use usage::report::{Limit, Report, Watcher};
 
+use super::departure::{Departure, judge};
 use super::diagnose;
 use super::health::{Health, State};
 use crate::activity::{Activity, Unavailable};
@@ -632,4 +633,43 @@ fn lost_files_lead_to_a_restore_only_if_no_quorum_has_the_data() {
         assert_eq!(findings[0].kind, Kind::FilesLost);
         assert_eq!(format!("{findings:?}").contains("snapshot restore"), offers_restore);
     }
+}
+
+fn obstacles(cluster: &Cluster, name: &str, departure: Departure) -> String {
+    judge(cluster, &diagnose(cluster), name, departure).unwrap().obstacles.join("; ")
+}
+
+#[test]
+fn a_member_can_stop_only_if_every_other_one_is_confirmed_healthy() {
+    let changes: [Change; 5] = [
+        |seen| seen.status.raft_applied_index -= 1,
+        |seen| seen.read = None,
+        |seen| seen.is_overdue = true,
+        |seen| seen.write = Some(Err(WriteError::NotCommitted("timeout".into()))),
+        |seen| own(seen).disk.as_mut().unwrap().stalled_seconds = 2.0,
+    ];
+    for change in changes {
+        let mut cluster = healthy(5);
+        change(seen(&mut cluster, 2));
+        assert!(obstacles(&cluster, "m1", Departure::Stop).starts_with("m2: "));
+        assert_eq!(obstacles(&cluster, "m2", Departure::Stop), "");
+        assert_eq!(obstacles(&cluster, "m1", Departure::Removal), "");
+    }
+    let mut cluster = healthy(3);
+    seen(&mut cluster, 1).pages.metrics.has_lost_files = true;
+    assert!(obstacles(&cluster, "m1", Departure::Stop).contains("files-lost"));
+}
+
+#[test]
+fn the_members_that_remain_must_be_a_connected_quorum() {
+    assert!(obstacles(&healthy(2), "m1", Departure::Stop).contains("needs 2 voting members, and 1"));
+    assert_eq!(obstacles(&healthy(2), "m1", Departure::Removal), "");
+    assert!(obstacles(&healthy(1), "m1", Departure::Removal).contains("needs 1 voting member, and 0"));
+    let mut cluster = healthy(3);
+    own(seen(&mut cluster, 2)).links.as_mut().unwrap()[1].failure = Some(LinkFailure::Refused);
+    assert!(obstacles(&cluster, "m1", Departure::Stop).contains("cannot connect to each other"));
+    assert_eq!(obstacles(&cluster, "m3", Departure::Stop), "");
+    share_name(&mut cluster, "twin", [1, 3]);
+    assert!(judge(&cluster, &[], "twin", Departure::Stop).is_err());
+    assert_eq!(obstacles(&cluster, "3", Departure::Stop), "");
 }

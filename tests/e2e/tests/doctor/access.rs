@@ -51,6 +51,40 @@ pub(crate) fn authentication() {
     fixture.assert_clean();
 }
 
+/// A cluster with a CA of another name gets no such finding, as [`certificates`] shows.
+pub(crate) fn disabled_authentication() {
+    let mut fixture = Fixture::place(&ours(), 1, None);
+    let ports = format!("--client-port={} --peer-port={} --metrics-port=0", free_port(), free_port());
+    let made = fixture.shell(&format!(
+        "etcdctl setup init --address=127.0.0.1 --dir=host --no-start {ports} && cp host/ca.crt ca.pem && \
+         for end in pem key; do cp host/member.pem server.$end && cp host/root.pem client.$end; done"
+    ));
+    assert_eq!(made.code, 0, "{made:?}");
+    fixture = start_with_tls(fixture);
+    let finding = fixture.finding("auth-disabled");
+    fixture.resolve(&finding, 0);
+    assert!(fixture.ctl(0, "auth status").contains("true"));
+}
+
+/// Doubles the cost of the password until a login outlasts the time limit of a request.
+pub(crate) fn slow_logins() {
+    let mut fixture = Fixture::start(1, &[]);
+    fixture.enable_authentication();
+    fixture.use_endpoints(&[0], &format!("--user=root:{PASSWORD} --dial-timeout=1s"));
+    let set_cost = |fixture: &mut Fixture, cost: u32| {
+        fixture.access = format!("--user=root:{PASSWORD} --dial-timeout=2m --command-timeout=2m");
+        fixture.restart(0, &[format!("--bcrypt-cost={cost}")]);
+        fixture.ctl(0, "user passwd root --interactive=false");
+    };
+    let finding = (14..20).find_map(|cost| {
+        set_cost(&mut fixture, cost);
+        let report =
+            fixture.report_where("an available voter", |it| it.json["health"]["available_voters"] == 1);
+        report.json.to_string().contains("logging in took").then(|| report.find("slow").cloned())?
+    });
+    fixture.resolve_with(&finding.expect("a login was slow"), 0, |fixture| set_cost(fixture, 4));
+}
+
 pub(crate) fn certificates() {
     certificates_of(&ours());
 }

@@ -5,6 +5,7 @@
 //! `DOCTOR_SCENARIO=TEXT` runs only the scenarios whose names contain the text.
 
 mod access;
+mod can_stop;
 mod client_certificates;
 mod data;
 mod fixture;
@@ -63,6 +64,8 @@ const SCENARIOS: &[(&str, fn())] = scenarios![
     space::full_disk,
     host::frequent_elections,
     access::authentication,
+    access::disabled_authentication,
+    access::slow_logins,
     access::certificates,
     access::wrong_addresses,
     space::quota_filled_with_current_data,
