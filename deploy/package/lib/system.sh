@@ -14,14 +14,19 @@ reload_units() {
   if has_systemd; then systemctl daemon-reload || note "systemctl daemon-reload failed."; fi
 }
 
-# invoke ACTION UNIT. On Debian, deb-systemd-invoke consults policy-rc.d first.
+# invoke ACTION UNIT. On Debian, deb-systemd-invoke consults policy-rc.d first. A member is ready only once it has
+# quorum, so the wait for a start is limited. systemd continues the job. It limits a stop by itself.
 invoke() {
   has_systemd || return 0
-  if command -v deb-systemd-invoke > /dev/null; then
-    deb-systemd-invoke "$1" "$2"
-  else
-    systemctl "$1" "$2"
-  fi || note "could not $1 $2. See: journalctl -u $2"
+  tool=systemctl limit=60 status=0
+  if command -v deb-systemd-invoke > /dev/null; then tool=deb-systemd-invoke; fi
+  if [ "$1" = stop ]; then limit=0; fi
+  timeout "$limit" "$tool" "$1" "$2" < /dev/null || status=$?
+  case "$status" in
+    0) ;;
+    124) note "$2 is not ready after $limit seconds, and keeps starting. Run etcdctl doctor before you restart another member." ;;
+    *) note "could not $1 $2. See: journalctl -u $2" ;;
+  esac
 }
 
 is_enabled() {
