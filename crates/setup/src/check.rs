@@ -1,11 +1,18 @@
 //! `certs check`: names every problem of a set of certificate files, from any tool. It only reads.
 
+mod access;
 mod find;
+mod source;
+#[cfg(test)]
+mod tests;
 
+use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+pub use access::Reader;
+use access::{Access, access};
 pub(crate) use find::hosts;
 pub use find::{default_path, find};
 use pki::inspect::{Details, Usage, check_issuer};
@@ -46,6 +53,10 @@ pub struct Target {
     pub addresses: Vec<Address>,
     /// If there are any, it must have one of these common names.
     pub allowed_names: Vec<String>,
+    /// Who must be able to read its files.
+    pub reader: Reader,
+    /// The parts of the settings around it that could not be read, and may name more certificates or addresses.
+    pub gaps: Vec<String>,
 }
 
 /// The result of a check.
@@ -57,6 +68,8 @@ pub struct Report {
     pub errors: usize,
     /// The number of other problems.
     pub warnings: usize,
+    /// The number of checks that could not be made.
+    pub unchecked: usize,
 }
 
 /// Checks the targets and the CA files that they name.
@@ -75,9 +88,12 @@ pub(crate) fn check_at(targets: &[Target], now: i64) -> Report {
     for target in &all {
         Check { target, now, report: &mut report }.run();
     }
-    report.text += &match (report.errors, report.warnings) {
-        (0, 0) => "\nNo problems found.\n".to_owned(),
-        (errors, warnings) => format!("\nErrors: {errors}. Warnings: {warnings}.\n"),
+    report.text += &match (report.errors, report.warnings, report.unchecked) {
+        (0, 0, 0) => "\nNo problems found.\n".to_owned(),
+        (errors, warnings, 0) => format!("\nErrors: {errors}. Warnings: {warnings}.\n"),
+        (errors, warnings, unchecked) => {
+            format!("\nErrors: {errors}. Warnings: {warnings}. Not checked: {unchecked}.\n")
+        }
     };
     report
 }
@@ -113,6 +129,11 @@ impl Check<'_> {
         self.line(&format!("warning: {text}"));
     }
 
+    fn unchecked(&mut self, text: &str) {
+        self.report.unchecked += 1;
+        self.line(&format!("not checked: {text}"));
+    }
+
     fn error(&mut self, text: &str) {
         if self.target.role == Some(Role::Issued) {
             return self.warning(&format!("{text} If it is no longer in use, delete this copy."));
@@ -130,6 +151,10 @@ impl Check<'_> {
             Role::Issued => "issued by this host",
         });
         let _ = writeln!(self.report.text, "{} ({role})", shown(&self.target.cert));
+        for gap in &self.target.gaps {
+            self.report.unchecked += 1;
+            self.warning(&format!("not checked: {gap}."));
+        }
         let chain = match read(&self.target.cert) {
             Ok(chain) => chain,
             Err(error) => return self.error(&format!("{error}.")),
@@ -145,6 +170,32 @@ impl Check<'_> {
             self.issuer(&chain);
         }
         self.key();
+        self.permissions();
+    }
+
+    fn permissions(&mut self) {
+        let target = self.target;
+        let (name, groups) = match &target.reader {
+            Reader::User { name, groups } => (name, groups),
+            Reader::Unknown if matches!(target.role, Some(Role::Server | Role::Peer)) => {
+                return self
+                    .unchecked("whether the member's user can read it; for that, name its systemd unit");
+            }
+            Reader::Unknown | Reader::Caller => return,
+        };
+        let paths: BTreeSet<&PathBuf> =
+            [&target.cert].into_iter().chain(&target.key).chain(&target.ca).collect();
+        for path in paths {
+            match access(name, groups, path) {
+                Access::Granted => {}
+                Access::Unknown(why) => self.unchecked(&format!("whether {name} can read {}: {why}", shown(path))),
+                Access::Denied(obstacle) => self.error(&format!(
+                    "the user {name} cannot read {}, so the member cannot start. Change the owner or mode of {}.",
+                    shown(path),
+                    shown(&obstacle)
+                )),
+            }
+        }
     }
 
     fn bundle(&mut self, roots: &[Details]) {
@@ -196,6 +247,9 @@ impl Check<'_> {
         } else if target.addresses.is_empty() && matches!(target.role, Some(Role::Server | Role::Peer)) {
             self.error("it has no subject alternative names. Reissue it with the member's addresses.");
         }
+        if target.addresses.is_empty() && matches!(target.role, Some(Role::Server | Role::Peer)) {
+            self.unchecked("whether those are the member's addresses; name them with --address");
+        }
         for address in
             target.addresses.iter().map(Address::to_string).filter(|it| leaf.check_host(it).is_err())
         {
@@ -237,7 +291,7 @@ impl Check<'_> {
 
     fn issuer(&mut self, chain: &[Details]) {
         let Some((ca, Ok(roots))) = self.target.ca.as_deref().map(|ca| (shown(ca), read(ca))) else {
-            return self.line("not checked: the issuer; name a CA file with --cacert");
+            return self.unchecked("the issuer; name a CA file with --cacert");
         };
         let usage = if self.target.role == Some(Role::Server) { Usage::Server } else { Usage::Client };
         let issuer = chain[0].issuer();
@@ -265,7 +319,7 @@ impl Check<'_> {
     fn key(&mut self) {
         let Some(key) = &self.target.key else {
             if !matches!(self.target.role, Some(Role::Ca | Role::Issued)) {
-                self.line("not checked: the key; name its file with --key");
+                self.unchecked("the key; name its file with --key");
             }
             return;
         };

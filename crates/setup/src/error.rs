@@ -183,8 +183,8 @@ errors! {
          rotation. If none has it, give the client new files from etcdctl certs issue, and restart it",
     Crypto { reason: String } =>
         "cannot create a certificate or key: {reason}",
-    NothingToCheck { path: String } =>
-        "found no certificates in {path}. Name a directory, a certificate, or a file with etcd's settings",
+    NothingToCheck { path: String, gaps: String } =>
+        "found no certificates in {path}.{gaps} Name a directory, a certificate, or a file with etcd's settings",
 }
 
 impl std::error::Error for Error {}

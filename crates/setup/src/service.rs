@@ -11,7 +11,7 @@ use crate::{Error, Host, Result, settings};
 const UNIT_DIR: &str = "/etc/systemd/system";
 const UNIT: &str = "etcd.service";
 const TIMER: &str = "etcd-certs.timer";
-const USER: &str = "etcd";
+pub(crate) const USER: &str = "etcd";
 /// root, and Debian's staff, which may own `/usr/local`.
 const ADMIN_GROUPS: [u32; 2] = [0, 50];
 const SERVICE: &str = include_str!("../../../deploy/package/etcd.service");
@@ -176,7 +176,7 @@ fn systemctl(arguments: &[&str]) -> Result<()> {
     run("systemctl", arguments).map(drop)
 }
 
-fn run(program: &str, arguments: &[&str]) -> Result<String> {
+pub(crate) fn run(program: &str, arguments: &[&str]) -> Result<String> {
     let failure = |output| Error::Command { command: format!("{program} {}", arguments.join(" ")), output };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     match Command::new(program).args(arguments).stdin(Stdio::null()).output() {

@@ -42,7 +42,6 @@ pub(crate) fn update(path: &Path, name: &str, value: &str) -> Result<()> {
 /// Finds the assignments and flags in an environment file, a unit or a pod manifest. Flags get the names of their
 /// variables. Nothing is expanded.
 pub(crate) fn parse(text: &str) -> BTreeMap<String, String> {
-    let variable = |flag: &str| format!("ETCD_{}", flag.to_ascii_uppercase().replace('-', "_"));
     let mut found = BTreeMap::new();
     for line in text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';'])) {
         let words = words(line.strip_prefix("Environment=").unwrap_or(line));
@@ -56,8 +55,13 @@ pub(crate) fn parse(text: &str) -> BTreeMap<String, String> {
     found
 }
 
+/// The variable of a server flag.
+pub(crate) fn variable(flag: &str) -> String {
+    format!("ETCD_{}", flag.to_ascii_uppercase().replace('-', "_"))
+}
+
 /// Splits a line at unquoted blanks, and removes the quotes.
-fn words(line: &str) -> Vec<String> {
+pub(crate) fn words(line: &str) -> Vec<String> {
     let (mut words, mut word, mut quote, mut chars) = (Vec::new(), String::new(), None, line.chars());
     while let Some(c) = chars.next() {
         match (quote, c) {

@@ -28,8 +28,8 @@ static CHECK: Command = Command {
     usage: "[file or directory...]",
     short: "Check certificate files, without changing them",
     long: "Checks expiry dates, addresses, key usages, keys and issuers, also of files made with openssl, cfssl or kubeadm.
-An argument is a directory, a certificate, or an environment file, unit or pod manifest with etcd's settings. By default, it
-checks this host's member.
+An argument is a directory, a certificate, or an environment file, configuration file, unit or pod manifest with etcd's
+settings. By default, it checks this host's member. It names what it could not check.
 
 The exit code is 0 if there are no warnings or errors, 1 for warnings, and 2 for errors.",
     examples: "  sudo etcdctl certs check
@@ -157,7 +157,7 @@ fn check(invocation: &Invocation) -> Outcome {
     let mut paths: Vec<_> = invocation.arguments.iter().map(|path| cli::path_of(path)).collect();
     paths.extend(path(invocation, "dir")?);
     if targets.is_empty() && paths.is_empty() {
-        paths.push(check::default_path().into());
+        paths.push(check::default_path());
     }
     for path in paths {
         targets.extend(check::find(&path).map_err(|error| Exit::new(2, error))?);

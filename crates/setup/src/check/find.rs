@@ -2,22 +2,33 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{Role, Target, read};
+use super::source::{Source, UNIT_DIRS};
+use super::{Reader, Role, Target, read};
 use crate::host::{CA_KEY, ISSUED, MEMBER_ENV, ROOT_ENV, STATE, TRUST};
-use crate::{Address, DEFAULT_DIR, Error, Result, files, settings};
+use crate::{Address, DEFAULT_DIR, Error, Host, Result, files, service};
 
 /// The first of the usual places that has certificates.
-pub fn default_path() -> &'static Path {
+pub fn default_path() -> PathBuf {
+    let units =
+        UNIT_DIRS.map(|dir| Path::new(dir).join("etcd.service")).into_iter().find(|unit| unit.exists());
     let others = ["/etc/default/etcd", "/etc/kubernetes/manifests/etcd.yaml", "/etc/kubernetes/pki/etcd"];
-    let (own, mut others) = (Path::new(DEFAULT_DIR), others.into_iter().map(Path::new));
-    let is_used = |path: &&Path| path.exists() && !matches!(find(path), Err(Error::NothingToCheck { .. }));
+    let (own, mut others) = (PathBuf::from(DEFAULT_DIR), units.into_iter().chain(others.map(PathBuf::from)));
+    let is_used = |path: &PathBuf| path.exists() && !matches!(find(path), Err(Error::NothingToCheck { .. }));
     if own.join(STATE).exists() { own } else { others.find(is_used).unwrap_or(own) }
 }
 
 /// The certificates of a directory, of a file with settings, or of a certificate file.
 pub fn find(path: &Path) -> Result<Vec<Target>> {
-    let targets = if path.join(STATE).exists() {
-        let mut targets = [of_settings(&path.join(MEMBER_ENV))?, of_settings(&path.join(ROOT_ENV))?].concat();
+    let state = if path.join(STATE).exists() { Host::new(path, None)?.state()? } else { None };
+    let mut targets = if let Some(state) = state {
+        let mut targets = of_settings(&path.join(MEMBER_ENV))?;
+        let user = Reader::User { name: service::USER.into(), groups: Vec::new() };
+        let reader = if state.has_service { user } else { Reader::Caller };
+        for target in &mut targets {
+            target.reader = reader.clone();
+            target.addresses.extend(state.extra_addresses.clone());
+        }
+        targets.extend(of_settings(&path.join(ROOT_ENV))?);
         let key = Some(path.join(CA_KEY)).filter(|key| key.exists());
         targets.insert(0, Target { cert: path.join(TRUST), key, role: Some(Role::Ca), ..Target::default() });
         let issued = Target { ca: Some(path.join(TRUST)), role: Some(Role::Issued), ..Target::default() };
@@ -31,11 +42,31 @@ pub fn find(path: &Path) -> Result<Vec<Target>> {
             .map(|path| Target::of_file(&path))
             .collect()
     } else if has_extension(path) || files::read(path)?.contains("-----BEGIN") {
-        vec![Target::of_file(path)]
+        return Ok(vec![Target::of_file(path)]);
     } else {
         of_settings(path)?
     };
-    if targets.is_empty() { Err(Error::NothingToCheck { path: files::shown(path) }) } else { Ok(targets) }
+    for client in clients_of_kubeadm(path, &targets)? {
+        if targets.iter().all(|known| known.cert != client.cert) {
+            targets.push(client);
+        }
+    }
+    if targets.is_empty() {
+        return Err(Error::NothingToCheck { path: files::shown(path), gaps: String::new() });
+    }
+    Ok(targets)
+}
+
+/// etcd's settings do not name these certificates, but the cluster fails when they expire.
+fn clients_of_kubeadm(path: &Path, targets: &[Target]) -> Result<Vec<Target>> {
+    let manifest = path.with_file_name("kube-apiserver.yaml");
+    let mut clients = if path.is_file() && manifest.is_file() { of_settings(&manifest)? } else { Vec::new() };
+    let dirs = targets.iter().filter_map(|target| target.cert.parent()).filter(|dir| dir.ends_with("etcd"));
+    let paths = dirs.flat_map(|dir| {
+        [dir.with_file_name("apiserver-etcd-client.crt"), dir.join("healthcheck-client.crt")]
+    });
+    clients.extend(paths.filter(|path| path.is_file()).map(|path| Target::of_file(&path)));
+    Ok(clients)
 }
 
 fn has_extension(path: &Path) -> bool {
@@ -80,16 +111,19 @@ impl Target {
 }
 
 fn of_settings(path: &Path) -> Result<Vec<Target>> {
-    let settings = settings::parse(&files::read(path)?);
-    let value = |name: &str| settings.get(name).filter(|value| !value.is_empty());
-    let target = |role, [cert, key, ca]: [&str; 3], urls: Option<&str>| {
+    let mut source = Source::read(path)?;
+    let mut target = |role, [cert, key, ca]: [&str; 3], urls: Option<&str>| {
         Some(Target {
-            cert: value(cert)?.into(),
-            key: value(key).map(PathBuf::from),
-            ca: value(ca).map(PathBuf::from),
+            cert: source.path(cert)?,
+            key: source.path(key),
+            ca: source.path(ca),
             role: Some(role),
-            addresses: urls.and_then(value).map(|urls| hosts(urls)).unwrap_or_default(),
-            allowed_names: Vec::new(),
+            addresses: urls
+                .and_then(|name| source.resolved(name))
+                .map(|urls| hosts(&urls))
+                .unwrap_or_default(),
+            reader: source.reader.clone(),
+            ..Target::default()
         })
     };
     let server = ["ETCD_CERT_FILE", "ETCD_KEY_FILE", "ETCD_TRUSTED_CA_FILE"];
@@ -98,14 +132,30 @@ fn of_settings(path: &Path) -> Result<Vec<Target>> {
         target(Role::Client, ["ETCD_PEER_CLIENT_CERT_FILE", "ETCD_PEER_CLIENT_KEY_FILE", peer[2]], None);
     let role = if outgoing.is_some() { Role::Server } else { Role::Peer };
     let mut incoming = target(role, peer, Some("ETCD_INITIAL_ADVERTISE_PEER_URLS"));
+    let clients = [
+        ["ETCD_CLIENT_CERT_FILE", "ETCD_CLIENT_KEY_FILE", server[2]],
+        ["ETCDCTL_CERT", "ETCDCTL_KEY", "ETCDCTL_CACERT"],
+        // The flags of kube-apiserver.
+        ["ETCD_ETCD_CERTFILE", "ETCD_ETCD_KEYFILE", "ETCD_ETCD_CAFILE"],
+    ];
+    let clients = clients.map(|names| target(Role::Client, names, None));
+    let server = target(Role::Server, server, Some("ETCD_ADVERTISE_CLIENT_URLS"));
     if let (Some(target), Some(names)) =
-        (outgoing.as_mut().or(incoming.as_mut()), value("ETCD_PEER_CERT_ALLOWED_CN"))
+        (outgoing.as_mut().or(incoming.as_mut()), source.value("ETCD_PEER_CERT_ALLOWED_CN"))
     {
         target.allowed_names = names.split(',').map(str::to_owned).collect();
     }
-    let server = target(Role::Server, server, Some("ETCD_ADVERTISE_CLIENT_URLS"));
-    let client = target(Role::Client, ["ETCDCTL_CERT", "ETCDCTL_KEY", "ETCDCTL_CACERT"], None);
-    Ok([server, incoming, outgoing, client].into_iter().flatten().collect())
+    let mut targets: Vec<Target> =
+        [server, incoming, outgoing].into_iter().chain(clients).flatten().collect();
+    match targets.first_mut() {
+        Some(first) => first.gaps = source.gaps,
+        None if source.gaps.is_empty() => {}
+        None => {
+            let gaps = format!(" Not checked: {}.", source.gaps.join("; "));
+            return Err(Error::NothingToCheck { path: files::shown(path), gaps });
+        }
+    }
+    Ok(targets)
 }
 
 /// The hosts of the HTTPS URLs in a list.

@@ -1,0 +1,108 @@
+//! Each way to configure a member leads to its certificates, or to a report of what was left out.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use super::*;
+use crate::Holder;
+use crate::authority::{Authority, pem, validity};
+
+const FLAGS: &str = "--cert-file=@/member.pem --key-file=@/member.pem --trusted-ca-file=@/ca.crt \
+                     --advertise-client-urls=https://10.0.0.1:2379";
+
+/// A directory with a certificate for 10.0.0.1. `@` in a file's text stands for its path.
+struct Scratch(tempfile::TempDir);
+
+impl Scratch {
+    fn new() -> Scratch {
+        let (it, now) = (Scratch(tempfile::tempdir().unwrap()), crate::now());
+        let (ca, holder) =
+            (Authority::generate(now).unwrap(), Holder::Member(vec!["10.0.0.1".parse().unwrap()]));
+        let issued = ca.issue(&holder, &validity(now, std::time::Duration::from_secs(86_400))).unwrap();
+        it.write("ca.crt", &pem(ca.roots()));
+        it.write("member.pem", &issued.combined());
+        it.set_mode("member.pem", 0o600);
+        it.set_mode("", 0o755);
+        it
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        let path = self.0.path().join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text.replace('@', self.0.path().to_str().unwrap())).unwrap();
+    }
+
+    fn set_mode(&self, name: &str, mode: u32) {
+        fs::set_permissions(self.0.path().join(name), fs::Permissions::from_mode(mode)).unwrap();
+    }
+
+    fn check(&self, name: &str, text: &str) -> String {
+        self.write(name, text);
+        find(&self.0.path().join(name)).map_or_else(|error| error.to_string(), |targets| check(&targets).text)
+    }
+
+    fn check_unit(&self, lines: &str) -> String {
+        self.check("etcd.service", &format!("[Service]\n{lines}\n"))
+    }
+}
+
+#[track_caller]
+fn assert_reports(report: &str, words: &str) {
+    assert!(report.contains(words) && !report.contains("No problems found"), "{words}: {report}");
+}
+
+#[test]
+fn the_user_of_the_service_must_reach_the_key() {
+    let (it, start) = (Scratch::new(), format!("ExecStart=/usr/bin/etcd {FLAGS}"));
+    assert!(it.check_unit(&start).contains("No problems found"));
+    it.write("etcd.service.d/user.conf", "[Service]\nUser=nobody");
+    assert_reports(&it.check_unit(&start), "error: the user nobody cannot read");
+    it.set_mode("member.pem", 0o644);
+    it.set_mode("", 0o700);
+    assert_reports(&it.check_unit(&start), "error: the user nobody cannot read");
+    it.write("etcd.service.d/user.conf", "[Service]\nUser=no-such-user");
+    assert_reports(&it.check_unit(&start), "not checked: whether no-such-user can read");
+    assert_reports(
+        &it.check("etcd.env", &format!("DAEMON_ARGS=\"{FLAGS}\"")),
+        "not checked: whether the member's user",
+    );
+}
+
+#[test]
+fn variables_and_the_files_of_a_unit_are_followed() {
+    let (it, start) = (Scratch::new(), format!("ExecStart=/usr/bin/etcd {FLAGS}"));
+    it.write("etcd.env", &format!("IP=10.0.0.2\nARGS={}", FLAGS.replace("10.0.0.1", "10.0.0.2")));
+    it.write(
+        "etcd.yaml",
+        "advertise-client-urls: https://10.0.0.2:2379\nclient-transport-security:\n  cert-file: @/member.pem",
+    );
+    let with_variable = start.replace("10.0.0.1", "${IP}");
+    for lines in [
+        format!("Environment=IP=10.0.0.2\n{}", with_variable.replace(" --", " \\\n  --")),
+        format!("EnvironmentFile=-@/etcd.env\nEnvironment=IP=10.0.0.1\n{with_variable}"),
+        "EnvironmentFile=@/etcd.env\nExecStart=/usr/bin/etcd $ARGS".to_owned(),
+        format!("{start} --config-file @/etcd.yaml"),
+    ] {
+        assert_reports(&it.check_unit(&lines), "10.0.0.2 is missing");
+    }
+    assert_reports(&check(&find(&it.0.path().join("etcd.yaml")).unwrap()).text, "10.0.0.2 is missing");
+    for (lines, gap) in [
+        (with_variable, "not checked: ETCD_ADVERTISE_CLIENT_URLS=https://${IP}:2379"),
+        (format!("{start} --peer-cert-file=%d/peer.pem"), "not checked: ETCD_PEER_CERT_FILE"),
+        (format!("EnvironmentFile=@/missing\n{start}"), "missing, which was not found"),
+        (format!("{start} --config-file=@/missing"), "the configuration file"),
+        (start.replace("/etcd ", "/wrapper "), "that /usr/bin/wrapper passes on"),
+    ] {
+        assert_reports(&it.check_unit(&lines), gap);
+    }
+}
+
+#[test]
+fn the_client_certificate_of_the_api_server_is_found() {
+    let it = Scratch::new();
+    it.write("pki/apiserver-etcd-client.crt", "");
+    let manifest = "kind: Pod\nspec:\n  containers:\n  - command:\n    - --cert-file=@/pki/etcd/server.crt";
+    assert_reports(&it.check("manifests/etcd.yaml", manifest), "apiserver-etcd-client.crt (client)");
+    it.write("manifests/kube-apiserver.yaml", "    - --etcd-certfile=@/other.crt");
+    assert_reports(&it.check("manifests/etcd.yaml", manifest), "other.crt (client)");
+}
