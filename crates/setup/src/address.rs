@@ -30,6 +30,16 @@ impl Address {
         }
     }
 
+    /// Whether it is this IP address, or a name that resolves to it.
+    pub(crate) fn leads_to(&self, ip: IpAddr) -> bool {
+        self.resolve().is_ok_and(|all| all.contains(&ip))
+    }
+
+    /// Whether it is an IP address of this host.
+    pub(crate) fn is_local_ip(&self) -> bool {
+        self.ip().is_some_and(|ip| std::net::TcpListener::bind((ip, 0)).is_ok())
+    }
+
     pub(crate) fn resolve(&self) -> Result<Vec<IpAddr>> {
         let sockets = (self.0.as_str(), 0).to_socket_addrs();
         Ok(sockets

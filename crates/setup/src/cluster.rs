@@ -16,6 +16,7 @@ use hyper::body::Bytes;
 use hyper::{Method, Request, Response};
 use pki::verify::{Allowed, ServerVerifier, Trust};
 use rustix::fs::{MemfdFlags, memfd_create};
+use rustls::pki_types::CertificateDer;
 use rustls::sign::SingleCertAndKey;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -165,6 +166,11 @@ impl Dialer {
 
     /// The number of certificates that a member presents, if it is reachable and trusted.
     pub(crate) async fn chain_length(&self, url: &str) -> Option<usize> {
+        Some(self.chain(url).await?.len())
+    }
+
+    /// The certificates that a member presents, if it is reachable and trusted.
+    pub(crate) async fn chain(&self, url: &str) -> Option<Vec<CertificateDer<'static>>> {
         let trust = Trust::new(&pki::files::bundle(self.tls.ca.as_ref()?.to_str()?).ok()?);
         let config = rustls::ClientConfig::builder_with_provider(pki::provider())
             .with_safe_default_protocol_versions()
@@ -178,7 +184,7 @@ impl Dialer {
             tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, socket).await.ok()
         };
         let stream = tokio::time::timeout(TIMEOUT, handshake).await.ok()??;
-        Some(stream.get_ref().1.peer_certificates()?.len())
+        Some(stream.get_ref().1.peer_certificates()?.to_vec())
     }
 
     /// Why a member rejects a request to join. Upstream members have no opinion.
@@ -220,12 +226,15 @@ pub(crate) async fn refresh(host: &Host, state: &mut State) -> Result<String> {
     Ok(dialer.tolerance(&state.cluster).await)
 }
 
+/// The settings of a client that connects as the user `root`.
+pub(crate) fn root_config(host: &Host, endpoints: Vec<String>) -> client::Config {
+    let Dialer { tls, .. } = Dialer::as_root(host);
+    client::Config { endpoints, tls: Some(tls), log: None, ..Default::default() }
+}
+
 /// Whether the running member has authentication enabled. `None` if it does not say.
 pub(crate) async fn is_auth_enabled(host: &Host, state: &State) -> Option<bool> {
-    let Dialer { tls, .. } = Dialer::as_root(host);
-    let config =
-        client::Config { endpoints: vec![state.identity.client_url()], tls: Some(tls), ..Default::default() };
-    let client = client::Client::connect(config).await.ok()?;
+    let client = client::Client::connect(root_config(host, vec![state.identity.client_url()])).await.ok()?;
     let status =
         client.call(api::etcdserverpb::AuthStatusRequest {}, client::Context::timeout(TIMEOUT)).await;
     status.ok().map(|status| status.enabled)

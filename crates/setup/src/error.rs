@@ -43,8 +43,8 @@ errors! {
         "{path} has no complete setup. Run etcdctl setup init or etcdctl setup join first, or name another \
          directory with --dir",
     OtherSetup { difference: String, settings: String } =>
-        "this host was already set up {difference}. To change a setting, edit {settings} and restart the \
-         member. Only to start over without its data, as after a restore, add --move-existing-data",
+        "this host was already set up {difference}. To change its address, run etcdctl setup change-address. \
+         To change another setting, edit {settings} and restart the member. Only to start over without its data, as after a restore, add --move-existing-data",
     Rotating =>
         "the CA is being rotated, and an invitation would keep the old one alive. First run etcdctl certs \
          rotate-ca finish, with --force if a member is lost",
@@ -86,6 +86,28 @@ errors! {
          members instead (systemctl stop etcd), and repeat this command",
     Removed =>
         "this member has been removed from the cluster. To join as a new member, add --move-existing-data",
+    Left =>
+        "this host has left its cluster. To join as a new member, run etcdctl setup join with a new invitation \
+         and --move-existing-data",
+    LastVoter =>
+        "this member is the last voter, so it cannot leave. To shut the cluster down, take a backup and run: \
+         systemctl disable --now etcd etcd-certs.timer",
+    Needed { reasons: String } =>
+        "the cluster cannot do without this member now, so nothing was changed: {reasons}. Run etcdctl doctor",
+    Request { action: &'static str, reason: String } =>
+        "cannot {action}: {reason}. Check the cluster with etcdctl doctor, and repeat this command",
+    AddressInUse { address: String, reason: &'static str } =>
+        "cannot remove the address {address}, because {reason}",
+    Uncertified { address: String, cause: Box<Error> } =>
+        "the member's certificate lacks {address}, and {cause}. Or first install a certificate with the old \
+         and the new addresses, from etcdctl certs issue --member-address",
+    MovePending { cause: Box<Error>, command: String } =>
+        "this host has its new settings, but the member list may not have its address yet: {cause}. Once \
+         the cluster has quorum, run: {command}",
+    VoterSource { url: String, source: IpAddr } =>
+        "the member at {url} connects to this host from {source}, which its certificate lacks, so this host \
+         would reject it. Use an --address in that member's network, or first run on its host: sudo etcdctl \
+         setup change-address --add-extra-address {source}",
     NeedsSystemd =>
         "installing the service requires root and systemd. Use sudo, or add --dir DIR --no-start to write \
          only the files",

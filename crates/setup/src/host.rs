@@ -4,7 +4,9 @@
 //! 1. `setup.json` is written first and moved aside last. Without it, files with our names are somebody else's.
 //! 2. The server's user can read `member.pem`, but neither `root.pem` nor the CA key, and cannot replace any file.
 //! 3. `etcd.env` never lets a member create a cluster, so a lost data directory cannot become an empty cluster.
+//! 4. `etcd.env` alone says where the member is. The identity in `setup.json` takes effect only while that is missing.
 
+use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
@@ -38,7 +40,7 @@ pub(crate) const FILES: [&str; 8] =
     [MEMBER_ENV, ROOT_ENV, MEMBER_PEM, ROOT_PEM, TRUST, CA_KEY, ISSUED, STATE];
 const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What cannot change once a member has data.
+/// Where a member is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     /// The member's name.
@@ -56,6 +58,12 @@ pub struct Identity {
 }
 
 impl Identity {
+    /// The name of a member that was given none. Host names are often not unique, and may change in a reinstallation.
+    pub fn default_name(address: &Address, peer_port: u16) -> String {
+        let port = if peer_port == 2380 { String::new() } else { format!("-{peer_port}") };
+        format!("etcd-{address}{port}").replace(':', "-")
+    }
+
     pub(crate) fn peer_url(&self) -> String {
         self.address.url(self.peer_port)
     }
@@ -95,6 +103,8 @@ pub(crate) enum Stage {
     Configured,
     /// The cluster exists, and must never be created again.
     Complete,
+    /// `setup leave` has removed the member.
+    Left,
 }
 
 /// The contents of `setup.json`.
@@ -118,6 +128,40 @@ pub(crate) struct State {
 }
 
 impl State {
+    pub(crate) fn add_extra_addresses(&mut self, addresses: &[Address]) {
+        for address in addresses {
+            if !self.addresses().contains(address) {
+                self.extra_addresses.push(address.clone());
+            }
+        }
+    }
+
+    /// Takes over what `etcd.env` says. Of several URLs, the first one with TLS counts.
+    fn follow(&mut self, variables: &BTreeMap<String, String>) {
+        let value = |name: &str| variables.get(name).filter(|value| !value.is_empty());
+        let socket = |name| {
+            let url = value(name)?.split(',').find_map(|url| url.trim().strip_prefix("https://"))?;
+            let (host, port) = url.rsplit_once(':')?;
+            Some((host.trim_matches(['[', ']']), port.parse::<u16>().ok()?))
+        };
+        let identity = &mut self.identity;
+        if let Some((host, port)) = socket("ETCD_INITIAL_ADVERTISE_PEER_URLS")
+            && let Ok(address) = host.parse()
+        {
+            (identity.address, identity.peer_port) = (address, port);
+        }
+        identity.client_port =
+            socket("ETCD_ADVERTISE_CLIENT_URLS").map_or(identity.client_port, |(_, port)| port);
+        if let Some(name) = value("ETCD_NAME") {
+            identity.name.clone_from(name);
+        }
+        if let Some(dir) = value("ETCD_DATA_DIR").map(Path::new).filter(|dir| dir.is_absolute()) {
+            identity.data_dir = dir.components().collect();
+        }
+        self.listen =
+            socket("ETCD_LISTEN_PEER_URLS").and_then(|(host, _)| host.parse().ok()).unwrap_or(self.listen);
+    }
+
     pub(crate) fn addresses(&self) -> Vec<Address> {
         [&self.identity.address].into_iter().chain(&self.extra_addresses).cloned().collect()
     }
@@ -213,14 +257,28 @@ impl Host {
     pub(crate) fn state(&self) -> Result<Option<State>> {
         let path = self.path(STATE);
         let state = files::read_if_exists(&path)?.map(|text| serde_json::from_str(&text));
-        state.transpose().map_err(|error| malformed(&path, error))
+        let mut state: Option<State> = state.transpose().map_err(|error| malformed(&path, error))?;
+        if let Some(state) = state.as_mut().filter(|state| state.stage != Stage::Claimed) {
+            state.follow(&self.member_variables()?);
+        }
+        Ok(state)
+    }
+
+    /// The variables in `etcd.env`; none if it is missing.
+    pub(crate) fn member_variables(&self) -> Result<BTreeMap<String, String>> {
+        Ok(settings::parse(&files::read_if_exists(&self.path(MEMBER_ENV))?.unwrap_or_default()))
     }
 
     /// Locks a directory whose setup is complete. Any other one is left untouched.
     pub(crate) fn open(&self) -> Result<(File, State)> {
-        let complete = || {
-            let state = self.state()?.filter(|state| state.stage == Stage::Complete);
-            state.ok_or_else(|| Error::NotSetUp { path: shown(&self.dir) })
+        self.open_at(&[Stage::Complete])
+    }
+
+    pub(crate) fn open_at(&self, stages: &[Stage]) -> Result<(File, State)> {
+        let complete = || match self.state()? {
+            Some(state) if stages.contains(&state.stage) => Ok(state),
+            Some(State { stage: Stage::Left, .. }) => Err(Error::Left),
+            _ => Err(Error::NotSetUp { path: shown(&self.dir) }),
         };
         complete()?;
         Ok((self.lock()?, complete()?))
@@ -326,12 +384,20 @@ impl Host {
         Ok(())
     }
 
+    pub(crate) fn set_join_urls(&self, urls: &[String]) -> Result<()> {
+        settings::update(&self.path(MEMBER_ENV), "ETCD_JOIN", &urls.join(","))
+    }
+
+    pub(crate) fn is_join_blocked(&self) -> Result<bool> {
+        Ok(self.member_variables()?.get("ETCD_JOIN").is_some_and(String::is_empty))
+    }
+
     /// Records the members, so that this one can rejoin through any of them after losing its data.
     pub(crate) fn remember(&self, state: &mut State, cluster: Cluster) -> Result<()> {
-        if cluster == state.cluster || cluster.endpoints().is_empty() {
+        if cluster == state.cluster && !self.is_join_blocked()? || cluster.endpoints().is_empty() {
             return Ok(());
         }
-        settings::update(&self.path(MEMBER_ENV), "ETCD_JOIN", &cluster.peer_urls().join(","))?;
+        self.set_join_urls(&cluster.peer_urls())?;
         settings::update(&self.path(ROOT_ENV), "ETCDCTL_ENDPOINTS", &cluster.endpoints().join(","))?;
         state.cluster = cluster;
         self.save(state)

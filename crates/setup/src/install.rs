@@ -122,7 +122,7 @@ impl<'a> Installer<'a> {
         }
         let is_same = state.identity == self.options.identity
             && self.options.listen.is_none_or(|ip| ip == state.listen);
-        (is_same && state.stage != Stage::Claimed).then_some(state)
+        (is_same && !matches!(state.stage, Stage::Claimed | Stage::Left)).then_some(state)
     }
 
     /// Checks this host for a new member, without changing anything.
@@ -131,7 +131,7 @@ impl<'a> Installer<'a> {
             stage: Stage::Claimed,
             identity: self.options.identity.clone(),
             extra_addresses: self.options.extra_addresses.clone(),
-            listen: listen_address(&self.options)?,
+            listen: listen_address(&self.options.identity.address, self.options.listen)?,
             policy,
             has_service: self.service.is_some(),
             token: None,
@@ -168,6 +168,9 @@ impl<'a> Installer<'a> {
 
     async fn check_replaceable(&self, previous: &State, new: &State) -> Result<()> {
         let (old, has_data) = (&previous.identity, previous.identity.has_data()?);
+        if previous.stage == Stage::Left && has_data && !self.options.may_move_data {
+            return Err(Error::Left);
+        }
         if !self.options.may_move_data && (has_data || previous.cluster.id != new.cluster.id) {
             return Err(Error::OtherSetup {
                 difference: difference(previous, new),
@@ -373,7 +376,7 @@ fn difference(old: &State, new: &State) -> String {
 }
 
 /// The service is left running after a timeout: stopping a member that has just been promoted could cost quorum.
-async fn await_voter(dialer: &Dialer, identity: &Identity, timeout: Duration) -> Result<Cluster> {
+pub(crate) async fn await_voter(dialer: &Dialer, identity: &Identity, timeout: Duration) -> Result<Cluster> {
     let (start, url) = (Instant::now(), identity.peer_url());
     let is_voter =
         |it: &Cluster| it.member_at(&url).is_some_and(|it| !it.is_learner && !it.client_urls.is_empty());
@@ -393,17 +396,14 @@ async fn await_voter(dialer: &Dialer, identity: &Identity, timeout: Duration) ->
 }
 
 /// A member with a name listens on all addresses: the name may move, and Debian resolves a host's own to 127.0.1.1.
-fn listen_address(options: &Options) -> Result<IpAddr> {
-    let address = &options.identity.address;
+pub(crate) fn listen_address(address: &Address, listen: Option<IpAddr>) -> Result<IpAddr> {
     let resolved = address.resolve()?;
-    let mut local = options.listen.map_or(resolved, |ip| vec![ip]);
+    let mut local = listen.map_or(resolved, |ip| vec![ip]);
     local.retain(|ip| TcpListener::bind((*ip, 0)).is_ok());
     if local.is_empty() {
-        return Err(Error::NotLocal {
-            address: options.listen.map_or(address.to_string(), |ip| ip.to_string()),
-        });
+        return Err(Error::NotLocal { address: listen.map_or(address.to_string(), |ip| ip.to_string()) });
     }
-    Ok(match options.listen.or(address.ip()) {
+    Ok(match listen.or(address.ip()) {
         Some(ip) => ip,
         None if address.to_string() == "localhost" => Ipv4Addr::LOCALHOST.into(),
         None if local.iter().any(IpAddr::is_ipv6) => Ipv6Addr::UNSPECIFIED.into(),
@@ -412,7 +412,7 @@ fn listen_address(options: &Options) -> Result<IpAddr> {
 }
 
 /// Binds all ports at once, which also finds one that was given twice.
-fn check_ports(state: &State, skipped: &[u16]) -> Result<()> {
+pub(crate) fn check_ports(state: &State, skipped: &[u16]) -> Result<()> {
     let Identity { client_port, peer_port, metrics_port, .. } = state.identity;
     let ports = [("client-port", client_port), ("peer-port", peer_port), ("metrics-port", metrics_port)];
     let listeners = ports.into_iter().filter(|(_, port)| !skipped.contains(port)).map(|(flag, port)| {
@@ -427,7 +427,7 @@ fn check_dedicated(host: &Host, identity: &Identity) -> Result<()> {
     let dir = &identity.data_dir;
     let is_expected = |path: &PathBuf| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        ["member", "lost+found"].contains(&&*name) || name.contains(ASIDE) || name.ends_with(files::TEMPORARY)
+        ["member", "lost+found"].contains(&&*name) || is_set_aside(path) || name.ends_with(files::TEMPORARY)
     };
     let has_keys = files::is_within(&host.dir, dir) || files::is_within(&host.ca_key, dir);
     if has_keys || !(identity.has_data()? || files::list(dir)?.iter().all(is_expected)) {
@@ -445,6 +445,11 @@ pub(crate) fn check_unused(data_dir: &Path) -> Result<()> {
         Ok(Err(std::fs::TryLockError::WouldBlock)) => Err(Error::DataInUse { path: shown(data_dir) }),
         _ => Ok(()),
     }
+}
+
+/// Whether a setup has moved earlier files to this directory.
+pub(crate) fn is_set_aside(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.to_string_lossy().contains(ASIDE))
 }
 
 /// Creates a new directory whose name starts with `base`.

@@ -26,6 +26,9 @@ struct Invitation {
     cluster: Cluster,
     policy: Policy,
     secret: Secret,
+    /// The addresses that all members have, such as a load balancer's.
+    #[serde(default)]
+    shared_addresses: Vec<Address>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -87,6 +90,9 @@ pub async fn invite(host: &Host, destination: &Destination, invitee: &[Address])
         return Err(Error::Rotating);
     }
     let status = crate::cluster::refresh(host, &mut state).await?;
+    let (local, shared_addresses): (Vec<_>, Vec<_>) =
+        state.extra_addresses.iter().cloned().partition(Address::is_local_ip);
+    let sharing = describe_sharing(&shared_addresses, &local);
     let (secret, holds, hosts) = if invitee.is_empty() {
         (
             Secret::Authority(authority.to_pem()),
@@ -94,15 +100,20 @@ pub async fn invite(host: &Host, destination: &Destination, invitee: &[Address])
             "each new host",
         )
     } else {
-        let member = Holder::Member(invitee.to_vec(), state.policy.generation);
+        let member = Holder::Member([invitee, &shared_addresses].concat(), state.policy.generation);
         let certificates = authority.issue_for_host(&member, &validity(now(), state.policy.lifetime))?;
         (Secret::Certificates(certificates), "one host's certificates, but not the CA key", "the new host")
     };
-    let key = destination.seal(&Invitation { cluster: state.cluster, policy: state.policy, secret })?;
+    let key = destination.seal(&Invitation {
+        cluster: state.cluster,
+        policy: state.policy,
+        secret,
+        shared_addresses,
+    })?;
     let address = invitee.first().map_or("ADDRESS".to_owned(), Address::to_string);
     let no_start = if state.has_service { "" } else { " --no-start" };
     let message = format!(
-        "The invitation holds {holds}.\nWith its key, it gives full access until the CA is rotated, so delete it after use.\n\n\
+        "The invitation holds {holds}.\nWith its key, it gives full access until the CA is rotated, so delete it after use.\n{sharing}\n\
          {status}\nNext, copy {} to {hosts}, and run there:\n  {}\n",
         destination.names(),
         host.remote_command(&format!("setup join {} --address {address}{no_start}", destination.arguments())),
@@ -110,9 +121,18 @@ pub async fn invite(host: &Host, destination: &Destination, invitee: &[Address])
     Ok(Sealed { key, message })
 }
 
+fn describe_sharing(shared: &[Address], local: &[Address]) -> String {
+    let shared =
+        shared.iter().map(|it| format!("The certificates of new hosts will also be valid for {it}.\n"));
+    let local = local.iter().map(|it| {
+        format!("{it} is an address of this host, so new hosts do not get it. If it is a virtual IP address, add it there.\n")
+    });
+    shared.chain(local).collect()
+}
+
 /// Sets up a further member, or completes an earlier attempt. Returns what to do next.
 pub async fn join(host: &Host, options: Options, file: &Path, key: &Key) -> Result<String> {
-    let Invitation { cluster, policy, secret } = envelope::open(file, key)?;
+    let Invitation { cluster, policy, secret, shared_addresses } = envelope::open(file, key)?;
     let mut installer = Installer::new(host, options, Existing::Nothing)?;
     let Options { is_dry_run, may_move_data, .. } = *installer.options();
     let earlier = installer
@@ -140,6 +160,11 @@ pub async fn join(host: &Host, options: Options, file: &Path, key: &Key) -> Resu
             }
             _ if is_dry_run => return Ok(DRY_RUN.into()),
             _ => {
+                // The flags replace only this host's own extra addresses.
+                let kept = installer.previous.iter().flat_map(|it| &it.extra_addresses);
+                state.add_extra_addresses(&Vec::from_iter(
+                    kept.filter(|it| shared_addresses.contains(it)).cloned(),
+                ));
                 installer.resume(&mut state)?;
                 return installer.start(state).await;
             }
@@ -147,6 +172,7 @@ pub async fn join(host: &Host, options: Options, file: &Path, key: &Key) -> Resu
     }
     compare_generations(host, &mut installer, policy, &secret)?;
     let mut state = installer.plan(policy, cluster).await?;
+    state.add_extra_addresses(&shared_addresses);
     let Credentials { authority, probes, certificates } = secret.credentials(&state, file)?;
     let dialer = Dialer::in_memory(&probes.trust, &probes.member)?;
     state.cluster = find_cluster(&dialer, &state).await?;
@@ -236,7 +262,7 @@ async fn contact(dialer: &Dialer, state: &State, url: &str) -> Result<Cluster> {
 }
 
 /// The address from which this host connects to `url`, if its certificate lacks it. Members reject such a peer.
-fn unlisted_source(state: &State, url: &str) -> Option<IpAddr> {
+pub(crate) fn unlisted_source(state: &State, url: &str) -> Option<IpAddr> {
     let target = url.strip_prefix("https://")?.to_socket_addrs().ok()?.next()?;
     let any: IpAddr =
         if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
@@ -262,7 +288,7 @@ async fn check_voters(dialer: &Dialer, state: &State) -> Result<()> {
 
 /// Sends a dry run of the member's request. As its last check, the voter connects to the new peer URL, and that
 /// connection shows that the port is open.
-async fn check_admission(dialer: &Dialer, state: &State, url: &str) -> Result<()> {
+pub(crate) async fn check_admission(dialer: &Dialer, state: &State, url: &str) -> Result<()> {
     let own = state.identity.peer_url();
     let request = autopilot::Request {
         cluster_id: state.cluster.id,
@@ -275,11 +301,16 @@ async fn check_admission(dialer: &Dialer, state: &State, url: &str) -> Result<()
     };
     // The service that is about to be replaced may hold the port. The new member then reports a closed one.
     let listener = TcpListener::bind((state.listen, state.identity.peer_port)).await.ok();
-    let callback = async { listener.as_ref()?.accept().await.ok().map(drop) };
+    let callback =
+        async { listener.as_ref()?.accept().await.ok().map(|(_, source)| source.ip().to_canonical()) };
     let mut response = std::pin::pin!(dialer.refusal(url, &request));
     let (refusal, is_closed) = tokio::select! {
         biased;
-        Some(()) = callback => (response.await?, false),
+        Some(source) = callback => {
+            let refusal = response.await?;
+            check_source(dialer, url, source).await?;
+            (refusal, false)
+        }
         refusal = &mut response => (refusal?, listener.is_some()),
     };
     match refusal {
@@ -288,4 +319,17 @@ async fn check_admission(dialer: &Dialer, state: &State, url: &str) -> Result<()
         None | Some(Refusal::Unreachable | Refusal::Busy) => Ok(()),
         Some(refusal) => Err(Error::Rejected { refusal }),
     }
+}
+
+/// The new member will reject a voter that connects from an address which its certificate lacks. That happens where
+/// IPv4 and IPv6 are mixed, and on hosts with several networks.
+async fn check_source(dialer: &Dialer, url: &str, source: IpAddr) -> Result<()> {
+    let Some(leaf) = dialer.chain(url).await.and_then(|chain| pki::leaf::Leaf::parse(chain.first()?)) else {
+        return Ok(());
+    };
+    let mut names = leaf.dns_names.iter().filter_map(|name| name.parse::<Address>().ok());
+    if leaf.check_host(&source.to_string()).is_ok() || names.any(|name| name.leads_to(source)) {
+        return Ok(());
+    }
+    Err(Error::VoterSource { url: url.to_owned(), source })
 }

@@ -8,7 +8,8 @@
 //! 3. A private key reaches only memory, files of mode 0600 and encrypted envelopes. Types with keys lack `Debug`.
 //!
 //! Reading order: `host.rs` (the files of a host), `authority.rs` (the CA), `install.rs` (what `init.rs` and `join.rs`
-//! share), `restore.rs` with `generation.rs` and `staging.rs`, `renew.rs`, `rotate.rs`, `issue.rs`, `check.rs`. Below
+//! share), `restore.rs` with `generation.rs` and `staging.rs`, `renew.rs`, `rotate.rs`, `issue.rs`, `check.rs`,
+//! `change_address.rs` and `leave.rs` (which share `membership.rs`). Below
 //! them are `cluster.rs` (requests to members), `service.rs` (systemd), `summary.rs`,
 //! `envelope.rs`, `address.rs`, `settings.rs`, `files.rs` and `error.rs`.
 
@@ -16,6 +17,7 @@
 
 mod address;
 mod authority;
+mod change_address;
 pub mod check;
 mod cluster;
 mod envelope;
@@ -27,6 +29,8 @@ mod init;
 mod install;
 mod issue;
 mod join;
+mod leave;
+mod membership;
 mod renew;
 mod restore;
 pub mod rotate;
@@ -37,6 +41,7 @@ mod summary;
 
 pub use address::Address;
 pub use authority::has_generated_ca;
+pub use change_address::{AddressChange, change_address};
 pub use envelope::{Destination, Key, Sealed};
 pub use error::Error;
 pub use generation::Generation;
@@ -45,6 +50,7 @@ pub use init::{InitOptions, init};
 pub use install::Options;
 pub use issue::{Holder, generation, issue};
 pub use join::{invite, join};
+pub use leave::{Execution, leave};
 pub use renew::{Renewal, renew};
 pub use restore::{Job, Restore, Source, restore};
 

@@ -4,8 +4,8 @@ use std::fmt::Write;
 
 use crate::authority::{Authority, is_due, is_generated, pem, validity};
 use crate::files::{self, Owner, PUBLIC, SECRET, shown};
-use crate::host::{MEMBER_ENV, MEMBER_PEM, ROOT_PEM, State, TRUST};
-use crate::{Address, Error, Holder, Host, Result, check, cluster, date, now, service, settings};
+use crate::host::{MEMBER_PEM, ROOT_PEM, State, TRUST};
+use crate::{Address, Error, Holder, Host, Result, check, cluster, date, leave, now, service};
 
 /// Which certificates to renew.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +19,17 @@ pub enum Renewal {
 /// Renews the certificates of this host, and describes the result.
 pub async fn renew(host: &Host, renewal: Renewal) -> Result<String> {
     let (_lock, mut state) = host.open()?;
-    let report = renew_at(host, &state, renewal, now())?;
+    // A failed renewal does not prevent a start, so it must not skip this check.
+    let report = renew_at(host, &state, renewal, now());
+    if leave::block_if_removed(host, &state).await? {
+        let command = host.command("setup leave");
+        return Ok(format!(
+            "{}This member has been removed and has no data, so ETCD_JOIN is now empty. To join again, run etcdctl setup \
+             join with a new invitation. To retire the host, stop the member and run:\n  {command}\n",
+            report?
+        ));
+    }
+    let report = report?;
     let status = cluster::refresh(host, &mut state).await?;
     Ok(format!("{report}No restart is needed. {status}\n"))
 }
@@ -95,7 +105,7 @@ pub(crate) fn reconcile(
 /// The addresses of the setup, and those that the operator has since advertised in `etcd.env`. They are never taken
 /// from the old certificate, which the server's user can change.
 fn addresses(host: &Host, state: &State) -> Result<Vec<Address>> {
-    let settings = settings::parse(&files::read_if_exists(&host.path(MEMBER_ENV))?.unwrap_or_default());
+    let settings = host.member_variables()?;
     let urls =
         ["ETCD_ADVERTISE_CLIENT_URLS", "ETCD_INITIAL_ADVERTISE_PEER_URLS"].map(|name| settings.get(name));
     let mut addresses = state.addresses();

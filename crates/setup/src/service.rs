@@ -172,6 +172,10 @@ pub(crate) fn start() -> Result<()> {
     systemctl(&["start", "--no-block", UNIT, TIMER])
 }
 
+pub(crate) fn disable() -> Result<()> {
+    systemctl(&["disable", "--now", TIMER, UNIT])
+}
+
 fn systemctl(arguments: &[&str]) -> Result<()> {
     run("systemctl", arguments).map(drop)
 }

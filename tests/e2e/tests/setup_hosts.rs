@@ -29,3 +29,8 @@ fn the_disaster_guide_runs_as_printed_twice() {
 fn a_client_loses_nothing_through_renewals_and_a_rotation() {
     run_on_hosts("lifetimes.sh");
 }
+
+#[test]
+fn hosts_are_upgraded_moved_and_retired() {
+    run_on_hosts("moves.sh");
+}

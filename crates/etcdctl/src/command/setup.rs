@@ -1,5 +1,6 @@
 //! `setup` and the commands below it, and the flags that they share with `certs`.
 
+mod hosts;
 mod restore;
 
 use std::io::IsTerminal;
@@ -59,7 +60,7 @@ host before it changes anything, and can be repeated.",
   sudo etcdctl setup join cluster.join --address 10.0.0.2",
     group: super::MAINTENANCE,
     is_new: true,
-    children: &[&INIT, &INVITE, &JOIN],
+    children: &[&hosts::CHANGE_ADDRESS, &INIT, &INVITE, &JOIN, &hosts::LEAVE],
     ..Command::EMPTY
 };
 
@@ -180,16 +181,13 @@ fn options(invocation: &Invocation) -> Result<Options, Exit> {
         }
     };
     let peer_port = port("peer-port", 1)?;
-    // Host names are often not unique, and may change when a host is reinstalled.
-    let name = match (invocation.text("name"), peer_port) {
-        ("", 2380) => format!("etcd-{address}").replace(':', "-"),
-        ("", _) => format!("etcd-{address}-{peer_port}").replace(':', "-"),
-        (name, _) => name.to_owned(),
+    let name = match invocation.text("name") {
+        "" => Identity::default_name(&address, peer_port),
+        name => name.to_owned(),
     };
     if !name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
         return Err(Exit::arguments("--name may contain only letters, digits, dots, dashes and underscores"));
     }
-    let listen = invocation.is_given("listen-address").then(|| invocation.text("listen-address").parse());
     Ok(Options {
         identity: Identity {
             name,
@@ -200,12 +198,17 @@ fn options(invocation: &Invocation) -> Result<Options, Exit> {
             data_dir: path(invocation, "data-dir")?.unwrap_or(data_dir),
         },
         extra_addresses: addresses(invocation, "extra-address")?,
-        listen: listen.transpose().map_err(|_| Exit::arguments("--listen-address must be an IP address"))?,
+        listen: listen_address(invocation)?,
         starts_service,
         may_move_data: invocation.switch("move-existing-data"),
         is_dry_run: invocation.switch("dry-run"),
         timeout: invocation.duration("wait"),
     })
+}
+
+fn listen_address(invocation: &Invocation) -> Result<Option<std::net::IpAddr>, Exit> {
+    let listen = invocation.is_given("listen-address").then(|| invocation.text("listen-address").parse());
+    listen.transpose().map_err(|_| Exit::arguments("--listen-address must be an IP address"))
 }
 
 /// Rejects the global flags that would be ignored. Values are not repeated, because one may be a misplaced key.

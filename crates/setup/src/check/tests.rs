@@ -16,8 +16,10 @@ struct Scratch(tempfile::TempDir);
 impl Scratch {
     fn new() -> Scratch {
         let (it, now) = (Scratch(tempfile::tempdir().unwrap()), crate::now());
-        let (ca, holder) =
-            (Authority::generate(now).unwrap(), Holder::Member(vec!["10.0.0.1".parse().unwrap()]));
+        let (ca, holder) = (
+            Authority::generate(now).unwrap(),
+            Holder::Member(vec!["10.0.0.1".parse().unwrap()], crate::Generation::default()),
+        );
         let issued = ca.issue(&holder, &validity(now, std::time::Duration::from_secs(86_400))).unwrap();
         it.write("ca.crt", &pem(ca.roots()));
         it.write("member.pem", &issued.combined());

@@ -35,3 +35,8 @@ fn a_rotation_spares_clients_and_the_quorum() {
 fn a_cluster_is_set_up_and_its_ca_is_rotated() {
     run_isolated(&[&script("local.sh")]);
 }
+
+#[test]
+fn members_move_and_leave() {
+    run_isolated(&[&script("addresses.sh")]);
+}
