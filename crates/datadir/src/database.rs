@@ -73,6 +73,12 @@ pub fn open_member(config: &Config, read_only: bool, wait: Duration) -> Result<D
     open_with(&config.db_path(), &Options { read_only, checksums, ..Options::default() }, wait)
 }
 
+/// Verifies all pages of a file against the checksums in `dir`, and changes nothing. Returns why some had no checksum.
+pub fn verify(path: &Path, dir: &Path) -> Result<Option<bolt::Rescan>, Exit> {
+    let options = Options { read_only: true, checksums: Some(dir.into()), ..Options::default() };
+    Ok(open_with(path, &options, LOCK_WAIT)?.rescan())
+}
+
 /// Closes what [`open_member`] has opened for writing.
 pub fn close_member(config: &Config, mut db: Db) -> Result<(), Exit> {
     db.save_checksums().map_err(Exit::error)?;
@@ -88,7 +94,7 @@ pub fn close_member(config: &Config, mut db: Db) -> Result<(), Exit> {
     db.close().map_err(Exit::error)
 }
 
-fn open_with(path: &Path, options: &Options, wait: Duration) -> Result<Db, Exit> {
+pub(crate) fn open_with(path: &Path, options: &Options, wait: Duration) -> Result<Db, Exit> {
     exists(path)?;
     let started = Instant::now();
     let mut is_announced = false;

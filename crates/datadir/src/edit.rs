@@ -8,9 +8,10 @@ use std::io::Read;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use cli::Exit;
+use bolt::Options;
+use cli::{Exit, err};
 
-use crate::database::open;
+use crate::database::{open, open_with};
 use crate::history::{self, Replay};
 use crate::leases::{self, Ttls};
 use crate::restore::{LOCK_WAIT, SECTOR};
@@ -38,6 +39,17 @@ impl SnapshotDb {
     /// Opens an existing database for writing.
     pub fn edit(path: &Path) -> Result<SnapshotDb, Exit> {
         open(path, false, LOCK_WAIT).map(|db| SnapshotDb { db })
+    }
+
+    /// Like [`SnapshotDb::edit`], but verifies all pages against the checksums in `dir`, and keeps those up to date.
+    pub fn edit_verified(path: &Path, dir: &Path) -> Result<SnapshotDb, Exit> {
+        let mut db =
+            open_with(path, &Options { checksums: Some(dir.into()), ..Options::default() }, LOCK_WAIT)?;
+        db.save_checksums().map_err(Exit::error)?;
+        if let Some(error) = db.take_checksum_error() {
+            err(&format!("Warning: the checksums of {} were not written: {error}\n", path.display()));
+        }
+        Ok(SnapshotDb { db })
     }
 
     /// Takes the keys to another revision. If a change cannot be read, those before it are kept. It also fails if a

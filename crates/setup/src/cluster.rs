@@ -187,6 +187,12 @@ impl Dialer {
         Some(stream.get_ref().1.peer_certificates()?.to_vec())
     }
 
+    /// Whether the server at `url` presents this dialer's own certificate.
+    pub(crate) async fn is_own(&self, url: &str) -> bool {
+        let own = self.tls.pair().ok().flatten();
+        self.chain(url).await.zip(own).is_some_and(|(chain, own)| chain.first() == own.cert.first())
+    }
+
     /// Why a member rejects a request to join. Upstream members have no opinion.
     pub(crate) async fn refusal(
         &self,

@@ -64,6 +64,20 @@ errors! {
         "this host was already set up with {selection}, and that cluster may have newer data. If other members \
          are running, use etcdctl setup join. To replace that cluster with a backup, stop all its members and add \
          --restore-again",
+    JoinedRestored =>
+        "this host has joined a cluster that was already restored, and that may have newer data. To replace that \
+         cluster with a backup, stop all its members and add --restore-again",
+    OldMemberListening { cause: Box<Error> } =>
+        "{cause}. But if an old member holds the port, first stop it and all the others, or two clusters will accept \
+         writes",
+    Replaced { id: u64, url: String } =>
+        "the invitation is for this host's cluster {id:x}, but the member at {url} now belongs to another cluster or \
+         CA. After a restore, keep this host's member stopped, and join with a new invitation from the restored \
+         cluster and --move-existing-data. Otherwise run etcdctl doctor",
+    Unconfirmed { id: u64 } =>
+        "this host already belongs to the invitation's cluster {id:x}, and no other member of it responds. After a \
+         restore, keep this host's member stopped, and use a new invitation from the restored cluster. Only to keep \
+         this member and its data, omit --move-existing-data",
     RestoreIncomplete { selection: String } =>
         "a restore on this host was interrupted. To complete it, repeat the command with {selection}",
     Restore { reason: String } =>

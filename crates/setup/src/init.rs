@@ -101,7 +101,8 @@ pub(crate) async fn plan(
         Some(saved) if is_unused(&saved) => (saved, earlier),
         Some(saved) => {
             progress(&format!(
-                "Using the saved CA {:?}, so its client certificates stay valid.",
+                "Using the saved CA {:?}, so its client certificates stay valid. Check that the applications' ca.crt has \
+                 this name.",
                 saved.name()
             ));
             (saved, earlier.next())

@@ -138,8 +138,10 @@ pub async fn join(host: &Host, options: Options, file: &Path, key: &Key) -> Resu
     let earlier = installer
         .resumable()
         .filter(|state| [state.cluster.id, state.first_cluster_id].contains(&cluster.id));
+    // A member has no data until it is admitted.
     if let Some(mut state) = earlier
-        && state.identity.has_data()?
+        && let has_data = state.identity.has_data()?
+        && (has_data || Dialer::of(host).is_own(&state.identity.client_url()).await)
     {
         if missed::has_missed(host, secret.ca())? {
             let Credentials { authority, probes, certificates } = secret.credentials(&state, file)?;
@@ -150,16 +152,27 @@ pub async fn join(host: &Host, options: Options, file: &Path, key: &Key) -> Resu
             }
             missed::catch_up(host, &certificates, authority.as_ref())?;
         }
-        // The others may have no quorum until this member runs again, so their silence is no obstacle.
+        // The others may have no quorum until this member runs again, so silence alone is no obstacle.
         let current = Dialer::of(host).cluster(&State { cluster: cluster.clone(), ..state.clone() }).await;
         match current {
-            Ok(current) if current.member_at(&state.identity.peer_url()).is_none() && is_stopped(&state) => {
+            Ok(current)
+                if has_data
+                    && current.member_at(&state.identity.peer_url()).is_none()
+                    && is_stopped(&state) =>
+            {
                 if !may_move_data {
                     return Err(Error::Removed);
                 }
             }
-            _ if is_dry_run => return Ok(DRY_RUN.into()),
             _ => {
+                if may_move_data || current.is_err() {
+                    let known = State { cluster: current.unwrap_or(cluster), ..state.clone() };
+                    check_not_replaced(host, &known, secret.credentials(&state, file).ok(), may_move_data)
+                        .await?;
+                }
+                if is_dry_run {
+                    return Ok(DRY_RUN.into());
+                }
                 // The flags replace only this host's own extra addresses.
                 let kept = installer.previous.iter().flat_map(|it| &it.extra_addresses);
                 state.add_extra_addresses(&Vec::from_iter(
@@ -182,6 +195,42 @@ pub async fn join(host: &Host, options: Options, file: &Path, key: &Key) -> Resu
     }
     installer.configure(&mut state, &certificates, authority.as_ref())?;
     installer.start(state).await
+}
+
+/// Keeps an old invitation from reviving the cluster that a restore has replaced. An operator who expects the data to be
+/// moved does not mean to start the old member, so another member must then confirm the cluster.
+async fn check_not_replaced(
+    host: &Host,
+    state: &State,
+    invited: Option<Credentials>,
+    may_move_data: bool,
+) -> Result<()> {
+    let (id, own, urls) = (state.cluster.id, state.identity.peer_url(), state.cluster.peer_urls());
+    // Either the host's certificate or the invitation's may be outdated.
+    let mut dialers = vec![Dialer::of(host)];
+    dialers.extend(invited.map(|it| Dialer::in_memory(&it.probes.trust, &it.probes.member)).transpose()?);
+    let urls: Vec<&String> = urls.iter().filter(|url| **url != own).collect();
+    let attempts = urls.iter().map(|url| join_all(dialers.iter().map(|dialer| contact(dialer, state, url))));
+    let mut is_confirmed = false;
+    for (url, results) in urls.iter().zip(join_all(attempts).await) {
+        if results.iter().any(Result::is_ok) {
+            is_confirmed = true;
+        } else if results
+            .iter()
+            .any(|it| matches!(it, Err(Error::OtherCa { .. } | Error::OtherCluster { .. })))
+        {
+            return Err(Error::Replaced { id, url: (*url).clone() });
+        }
+    }
+    if may_move_data && !is_confirmed {
+        return Err(Error::Unconfirmed { id });
+    }
+    if may_move_data {
+        crate::progress(&format!(
+            "This host already belongs to the invitation's cluster {id:x}, so --move-existing-data has no effect."
+        ));
+    }
+    Ok(())
 }
 
 /// Lets a host leave the cluster that the invited one has replaced, and keeps it from going the other way.

@@ -5,7 +5,7 @@
 //!    checked. A standby is promoted only once the host is configured, because that takes its only database.
 //! 2. A promoted database is never deleted, and a repeated command continues with it.
 //! 3. Restored data reaches the data directory by one rename, with its owner and with authentication enabled.
-//! 4. A host that has completed a restore is restored again only on explicit request.
+//! 4. A host that has completed a restore, or has joined a restored cluster, is restored again only on explicit request.
 
 use std::path::Path;
 
@@ -27,7 +27,7 @@ pub trait Source: Sync {
     /// Whether [`Source::restore`] moves the database out of the source, as the promotion of a standby does.
     fn is_consumed(&self) -> bool;
 
-    /// For a source that is consumed: fails if a restore is known to fail. Changes nothing.
+    /// For a source that is consumed: fails if a restore is known to fail, or its data is corrupt. Changes no data.
     fn check(&self) -> std::result::Result<(), Exit>;
 
     /// Writes the data directory, or completes an interrupted promotion, and describes what it holds.
@@ -68,6 +68,11 @@ pub async fn restore(
     let Some(earlier) =
         installer.previous.clone().filter(|it| it.stage != Stage::Claimed && it.restored.is_some())
     else {
+        // Only a restore sets the known revision, and invitations pass it on.
+        let has_joined = |it: &State| it.stage == Stage::Complete && it.policy.known_revision > 0;
+        if !request.is_again && installer.previous.as_ref().is_some_and(has_joined) {
+            return Err(Error::JoinedRestored);
+        }
         return begin(host, installer, init, request).await;
     };
     let is_same = earlier.restored.as_ref() == Some(&request.selection) && has_same_ca(host)?;
@@ -112,7 +117,12 @@ async fn begin(
     let saved = saved_authority(host)?;
     installer.supersede();
     installer.keep_extra_addresses();
-    let (authority, mut state) = init::plan(&installer, saved, init).await?;
+    let (authority, mut state) = init::plan(&installer, saved, init).await.map_err(|error| match &error {
+        Error::Listen { error: cause, .. } if cause.kind() == std::io::ErrorKind::AddrInUse => {
+            Error::OldMemberListening { cause: error.into() }
+        }
+        _ => error,
+    })?;
     installer.check_old_members_stopped().await?;
     state.restored = Some(request.selection.clone());
     state.policy.known_revision = known_revision(installer.previous.as_ref(), &state);

@@ -16,6 +16,9 @@ pub(crate) struct Outcome {
 pub(crate) fn summary(host: &Host, state: &State, outcome: &Outcome) -> String {
     let Outcome { ref status, voters, is_auth_enabled } = *outcome;
     let has_key = host.path(CA_KEY).exists();
+    // The file of --ca-key may be on a volume that is about to be removed.
+    let local = Host { dir: host.dir.clone(), ca_key: host.path(CA_KEY) };
+    let (advice, host) = (saving_advice(host, state), if has_key { &local } else { host });
     let key = format!(
         "The CA key is on this host, in {}. Anyone who can read it controls the cluster.",
         shown(&host.path(CA_KEY))
@@ -61,11 +64,10 @@ pub(crate) fn summary(host: &Host, state: &State, outcome: &Outcome) -> String {
     };
     format!(
         "Member {} is set up at {}, with {protection}\n{reach}\n\
-         {renewal}\n{}To use etcdctl here, run{}:\n  . {}\n\n\
+         {renewal}\n{advice}To use etcdctl here, run{}:\n  . {}\n\n\
          {status}\nNext, {next}\n",
         state.identity.name,
         state.identity.client_url(),
-        saving_advice(host, state),
         if state.has_service { " in a root shell" } else { "" },
         shown(&host.path(ROOT_ENV)),
     )

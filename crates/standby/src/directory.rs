@@ -3,10 +3,13 @@
 //! ```text
 //! standby.json    the state; replaced atomically
 //! db              the database; always complete
+//! checksums/      the checksums of its pages; may be missing or behind, but never those of another database
 //! tmp/            downloads, and a second copy while it is built; emptied by whoever takes the lock
 //! lock            locked by the one process that may write the files above
 //! promote.lock    locked during a promotion, which makes the follower exit
 //! ```
+//!
+//! While the directory itself is locked, the follower closes the database, so that another process can verify it.
 //!
 //! Locks end with their process, so `kill -9` leaves none behind, and no process id is needed to stop the follower.
 
@@ -18,6 +21,7 @@ use std::time::{Duration, Instant};
 
 use backup::directory::NewFile;
 use backup::record;
+use backup::restore::mirror::Mirror;
 use datadir::ownership::{Owner, set_owner_recursively};
 
 use crate::Error;
@@ -25,6 +29,7 @@ use crate::state::State;
 
 pub(crate) const STATE: &str = "standby.json";
 pub(crate) const DATABASE: &str = "db";
+pub(crate) const CHECKSUMS: &str = "checksums";
 const SCRATCH: &str = "tmp";
 const LOCK: &str = "lock";
 const PROMOTE_LOCK: &str = "promote.lock";
@@ -47,6 +52,31 @@ pub fn is_being_promoted(dir: &Path) -> bool {
 
 pub(crate) fn is_in_use(dir: &Path) -> bool {
     is_locked(&dir.join(LOCK))
+}
+
+/// Makes the follower close the database until the result is dropped.
+pub(crate) fn pause_follower(dir: &Path) -> Result<File, Error> {
+    let (file, start) = (File::open(dir).map_err(Error::file("open", dir))?, Instant::now());
+    lock_within(&file, dir, dir, PROBE_WAIT)?;
+    while is_locked(&dir.join(DATABASE)) {
+        if start.elapsed() > FOLLOWER_WAIT {
+            return Err(Error::InUse(dir.into()));
+        }
+        std::thread::sleep(LOCK_POLL);
+    }
+    Ok(file)
+}
+
+fn lock_within(file: &File, path: &Path, dir: &Path, wait: Duration) -> Result<(), Error> {
+    let start = Instant::now();
+    loop {
+        match file.try_lock() {
+            Ok(()) => return Ok(()),
+            Err(TryLockError::WouldBlock) if start.elapsed() < wait => std::thread::sleep(LOCK_POLL),
+            Err(TryLockError::WouldBlock) => return Err(Error::InUse(dir.into())),
+            Err(TryLockError::Error(error)) => return Err(Error::file("lock", path)(error)),
+        }
+    }
 }
 
 fn is_locked(path: &Path) -> bool {
@@ -79,6 +109,12 @@ pub(crate) fn remove(path: &Path) -> Result<(), Error> {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::file("remove", path)(error)),
         _ => Ok(()),
     }
+}
+
+/// Removes either copy of the database with its checksums.
+pub(crate) fn remove_database(database: &Path) -> Result<(), Error> {
+    remove(&database.with_file_name(CHECKSUMS))?;
+    remove(database)
 }
 
 /// Renames a file or a directory durably.
@@ -135,18 +171,11 @@ impl Directory {
     }
 
     fn lock(&mut self, name: &str, wait: Duration) -> Result<(), Error> {
-        let (path, start) = (self.path.join(name), Instant::now());
+        let path = self.path.join(name);
         let file =
             File::options().append(true).create(true).open(&path).map_err(Error::file("open", &path))?;
         self.hand_over(&path)?;
-        loop {
-            match file.try_lock() {
-                Ok(()) => break,
-                Err(TryLockError::WouldBlock) if start.elapsed() < wait => std::thread::sleep(LOCK_POLL),
-                Err(TryLockError::WouldBlock) => return Err(Error::InUse(self.path.clone())),
-                Err(TryLockError::Error(error)) => return Err(Error::file("lock", &path)(error)),
-            }
-        }
+        lock_within(&file, &path, &self.path, wait)?;
         self.locks.push(file);
         Ok(())
     }
@@ -179,6 +208,38 @@ impl Directory {
     /// Where the second copy is built.
     pub(crate) fn new_database(&self) -> PathBuf {
         self.scratch().join(DATABASE)
+    }
+
+    /// Opens either copy for writing, and verifies it.
+    pub(crate) fn open(&self, database: &Path) -> Result<Mirror, Error> {
+        let checksums = database.with_file_name(CHECKSUMS);
+        create_private(&checksums)?;
+        self.hand_over(&checksums)?;
+        let mirror = Mirror::open_verified(database, &checksums)?;
+        self.hand_over_checksums(&checksums)?;
+        Ok(mirror)
+    }
+
+    /// Closes what [`Directory::open`] has returned for this copy.
+    pub(crate) fn close(&self, mirror: Mirror, database: &Path) -> Result<(), Error> {
+        mirror.close()?;
+        self.hand_over_checksums(&database.with_file_name(CHECKSUMS))
+    }
+
+    fn hand_over_checksums(&self, dir: &Path) -> Result<(), Error> {
+        names(dir)?.iter().try_for_each(|name| self.hand_over(&dir.join(name)))
+    }
+
+    /// Replaces the database with the second copy. A crash in between leaves either one without checksums.
+    pub(crate) fn replace_database(&self) -> Result<(), Error> {
+        let checksums = self.path.join(CHECKSUMS);
+        remove(&checksums)?;
+        rename(&self.new_database(), &self.database())?;
+        rename(&self.scratch().join(CHECKSUMS), &checksums)
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        is_locked(&self.path)
     }
 
     pub(crate) fn scratch(&self) -> PathBuf {

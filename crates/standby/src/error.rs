@@ -28,6 +28,13 @@ pub enum Error {
     Promoted(PathBuf),
     /// This database is also linked into a data directory.
     Shared(PathBuf),
+    /// The database is corrupt or unreadable.
+    Unusable {
+        /// What is wrong with it.
+        cause: String,
+        /// The repository that the standby follows.
+        repository: String,
+    },
     /// A single pass ended with this problem.
     Problem(Problem),
     /// This problem prevents a promotion.
@@ -98,15 +105,16 @@ impl fmt::Display for Error {
             ),
             Error::Promoting(data_dir) => write!(
                 f,
-                "a promotion into {} has begun; run `etcdctl standby promote` again to complete it, or follow the \
+                "a promotion into {} has begun; repeat its command to complete it, or follow the \
                  repository into a new directory",
                 data_dir.display()
             ),
             Error::Promoted(data_dir) => write!(
                 f,
                 "this standby was already promoted, and its data is in {}. A new standby needs a new directory",
-                data_dir.display()
+                final_place(data_dir).display()
             ),
+            Error::Unusable { cause, repository } => describe_unusable(cause, repository, f),
             Error::Shared(database) => write!(
                 f,
                 "an interrupted promotion has linked the database into a data directory that has since been moved, \
@@ -117,8 +125,7 @@ impl fmt::Display for Error {
             Error::Problem(problem) => f.write_str(&problem.message),
             Error::Unsafe(problem) => write!(
                 f,
-                "{}. Nothing was promoted; to promote the standby's data as it is, run `etcdctl standby promote` \
-                 with --force",
+                "{}. Nothing was promoted; to promote the standby's data as it is, repeat this command with --force",
                 problem.message
             ),
             Error::AuthNotSaved => f.write_str(
@@ -144,6 +151,12 @@ impl fmt::Display for Error {
     }
 }
 
+/// `setup init` promotes into a temporary directory inside the data directory, and then moves the member up.
+fn final_place(data_dir: &Path) -> &Path {
+    let is_moved = data_dir.ends_with("promoted.etcdctl-tmp") && !data_dir.exists();
+    data_dir.parent().filter(|_| is_moved).unwrap_or(data_dir)
+}
+
 fn quoted(path: &Path) -> String {
     for_shell(&path.to_string_lossy())
 }
@@ -156,5 +169,14 @@ fn describe_unreadable(dir: &Path, f: &mut fmt::Formatter<'_>) -> fmt::Result {
          --mark-compacted --initial-cluster-token NEW_TOKEN --data-dir NEW_DIRECTORY",
         dir.join(crate::directory::STATE).display(),
         quoted(&dir.join(crate::directory::DATABASE))
+    )
+}
+
+fn describe_unusable(cause: &str, repository: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    write!(
+        f,
+        "{cause}. The standby cannot be promoted. Restore its repository instead, with --restore {0} in \
+         `etcdctl setup init`, or with `etcdctl backup restore {0}`",
+        for_shell(repository)
     )
 }

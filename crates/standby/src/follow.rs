@@ -21,6 +21,8 @@ const RETRY_MAX: Duration = Duration::from_secs(1800);
 /// is long only while there is a problem.
 const LISTING_PAUSE_FACTOR: u32 = 2;
 const LISTING_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// How soon an idle follower notices that another process wants to verify the database.
+const IDLE_POLL: Duration = Duration::from_millis(200);
 
 /// The one process that writes to a standby.
 pub struct Follower {
@@ -112,10 +114,28 @@ impl Follower {
             let unsaved = save(&replica, is_unsaved);
             is_unsaved = unsaved.is_some();
             metrics.publish(unsaved.as_ref().unwrap_or(&replica.state));
-            std::thread::sleep(pause);
+            idle(&mut replica, pause);
             let start = Instant::now();
             listing = replica.list();
             pause = poll_every.max(LISTING_PAUSE_MAX.min(start.elapsed() * LISTING_PAUSE_FACTOR));
+        }
+    }
+}
+
+/// Waits for the next poll, and for as long as another process verifies the database.
+fn idle(replica: &mut Replica, pause: Duration) {
+    let start = Instant::now();
+    loop {
+        if replica.directory.is_paused() {
+            if let Err(error) = replica.release() {
+                replica
+                    .note(ProblemKind::Disk, Some(format!("cannot close the standby's database: {error}")));
+            }
+            std::thread::sleep(IDLE_POLL);
+        } else if let Some(left) = pause.checked_sub(start.elapsed()) {
+            std::thread::sleep(left.min(IDLE_POLL));
+        } else {
+            return;
         }
     }
 }

@@ -5,6 +5,7 @@
 //! - The new cluster has another id, and starts above every revision that the repository is known to have had.
 //! - The standby's database is removed only after the data directory is complete, and a second attempt never replaces
 //!   that directory.
+//! - A database that differs from its checksums is never promoted.
 //! - Data that the repository is known to have is left behind only with `is_forced`.
 
 use std::path::Path;
@@ -17,7 +18,7 @@ use datadir::snapshot_db::SnapshotDb;
 use datadir::target::Target;
 use etcdserver::bootstrap::{Founding, check_founding};
 
-use crate::directory::{self, Directory, absolute, remove};
+use crate::directory::{self, Directory, absolute, remove, remove_database};
 use crate::replica::Replica;
 use crate::staging::{Staging, Transfer};
 use crate::state::{Stage, State};
@@ -64,6 +65,37 @@ pub fn check_request(dir: &Path, request: &Request) -> Result<(), Error> {
     founding(&directory::read_state(dir)?, request).map(drop)
 }
 
+/// Verifies the database ahead of a promotion. It stops the follower, which may be waiting for a lost repository; a dry
+/// run only pauses it.
+pub fn verify(dir: &Path, is_dry_run: bool) -> Result<(), Error> {
+    let _paused = is_dry_run.then(|| directory::pause_follower(dir)).transpose()?;
+    let _stopped = (!is_dry_run).then(|| Directory::for_promotion(dir)).transpose()?;
+    verify_database(dir, &directory::read_state(dir)?)
+}
+
+fn verify_database(dir: &Path, state: &State) -> Result<(), Error> {
+    match &state.stage {
+        // The database is a member's by now.
+        Stage::Promoting(staging) if staging.is_published() => return Ok(()),
+        Stage::Promoted(_) => return Ok(()),
+        Stage::Standby | Stage::Promoting(_) => {}
+    }
+    match datadir::database::verify(&dir.join(directory::DATABASE), &dir.join(directory::CHECKSUMS)) {
+        Ok(Some(rescan)) => warn(&format!(
+            "only the structure of {} was verified, because {}",
+            counted(rescan.pages as usize, "page"),
+            rescan.reason
+        )),
+        Ok(None) => {}
+        Err(exit) if datadir::database::is_in_use(&exit) => return Err(exit.into()),
+        Err(exit) => {
+            let (cause, repository) = (exit.message.unwrap_or_default(), state.source.repository.clone());
+            return Err(Error::Unusable { cause, repository });
+        }
+    }
+    Ok(())
+}
+
 /// Stops the follower, applies what remains, and moves the database into the data directory of `request`, whose `bump`
 /// is added to the highest revision of any timeline. After a failure or a crash, another call completes the promotion.
 pub fn promote(dir: &Path, request: &Request, options: PromoteOptions) -> Result<Promoted, Error> {
@@ -72,6 +104,7 @@ pub fn promote(dir: &Path, request: &Request, options: PromoteOptions) -> Result
     let mut directory = Directory::for_promotion(dir)?;
     let mut state = directory.state()?;
     directory.clean()?;
+    verify_database(dir, &state)?;
     match state.stage.clone() {
         Stage::Standby if options.is_offline => {}
         Stage::Standby => {
@@ -141,7 +174,7 @@ fn first_revision(directory: &Directory, state: &mut State, bump: u64) -> Result
         (Stage::Promoting(earlier), _) if earlier.first_revision == revision => return Ok(revision),
         // The follower may have been killed before it recorded its last changes.
         (Stage::Standby, Some(position)) => {
-            (position.revision, position.is_auth_enabled) = (revision, db.is_auth_enabled()?)
+            (position.revision, position.is_auth_enabled) = (revision, db.is_auth_enabled()?);
         }
         _ => {}
     }
@@ -190,7 +223,7 @@ fn stage(
 fn complete(directory: &Directory, mut state: State, staging: &Staging) -> Result<Promoted, Error> {
     let position = state.position.clone().ok_or(Error::NoData)?;
     staging.complete()?;
-    remove(&directory.database())?;
+    remove_database(&directory.database())?;
     state.stage = Stage::Promoted(staging.data_dir.clone());
     directory.save(&state)?;
     remove(&staging.marker())?;

@@ -21,7 +21,7 @@ use backup::restore::tail::Cursor;
 use backup::restore::target::{self, Wanted};
 use backup::status::now;
 
-use crate::directory::{Directory, remove, rename};
+use crate::directory::{Directory, remove_database};
 use crate::state::State;
 use crate::{Error, Position, ProblemKind, Source};
 
@@ -112,7 +112,7 @@ impl Replica {
         if has_database {
             let result = self.advance(timeline);
             let failure = result.err().map(|error| {
-                format!("cannot update the standby's database: {error}; check the free space and the health of its disk")
+                format!("cannot update the standby's database: {error}; check the free space and the health of its disk. If it is corrupt, the next full snapshot replaces it")
             });
             self.note(ProblemKind::Disk, failure);
         } else {
@@ -155,7 +155,8 @@ impl Replica {
     }
 
     fn advance(&mut self, timeline: &Timeline) -> Result<(), Error> {
-        let mut mirror = self.mirror.take().map_or_else(|| Mirror::open(&self.directory.database()), Ok)?;
+        let mut mirror =
+            self.mirror.take().map_or_else(|| self.directory.open(&self.directory.database()), Ok)?;
         let progress = mirror.advance(&*self.reader()?, timeline, self.state.hashes.seen_ms)?;
         self.count(&progress.hashes);
         let (revision, newest) = (progress.revision, timeline.life.full.last());
@@ -222,7 +223,7 @@ impl Replica {
     /// Replaces the database with a second copy. Returns whether that succeeded.
     pub(crate) fn adopt(&mut self, built: Result<Built, Error>) -> bool {
         let replaced = built.and_then(|built| self.replace(built));
-        let result = replaced.and(remove(&self.directory.new_database()));
+        let result = replaced.and(remove_database(&self.directory.new_database()));
         let failure = result.err().map(|error| format!("cannot restore the newest full snapshot: {error}"));
         self.note(ProblemKind::Snapshot, failure);
         !self.state.has(ProblemKind::Snapshot)
@@ -232,10 +233,10 @@ impl Replica {
         let (reader, path) = (self.reader()?, self.directory.new_database());
         let timelines = reader.timelines()?;
         let timeline = &target::filter(&timelines, Some(&built.timeline))?[0];
-        let mut copy = Mirror::open(&path)?;
+        let mut copy = self.directory.open(&path)?;
         let progress = copy.advance(&reader, timeline, built.snapshot.at)?;
         let is_auth_enabled = copy.db().is_auth_enabled()?;
-        copy.close()?;
+        self.directory.close(copy, &path)?;
         self.count(&progress.hashes);
         if self.state.has(ProblemKind::WrongHash) {
             return Ok(());
@@ -250,7 +251,7 @@ impl Replica {
         self.directory.save(&self.state)?;
         self.directory.hand_over(&path)?;
         self.mirror = None;
-        rename(&path, &self.directory.database())?;
+        self.directory.replace_database()?;
         log(&format!(
             "restored the full snapshot of {}; the standby is at revision {revision}",
             shown(built.snapshot.at)
@@ -278,9 +279,14 @@ impl Replica {
         }
     }
 
+    /// Closes the database until it is needed again.
+    pub(crate) fn release(&mut self) -> Result<(), Error> {
+        self.mirror.take().map_or(Ok(()), |mirror| self.directory.close(mirror, &self.directory.database()))
+    }
+
     /// Closes the database, and saves the state.
     pub(crate) fn close(mut self) -> Result<(Directory, State), Error> {
-        self.mirror.take().map(Mirror::close).transpose()?;
+        self.release()?;
         self.reader = None;
         self.directory.clean()?;
         self.directory.save(&self.state)?;

@@ -125,6 +125,11 @@ impl Mirror {
         Ok(Mirror::of(SnapshotDb::edit(path)?))
     }
 
+    /// Like [`Mirror::open`], with page checksums in the directory `checksums`.
+    pub fn open_verified(path: &Path, checksums: &Path) -> Result<Mirror, Error> {
+        Ok(Mirror::of(SnapshotDb::edit_verified(path, checksums)?))
+    }
+
     fn of(db: SnapshotDb) -> Mirror {
         Mirror { db, state: None, lease_files: Vec::new() }
     }

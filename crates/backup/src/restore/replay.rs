@@ -156,6 +156,8 @@ fn unrestorable(target: Target<'_>, usable: &Life, bad_files: &[BadFile], is_com
         let (name, last) = (&life.name, range.last);
         let _ =
             write!(text, ". To restore the closest earlier state, use --timeline {name} --revision {last}");
+    } else if usable.full.is_empty() && !bad_files.is_empty() {
+        text.push_str(". If the backup has an earlier timeline, select that with --timeline");
     }
     Error::Unrestorable(text)
 }

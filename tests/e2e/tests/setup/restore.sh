@@ -35,6 +35,7 @@ old_id=$(header ClusterID) old_revision=$(header Revision)
 fails 'running member' restore backups --move-existing-data
 kill_member m1
 fails 'still running' restore backups --move-existing-data
+fails 'old member holds the port' etcdctl setup init --no-start --dir new --address 127.0.0.2 --restore backups
 kill_member m2
 fails 'requires --restore' init new --revision 2
 fails 'does not exist' init new --restore missing
@@ -46,6 +47,11 @@ fails 'etcdutl check' init new --restore m1/data
 cp -r backups corrupt
 printf 'garbage' | dd of="$(echo corrupt/*/full-*)" bs=1 seek=9000 conv=notrunc
 fails 'cannot restore' restore corrupt --move-existing-data
+truncate -s 9000 corrupt/*/full-*
+fails 'earlier timeline' restore corrupt --move-existing-data
+timeline=$(basename "$(dirname backups/*/full-*)")
+fails "restore ./backups --timeline $timeline" init new --restore "backups/$timeline"
+fails 'add --skip-hash-check' init new --restore m1/data/member/snap/db
 restore backups --move-existing-data --dry-run
 check diff -r m1 old1
 check test ! -e new
@@ -55,13 +61,20 @@ no_leftovers
 rm -r m1
 restore backups > output
 check test ! -e m1/private/ca.key
+# The old invitation must not revive the old cluster, whether or not the new one responds.
+fails 'no other member of it responds' join 2 old --move-existing-data
 start
+fails 'now belongs to another cluster' join 2 old --move-existing-data
+fails 'now belongs to another cluster' join 2 old --move-existing-data --dry-run
+fails 'now belongs to another cluster' join 2 old
 check has_value second
 check test "$(header ClusterID)" != "$old_id"
 check test "$(header Revision)" = $((old_revision - 1 + 1000000000))
 fails compacted app get /app/key --rev "$old_revision"
 app put /app/key newer
-restore backups --move-existing-data --store-ca-key | grep 'Nothing was restored'
+restore backups --move-existing-data --store-ca-key > output
+check grep 'Nothing was restored' output
+check not grep -e '--ca-key' output
 check has_value newer
 fails restore-again restore backups --revision "$first" --move-existing-data
 
@@ -82,11 +95,18 @@ fails 'another cluster' join 3 old
 invite new
 fails move-existing-data join 2 new
 join 2 new --move-existing-data
+# The command can be repeated while the member waits for admission.
+kill_member m1
+rm m2.log
 serve m2
+eventually grep -m1 'no running member responds' m2.log
+join 2 new
+start
 eventually has_voters 2
+join 2 new --move-existing-data 2>&1 | grep 'has no effect'
 at 2 app/client.env get /app/key | grep newer
 generation=$(sed -n 's/^ETCD_PEER_CERT_ALLOWED_CN=.*:\([0-9]*\).*/\1/p' m1/etcd.env)
-etcdctl certs issue --dir none --ca-key saved.key --member-address 127.0.0.2 --generation "$generation" --output two
+etcdctl certs issue --dir none --ca-key saved.key --member-address 127.0.0.2,etcd.test --generation "$generation" --output two
 cp two/member.pem m2/
 etcdctl certs check --dir m2
 kill_member m2
@@ -94,6 +114,9 @@ kill_member m2
 # A second restore, of an earlier state, uses the host's key and none of the first one's revisions.
 highest=$(at 1 m1/root.env get key --consistency s -w fields | sed -n 's/^"Revision" : //p')
 kill_member m1
+again() { etcdctl setup init --no-start --dir m2 --address 127.0.0.2 --restore backups --dry-run "$@"; }
+fails 'has joined.*restore-again' again --move-existing-data
+again --restore-again
 fails identity init m1 --restore encrypted --restore-again
 init m1 --restore encrypted --identity identity --revision "$first" --restore-again
 start
@@ -105,6 +128,25 @@ app put /app/key followed
 root backup backups --once
 etcdctl standby follow backups --dir standby --once
 kill_member m1
+# A corrupt standby is rejected before anything is moved, even while its follower runs.
+rm -r old1
+cp -a m1 old1
+cp -a standby damaged
+etcdctl standby follow backups --dir damaged --poll-every 100ms 2> follower.log &
+follower=$!
+eventually not flock -n -s damaged/db true
+restore damaged --restore-again --dry-run
+eventually not flock -n -s damaged/db true
+grep -abo followed damaged/db | while IFS=: read -r at _; do printf X | dd of=damaged/db bs=1 seek="$at" conv=notrunc; done
+is_rejected() {
+  fails "corrupt.*--restore $PWD/backups" restore damaged --restore-again --dry-run
+  fails "corrupt.*--restore $PWD/backups" restore damaged --restore-again --force
+  check diff -r m1 old1
+}
+is_rejected
+wait $follower
+truncate -s 9000 damaged/db
+is_rejected
 rm -r m1
 mkdir -p m1/etcd.env.etcdctl-tmp
 fails 'cannot write' restore standby
@@ -114,6 +156,7 @@ restore standby | grep 'Promoted the standby'
 start
 check has_value followed
 restore standby | grep 'Nothing was restored'
+fails "its data is in $PWD/m1/data\\. " etcdctl standby follow backups --dir standby --once
 kill_member m1
 
 # A snapshot without authentication, and with an alarm.
@@ -124,6 +167,9 @@ head -c 600000 /dev/zero | fails 'space exceeded' ctl put large
 ctl snapshot save open.db
 kill -9 $open
 wait $open || true
+cp open.db flipped.db
+printf 'garbage' | dd of=flipped.db bs=1 seek=$(($(stat -c %s open.db) - 10)) conv=notrunc
+fails 'checksum does not match' restore flipped.db --restore-again
 restore open.db --restore-again | grep 'Authentication was disabled in the backup, and is now enabled'
 start
 fails 'permission denied\|user name not found' app get secret

@@ -57,7 +57,7 @@ fn a_killed_follower_loses_nothing_and_catches_up() {
         etcdutl(&site, "snapshot status sb/db");
         site.log_of(CATCH_UP);
         assert_eq!(etcdutl(&site, "hashkv sb/db").split(", ").next(), source.trim().split(", ").nth(1));
-        assert_eq!(site.run("ls", "sb").ok(), "db\nlock\nstandby.json\n");
+        assert_eq!(site.run("ls", "sb").ok(), "checksums\ndb\nlock\nstandby.json\n");
     });
     site.run("rm", "-r sb").ok();
     site.run("mkdir", "sb").ok();

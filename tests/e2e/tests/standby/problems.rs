@@ -107,10 +107,39 @@ fn a_source_that_has_started_empty_is_not_followed() {
 }
 
 #[test]
+fn a_corrupt_database_is_never_promoted_and_the_next_snapshot_replaces_it() {
+    let site = with_standby();
+    let follower = start_follower(&site, "bk");
+    save(&site, "put a intact-value");
+    await_revision(&site, 3);
+    drop(follower);
+    site.run("sed", "-i s/intact-value/broken-value/g sb/db").ok();
+    for flags in ["", " --force", " --force --offline"] {
+        site.rejects(&format!("{PROMOTE}{flags}"), "Restore its repository instead");
+        assert!(!site.path("new").exists());
+    }
+    site.rejects(CATCH_UP, "is corrupt");
+    site.log_of("backup bk --once --full-every 1ms");
+    site.log_of(CATCH_UP);
+    assert!(!site.log_of(PROMOTE).contains("only the structure"));
+    let value = on(&site, &start_promoted(&site, &ours()), "get a --print-value-only").ok();
+    assert_eq!(value.trim(), "intact-value");
+}
+
+#[test]
+fn a_standby_without_checksums_is_promoted_with_a_warning() {
+    let site = with_standby();
+    site.run("rm", "-r sb/checksums").ok();
+    assert!(site.log_of(PROMOTE).contains("the checksum file is missing"));
+}
+
+#[test]
 fn a_wrong_hash_halts_the_standby() {
     let site = Site::new();
     save(&site, "put a intact-value");
     site.log_of(CATCH_UP);
+    // A standby of an earlier release has no checksums.
+    site.run("rm", "-r sb/checksums").ok();
     site.run("sed", "-i s/intact-value/broken-value/g sb/db").ok();
     site.log_of("put b 1");
     site.log_of("backup bk --once --hash-every=1ms");

@@ -134,7 +134,8 @@ impl Backup {
     fn restore_snapshot(&self, job: &Job<'_>) -> Result<String, Exit> {
         datadir::locate::reject_encrypted(&self.path)?;
         let revision = SnapshotDb::open(&self.path)?.revision()?;
-        datadir::restore::restore(&self.bumping(job, revision)?)?;
+        datadir::restore::restore(&self.bumping(job, revision)?)
+            .map_err(|exit| explain_checksum(&self.path, exit))?;
         let keys = counted(SnapshotDb::open(&job.config.db_path())?.keys(b"")?.len(), "key");
         Ok(format!("Restored revision {revision} from {}; {keys}.", self.path.display()))
     }
@@ -144,7 +145,7 @@ impl Backup {
             reject_other_paths(&self.path)?;
         }
         let reader = Reader::new(existing(&self.invocation)?, job.scratch).map_err(exit)?;
-        let timelines = reader.timelines().map_err(exit)?;
+        let timelines = reader.timelines().map_err(|error| explain_timeline(&self.path, error))?;
         let target = self.selection.target(&reader, &timelines)?;
         let highest = target::highest_revision(&timelines);
         let first_revision = Some(self.first_revision(job, highest)?);
@@ -194,7 +195,8 @@ impl Source for Backup {
     }
 
     fn check(&self) -> Result<(), Exit> {
-        standby::check(&self.path, self.promote_options()).map(drop).map_err(Exit::error)
+        standby::check(&self.path, self.promote_options()).map_err(Exit::error)?;
+        standby::verify(&self.path, self.invocation.switch("dry-run")).map_err(Exit::error)
     }
 
     fn restore(&self, job: &Job<'_>) -> Result<String, Exit> {
@@ -203,6 +205,35 @@ impl Source for Backup {
             Kind::Snapshot => self.restore_snapshot(job),
             Kind::Standby => self.promote(job),
         }
+    }
+}
+
+/// Replaces the messages about a snapshot's checksum, which `etcdutl` shares with upstream.
+fn explain_checksum(path: &Path, exit: Exit) -> Exit {
+    let shown = for_shell(&path.to_string_lossy());
+    match exit.message.as_deref().unwrap_or_default() {
+        text if text.contains("expected sha256") => Exit::error(format!(
+            "{shown} is corrupt: its checksum does not match. Copy it again, or use another backup"
+        )),
+        text if text.contains("snapshot missing hash") => Exit::error(format!(
+            "{shown} has no checksum, so it is incomplete, or a member's database, which may lack its newest writes. \
+             For a member, run etcdutl check on its data directory. To restore the file as it is, add --skip-hash-check"
+        )),
+        _ => exit,
+    }
+}
+
+/// Explains a path that names a timeline instead of its repository.
+fn explain_timeline(path: &Path, error: backup::Error) -> Exit {
+    let name =
+        path.file_name().and_then(|name| name.to_str()).filter(|name| backup::cluster_of(name).is_some());
+    match (&error, name.zip(path.parent())) {
+        (backup::Error::NoBackup, Some((name, parent))) => Exit::error(format!(
+            "this is a timeline of a repository. Use --restore {} --timeline {}",
+            for_shell(&Path::new(".").join(parent).to_string_lossy()),
+            for_shell(name)
+        )),
+        _ => exit(error),
     }
 }
 

@@ -54,7 +54,7 @@ pub(super) fn ago(time_ms: i64) -> String {
 fn failure(status: &Status, max_lag: Option<Duration>) -> Option<String> {
     match (status.phase, &status.problem, &status.position) {
         (Phase::Promoting, ..) => {
-            Some("a promotion has begun; if it was interrupted, run `etcdctl standby promote` again".into())
+            Some("a promotion has begun; if it was interrupted, repeat its command".into())
         }
         (Phase::Promoted, ..) => Some("the standby was promoted, and follows nothing any more".into()),
         (_, Some(problem), _) => Some(problem.message.clone()),
