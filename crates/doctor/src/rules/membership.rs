@@ -192,8 +192,9 @@ pub(super) fn check_size(cluster: &Cluster) -> Option<Finding> {
         })
         .collect();
     let spare = healthy.first().filter(|_| voters > 2 && healthy.len() == voters);
-    let finding = Finding::new(Severity::Note, Kind::Even, what)
-        .advice("Add a member.")
-        .remedy_if("Or remove one:", spare.and_then(|spare| remove(cluster, spare.member)));
+    let finding = Finding::new(Severity::Note, Kind::Even, what).advice("Add a member.").remedy_if(
+        "Or remove one (on a host from etcdctl setup, with etcdctl setup leave instead):",
+        spare.and_then(|spare| remove(cluster, spare.member)),
+    );
     Some(finding)
 }
