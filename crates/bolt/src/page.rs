@@ -26,6 +26,8 @@ pub(crate) const COUNT_MAX: usize = 0xFFFE;
 
 /// Pages assumed per leaf when reading ahead, as its length is known only after reading it.
 pub(crate) const LEAF_SPAN: u64 = 4;
+/// A leaf of this length costs much more to read than a check of the page cache does.
+const LONG_LEAF_BYTES: usize = 128 << 10;
 
 pub(crate) const FLAG_BRANCH: u16 = 0x01;
 pub(crate) const FLAG_LEAF: u16 = 0x02;
@@ -152,7 +154,8 @@ impl Pages {
             Some(table) => header.overflow > 0 && !table.is_changed(id),
             None => self.checksums.is_none() && past - id > LEAF_SPAN,
         };
-        if may_be_uncached {
+        let is_evicted = || len >= LONG_LEAF_BYTES && !self.mapping.is_cached(offset + len as u64 - 1, 1);
+        if may_be_uncached || is_evicted() {
             self.mapping.advise(offset, len as u64, Advice::WillNeed);
         }
         let bytes = self.bytes(offset, len)?;

@@ -4,6 +4,7 @@
 mod basics;
 mod bulk;
 mod checksums;
+mod cold_cache;
 mod faults;
 mod hostile;
 mod model;
