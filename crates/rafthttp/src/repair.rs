@@ -30,8 +30,8 @@ pub const PATH: &str = "/mainstay/repair";
 pub const DATABASE_PATH: &str = "/mainstay/repair/database";
 /// The header that holds a [`DatabaseReport`] as JSON.
 pub const DATABASE_HEADER: &str = "x-mainstay-database";
-/// The header that holds the applied index.
-pub const APPLIED_HEADER: &str = "x-mainstay-applied-index";
+/// The header that holds a [`Position`].
+pub const POSITION_HEADER: &str = "x-mainstay-position";
 /// The header that is present if the member has repairs turned off.
 pub const DISABLED_HEADER: &str = "x-mainstay-repair-disabled";
 
@@ -73,6 +73,33 @@ pub fn sender_term(headers: &HeaderMap) -> Option<u64> {
     field(headers, TERM_HEADER).parse().ok()
 }
 
+/// Counters that advance with changes that no revision or hash of the keys shows.
+#[derive(Clone, Copy, Debug)]
+pub struct Position {
+    /// The index of the last applied entry. It starts anew in a restored cluster.
+    pub applied_index: u64,
+    /// The revision of the users and roles. A restore keeps it.
+    pub auth_revision: u64,
+}
+
+impl Position {
+    fn parse(text: &str) -> Option<Position> {
+        let (index, revision) = text.split_once(' ')?;
+        Some(Position { applied_index: index.parse().ok()?, auth_revision: revision.parse().ok()? })
+    }
+
+    /// Whether a member at this position lacks changes that one at the other has.
+    pub fn is_behind(self, other: Position) -> bool {
+        self.applied_index < other.applied_index || self.auth_revision < other.auth_revision
+    }
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.applied_index, self.auth_revision)
+    }
+}
+
 /// What a member reports about itself.
 #[derive(Clone, Copy, Debug)]
 pub struct Report {
@@ -80,8 +107,8 @@ pub struct Report {
     pub health: Health,
     /// Its database, if it has one and its release reports that.
     pub database: Option<DatabaseReport>,
-    /// Its applied index, if its release reports that.
-    pub applied_index: Option<u64>,
+    /// Its position, if its release reports that.
+    pub position: Option<Position>,
     /// Whether its release and its flags let it send its database.
     pub can_send: bool,
 }
@@ -97,13 +124,13 @@ pub async fn report(dialer: &Dialer, url: &str, cluster_id: u64, timeout: Durati
         let database = serde_json::from_str(field(&response.headers, DATABASE_HEADER)).ok();
         let health = Health::of_name(&response.text());
         let can_send = !response.headers.contains_key(DISABLED_HEADER);
-        let applied_index = field(&response.headers, APPLIED_HEADER).parse().ok();
-        return is_ok(&response).then_some(Report { health, database, applied_index, can_send });
+        let position = Position::parse(field(&response.headers, POSITION_HEADER));
+        return is_ok(&response).then_some(Report { health, database, position, can_send });
     }
     let read = Ask::get(url, "/downgrade/enabled", timeout).send(dialer).await.ok();
     let health = if read.as_ref().is_some_and(is_ok) { Health::Healthy } else { Health::Unhealthy };
     let is_member = read.as_ref().and_then(cluster_of).is_none_or(|id| id == cluster_id);
-    is_member.then_some(Report { health, database: None, applied_index: None, can_send: false })
+    is_member.then_some(Report { health, database: None, position: None, can_send: false })
 }
 
 /// Why a peer does not send its database.

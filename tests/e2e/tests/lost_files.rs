@@ -167,6 +167,7 @@ fn the_last_copy_is_not_repaired_from_an_old_backup() {
             });
         }
         cluster.agree();
+        let index = cluster.field(0, "RaftAppliedIndex").unwrap();
         (1..3).for_each(|i| cluster.member_mut(i).kill());
         delete_database(&cluster, 0);
         await_loss(&cluster, 0);
@@ -174,11 +175,10 @@ fn the_last_copy_is_not_repaired_from_an_old_backup() {
         (1..3).for_each(|i| cluster.restore(i, &backup));
         (1..3).for_each(|i| cluster.member_mut(i).launch());
         cluster.until("they form a cluster", |it| it.ctl_on(1, &["get", "key"]).code == 0);
-        if kind[0] == "put" {
-            cluster.until("they are ahead", |it| {
-                it.ctl_on(1, &["put", "a", "b"]).code == 0 && it.field(1, "Revision") > Some(40)
-            });
-        }
+        let advance = if kind[0] == "put" { ["put", "a", "b"] } else { ["lease", "grant", "600"] };
+        cluster.until("they are ahead", |it| {
+            it.ctl_on(1, &advance).code == 0 && it.field(1, "RaftAppliedIndex") > Some(index + 10)
+        });
         cluster.member(0).signal(libc::SIGCONT);
         cluster.until("it notices", |it| it.member(0).log().contains("lack this member's data"));
         assert_last_copy(&cluster, 0, scratch.path());

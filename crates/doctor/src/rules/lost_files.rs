@@ -5,8 +5,9 @@ use crate::facts::{Cluster, Responder};
 use crate::finding::{Finding, Kind, Severity, Step};
 
 const BESIDE_A_QUORUM: &str = "The other members have a quorum. Such a member verifies that they have its data, and exits \
-    within a minute. Then run doctor again to replace it. If it keeps running, they may lack its data: save it with etcdctl \
-    snapshot save, and decide which data to keep before you stop it.";
+    within a minute. Then run doctor again to replace it. If it keeps running, they may lack its data, or a compaction \
+    has prevented the check: save it with etcdctl snapshot save. If the others were restored or started without data, decide \
+    which data to keep before you stop it. Otherwise restart it, and run doctor again.";
 const WITHOUT_LOGIN: &str = "If a snapshot fails because logging in needs quorum, use a client certificate, or copy the open \
     database as \"Files deleted under a running member\" in the recovery guide describes. Stop no member without its copy.";
 

@@ -7,7 +7,7 @@ use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use etcdserver::repair::decision::{Action, Occasion, decide};
-use rafthttp::repair::{APPLIED_HEADER, DATABASE_HEADER, DISABLED_HEADER, Declined, Ticket, push};
+use rafthttp::repair::{DATABASE_HEADER, DISABLED_HEADER, Declined, POSITION_HEADER, Ticket, push};
 
 use super::peer::with_cluster;
 use super::{not_allowed, set, text};
@@ -21,8 +21,8 @@ pub(super) async fn answer(shared: &Arc<Shared>, request: Request) -> Response {
             let report = repair::report(shared).await;
             let mut response = text(StatusCode::OK, format!("{}\n", report.health.name()));
             set(&mut response, DATABASE_HEADER, &serde_json::json!(report.database).to_string());
-            if let Some(index) = report.applied_index {
-                set(&mut response, APPLIED_HEADER, &index.to_string());
+            if let Some(position) = report.position {
+                set(&mut response, POSITION_HEADER, &position.to_string());
             }
             if !report.can_send {
                 set(&mut response, DISABLED_HEADER, "true");

@@ -33,6 +33,10 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
 const RESCUE: &str = "Do not restart this member: its open files may be the last copy of the data. Run `etcdctl doctor`. \
     If quorum is lost, run `etcdctl snapshot save` for every such member, and restore the snapshot with the highest revision";
 
+const UNPROVEN: &str = "A compaction can also cause this. First run `etcdctl snapshot save` for this member. If the others \
+    were restored or started without data, decide which data to keep. Otherwise restart this member if only its database \
+    is missing, or else stop it and run `etcdctl doctor` to replace it";
+
 /// The guard on this member's files.
 #[derive(Default)]
 pub(crate) struct FileGuard {
@@ -210,16 +214,16 @@ impl HistoryCheck {
         if self.mismatched.contains(&id) {
             return false;
         }
-        // Hashes do not cover users and leases. A restore starts a new raft log, so its index reveals that it may lack them.
-        let applied_index = shared.published.load().store.applied;
-        let verdict = match peer.applied_index {
+        let verdict = match peer.position {
             // Without a quorum, it may only be lagging.
-            Some(index) if index < applied_index => (peer.health == Health::Healthy).then_some(false),
+            Some(position) if position.is_behind(repair::position(shared)) => {
+                (peer.health == Health::Healthy).then_some(false)
+            }
             _ => has_equal_hash(shared, id).await,
         };
         if verdict == Some(false) {
             self.mismatched.insert(id);
-            let fields = [("remote-peer-id", hex(id).to_string().into()), ("remedy", RESCUE.into())];
+            let fields = [("remote-peer-id", hex(id).to_string().into()), ("remedy", UNPROVEN.into())];
             shared.logger.error("another member may lack this member's data", &fields);
         }
         verdict == Some(true)

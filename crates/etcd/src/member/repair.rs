@@ -18,7 +18,7 @@ use etcdserver::repair::quarantine::{Health, may_quarantine};
 use etcdserver::repair::{Delay, Refusal};
 use futures_util::future::{LocalBoxFuture, join_all};
 use parking_lot::Mutex;
-use rafthttp::repair::Report;
+use rafthttp::repair::{Position, Report};
 use rafthttp::survey::{LocalMember, Surveyor};
 use telemetry::logging::{Field, Level, Logger};
 use telemetry::metrics::{Counter, Page};
@@ -292,10 +292,15 @@ pub(crate) async fn report(shared: &Shared) -> Report {
     Report {
         health,
         database: Some(database),
-        applied_index: Some(state.store.applied),
+        position: Some(position(shared)),
         can_send: shared.repairs.configured != Some(Refusal::Disabled)
             && state.absence != Some(Absence::FilesLost),
     }
+}
+
+pub(super) fn position(shared: &Shared) -> Position {
+    let store = &shared.published.load().store;
+    Position { applied_index: store.applied, auth_revision: store.auth.revision() }
 }
 
 /// What this member's own state says about its health. A finding shows here before [`await_quarantine`] polls the peers.
