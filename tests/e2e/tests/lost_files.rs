@@ -125,16 +125,6 @@ fn members_that_start_again_without_data_do_not_supersede_the_last_copy() {
     assert_last_copy(&cluster, 0, scratch.path());
 }
 
-/// A cluster whose WALs lack the early history, so that only a peer can replace a database, and the snapshot that it came from.
-fn start_restored(dir: &Path) -> (Cluster, String) {
-    let mut cluster = start(3, dir);
-    let backup = cluster.save(dir);
-    (0..3).for_each(|i| cluster.member_mut(i).kill());
-    (0..3).for_each(|i| cluster.restore(i, &backup));
-    cluster.launch();
-    (cluster, backup)
-}
-
 fn delete_database(cluster: &Cluster, i: usize) {
     fs::remove_file(cluster.member(i).data_dir().join("member/snap/db")).unwrap();
 }
@@ -142,7 +132,12 @@ fn delete_database(cluster: &Cluster, i: usize) {
 #[test]
 fn a_deleted_database_is_repaired_from_peers_that_have_its_data() {
     let scratch = tempfile::tempdir().unwrap();
-    let (cluster, _) = start_restored(scratch.path());
+    let mut cluster = start(3, scratch.path());
+    // The WALs of restored members lack the early history, so only a peer can replace a database.
+    let backup = cluster.save(scratch.path());
+    (0..3).for_each(|i| cluster.member_mut(i).kill());
+    (0..3).for_each(|i| cluster.restore(i, &backup));
+    cluster.launch();
     cluster.retry(&["put", "key", "later"]);
     delete_database(&cluster, 0);
     cluster.until("it serves again", |it| {
@@ -158,7 +153,8 @@ fn the_last_copy_is_not_repaired_from_an_old_backup() {
     // Users change neither the revision nor the hash.
     for kind in [&["put", "key"][..], &["role", "add"]] {
         let scratch = tempfile::tempdir().unwrap();
-        let (mut cluster, backup) = start_restored(scratch.path());
+        let mut cluster = start(3, scratch.path());
+        let backup = cluster.save(scratch.path());
         for n in 0..10 {
             // A role may exist already if an attempt has timed out.
             cluster.until("it is written", |it| {
@@ -169,9 +165,13 @@ fn the_last_copy_is_not_repaired_from_an_old_backup() {
         cluster.agree();
         let index = cluster.field(0, "RaftAppliedIndex").unwrap();
         (1..3).for_each(|i| cluster.member_mut(i).kill());
+        // While the WAL is away too, the member cannot rebuild its database before the others are restored.
+        let (wal, moved) = (cluster.member(0).data_dir().join("member/wal"), scratch.path().join("wal"));
         delete_database(&cluster, 0);
+        fs::rename(&wal, &moved).unwrap();
         await_loss(&cluster, 0);
         cluster.member(0).signal(libc::SIGSTOP);
+        fs::rename(moved, wal).unwrap();
         (1..3).for_each(|i| cluster.restore(i, &backup));
         (1..3).for_each(|i| cluster.member_mut(i).launch());
         cluster.until("they form a cluster", |it| it.ctl_on(1, &["get", "key"]).code == 0);

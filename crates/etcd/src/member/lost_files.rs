@@ -127,6 +127,10 @@ async fn may_repair(
         // Hashing takes a while, in which the WAL may have been deleted too.
         return is_repairable().await;
     }
+    // After a rebuild, such a peer could overwrite the data with its snapshot.
+    if !history.mismatched.is_empty() {
+        return false;
+    }
     if can_rebuild.is_none() {
         *can_rebuild = on_worker(shared, |shared| Some(check_wal(shared))).await;
     }
