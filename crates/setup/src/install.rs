@@ -213,7 +213,6 @@ impl<'a> Installer<'a> {
         check_unused(data_dir)?;
         check_ports(state, &[])?;
         self.clear(state, certificates)?;
-        host.save(state)?;
         let owner = self.service.as_ref().map(|_| service::create_user()).transpose()?;
         if let Some(parent) = data_dir.parent() {
             // As in the package, so that the member can recreate a lost directory.
@@ -249,6 +248,8 @@ impl<'a> Installer<'a> {
             progress(&format!("Moved the earlier settings and certificates to {}.", shown(&aside)));
             self.report_dropped_settings(state, &aside.join(MEMBER_ENV))?;
         }
+        // Once the data is moved, only the state knows its revision.
+        self.host.save(state)?;
         match (state.identity.has_data()?, self.options.may_move_data) {
             (true, true) => move_aside(&state.identity.data_dir.join("member"), &state.identity.data_dir),
             (true, false) => Err(Error::ExistingData { path: shown(&state.identity.data_dir) }),

@@ -164,8 +164,9 @@ fn quoted(path: &Path) -> String {
 fn describe_unreadable(dir: &Path, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     write!(
         f,
-        "{} is corrupt, or a later release wrote it. Follow the repository into a new directory. If the \
-         repository is lost, run: etcdutl snapshot restore {} --skip-hash-check --bump-revision 1000000000 \
+        "{0} is corrupt, or a later release wrote it. Follow the repository into a new directory. If the \
+         repository is lost, give `etcdctl setup init` the flags --restore {1} --skip-hash-check, or \
+         run: etcdutl snapshot restore {1} --skip-hash-check --bump-revision 1000000000 \
          --mark-compacted --initial-cluster-token NEW_TOKEN --data-dir NEW_DIRECTORY",
         dir.join(crate::directory::STATE).display(),
         quoted(&dir.join(crate::directory::DATABASE))
