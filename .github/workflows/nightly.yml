@@ -113,6 +113,32 @@ jobs:
       - run: cargo xtask peers 3.7.5
       - run: cargo xtask test e2e/setup_hosts
 
+  life:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --volume /dev:/dev
+    steps:
+      # The previous release is built from the history.
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: actions/setup-go@v5
+        with:
+          go-version: stable
+          cache: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: git config --global --add safe.directory "$PWD"
+      - run: bash .ci/run --release-tools
+      - name: Pack the previous release
+        run: |
+          git worktree add /tmp/previous "$(sed -n 's/^const PREVIOUS: &str = "\(.*\)";/\1/p' xtask/src/drill.rs)"
+          cd /tmp/previous && cargo xtask dist
+      - run: MAINSTAY_PREVIOUS_DIST_DIR=/tmp/previous/target/dist cargo xtask test e2e/setup_life
+
   disaster:
     runs-on: ubuntu-24.04
     timeout-minutes: 90

@@ -53,6 +53,7 @@ mod repair;
 mod serving;
 mod setup;
 mod setup_hosts;
+mod setup_life;
 mod space;
 mod stalled_disk;
 mod standby;

@@ -40,6 +40,7 @@ pub(super) const NIGHTLY: &[&str] = &[
     "e2e/disaster",
     "e2e/kubelet",
     "e2e/setup_hosts",
+    "e2e/setup_life",
     "e2e/stock_kernel",
     // Need two more upstream releases.
     "e2e/cluster_mixed::superseded",
@@ -52,7 +53,8 @@ pub(super) const NEEDS_BINARIES: &[&str] = &["drill", "e2e", "parity"];
 pub(super) const IN_PROCESS: &[&str] = &["unit", "e2e/faults"];
 
 /// The suites that test the output of `cargo xtask dist`.
-pub(super) const NEEDS_RELEASE: &[&str] = &["e2e/packages", "e2e/setup_hosts", "e2e/tarball"];
+pub(super) const NEEDS_RELEASE: &[&str] =
+    &["e2e/packages", "e2e/setup_hosts", "e2e/setup_life", "e2e/tarball"];
 
 /// Some unit tests have short timeouts, so nothing runs beside them, except for those of [`CLOCKLESS`].
 pub(super) const EXCLUSIVE: &[&str] = &["unit"];

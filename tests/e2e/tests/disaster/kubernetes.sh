@@ -1,14 +1,30 @@
 # A kube-apiserver without nodes, and ConfigMaps whose expected state is a directory with one file for each.
 export KUBECONFIG=$PWD/kubeconfig KUBECACHEDIR=$PWD/kubectl-cache
 
-# start_apiserver CERTIFICATES ENDPOINTS
-start_apiserver() {
-  openssl genrsa -out service-accounts.key 2048
-  echo 'admin-token,admin,admin,system:masters' > tokens.csv
+step() { echo "=== [$SECONDS s] $*"; }
+
+# Clients of Kubernetes back off for longer than `eventually` waits.
+await() {
+  local deadline=$((SECONDS + 300))
+  until "$@" &> attempt.log; do
+    ((SECONDS < deadline)) || { echo "timed out: $*" && return 1; }
+    sleep 0.5
+  done
+}
+
+# run_apiserver CERTIFICATES ENDPOINTS [FLAG...]: starts the process in the background.
+run_apiserver() {
   kube-apiserver --etcd-servers "$2" --etcd-cafile "$1/ca.crt" --etcd-certfile "$1/client.crt" --etcd-keyfile "$1/client.key" \
     --etcd-compaction-interval 3s --bind-address 127.0.0.1 --advertise-address 127.0.0.1 --endpoint-reconciler-type none \
     --cert-dir serving --token-auth-file tokens.csv --service-cluster-ip-range 10.96.0.0/16 --service-account-issuer test \
-    --service-account-key-file service-accounts.key --service-account-signing-key-file service-accounts.key &> apiserver.log &
+    --service-account-key-file service-accounts.key --service-account-signing-key-file service-accounts.key "${@:3}" &>> apiserver.log &
+}
+
+# The first start, with the same arguments.
+start_apiserver() {
+  openssl genrsa -out service-accounts.key 2048
+  echo 'admin-token,admin,admin,system:masters' > tokens.csv
+  run_apiserver "$@"
   kubectl config set-cluster test --server https://127.0.0.1:6443 --certificate-authority serving/apiserver.crt
   kubectl config set-credentials admin --token admin-token
   kubectl config set-context test --cluster test --user admin --namespace app

@@ -9,17 +9,6 @@ readonly REPOSITORY=s3://backups/etcd S3=(--s3-endpoint "$1") LOCK_TTL=20 BUMP=1
 readonly ENDPOINTS=https://127.0.0.1:2379,https://127.0.0.2:2379,https://127.0.0.3:2379
 export AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=secret AWS_REGION=us-east-1
 
-step() { echo "=== [$SECONDS s] $*"; }
-
-# Clients of Kubernetes back off for longer than `eventually` waits.
-await() {
-  local deadline=$((SECONDS + 300))
-  until "$@" &> attempt.log; do
-    ((SECONDS < deadline)) || { echo "timed out: $*" && return 1; }
-    sleep 0.5
-  done
-}
-
 # Every client uses certificates from before the first loss.
 client=(etcdctl --endpoints "$ENDPOINTS" --cacert admin/ca.crt --cert admin/client.crt --key admin/client.key)
 admin() { "${client[@]}" --dial-timeout 30s --command-timeout 30s "$@"; }

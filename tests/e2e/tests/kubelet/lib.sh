@@ -5,6 +5,8 @@ exec 2>&1
 
 SCRIPTS=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
 PROJECT=$(realpath "$SCRIPTS/../../../..")
+# shellcheck source-path=SCRIPTDIR
+source "$SCRIPTS/manual.sh"
 WORK=$(mktemp -d)
 cd "$WORK"
 cp -rL "$PROJECT/deploy" .
@@ -23,24 +25,6 @@ clean_up() {
 }
 trap clean_up EXIT
 trap 'exit 1' INT TERM
-
-fail() {
-    echo "FAILED: $*" >&2
-    exit 1
-}
-
-# block PAGE HEADING NUMBER [PLACEHOLDER=VALUE]...: prints an `sh` block of a section in docs/, counting from 1.
-block() {
-    local text pair
-    text=$(awk -v heading="$2" -v number="$3" '
-        /^ *```/ { fenced = !fenced; selected = fenced && section == heading && /```sh/ && ++count == number; next }
-        !fenced && sub(/^#+ /, "") { section = $0 }
-        selected' "$PROJECT/docs/$1")
-    [[ $text ]] || fail "$1 has no block $3 under '$2'"
-    for pair in "${@:4}"; do text=${text//"${pair%%=*}"/"${pair#*=}"}; done
-    echo "[$SECONDS s] $1: $2" >&2
-    echo "$text"
-}
 
 # prints TEXT COMMAND...: the command succeeds, and its output contains the text.
 prints() {
