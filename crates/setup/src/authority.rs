@@ -182,13 +182,13 @@ pub fn has_generated_ca(path: &Path) -> bool {
 }
 
 pub(crate) fn pem<'a>(certificates: impl IntoIterator<Item = &'a Details>) -> String {
+    certificates.into_iter().map(|certificate| pem_block(certificate.der())).collect()
+}
+
+pub(crate) fn pem_block(der: &[u8]) -> String {
     // RFC 7468 requires lines of 64 characters.
-    let block = |certificate: &Details| {
-        let lines: Vec<String> =
-            certificate.der().chunks(48).map(|line| BASE64_STANDARD.encode(line)).collect();
-        format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
-    };
-    certificates.into_iter().map(block).collect()
+    let lines: Vec<String> = der.chunks(48).map(|line| BASE64_STANDARD.encode(line)).collect();
+    format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
 }
 
 fn name_of(key: &KeyPair) -> String {

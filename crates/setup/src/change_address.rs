@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use doctor::Departure;
 
 use crate::authority::Authority;
-use crate::cluster::{self, Dialer};
+use crate::cluster::{self, Cluster, Dialer, Member};
 use crate::files::shown;
 use crate::host::{MEMBER_ENV, MEMBER_PEM, State};
 use crate::install::{DRY_RUN, await_voter, check_ports, check_unused, listen_address};
@@ -36,7 +36,7 @@ pub struct AddressChange {
 pub async fn change_address(host: &Host, change: &AddressChange, execution: Execution) -> Result<String> {
     let (lock, old) = host.open()?;
     let new = plan(&old, change)?;
-    let authority = authority(host, &new)?;
+    let authority = authority(host, &old, &new)?;
     // Peers reject the installed certificate once the host connects from another address.
     let probes = authority.as_ref().map(|ca| ca.issue_for_probes(&new.holder())).transpose()?;
     let dialer = probes.map_or(Ok(Dialer::of(host)), |it| Dialer::in_memory(&it.trust, &it.member))?;
@@ -98,7 +98,15 @@ fn plan(old: &State, change: &AddressChange) -> Result<State> {
     new.extra_addresses.retain(|it| it != target && !change.removed.contains(it));
     new.add_extra_addresses(&change.added);
     if let Some(address) = change.removed.iter().find(|it| new.addresses().contains(it)) {
-        return Err(Error::AddressInUse { address: address.to_string(), reason: "the member is to have it" });
+        let reason = if address == target {
+            "it is the member's main address. Change that with --address"
+        } else {
+            "--add-extra-address names it too"
+        };
+        return Err(Error::AddressInUse { address: address.to_string(), reason });
+    }
+    for address in change.removed.iter().filter(|it| !old.addresses().contains(it)) {
+        progress(&format!("{address} was not an extra address of this member."));
     }
     for url in old.cluster.peer_urls().iter().filter(|url| **url != old.identity.peer_url()) {
         let Some(source) = join::unlisted_source(&new, url) else { continue };
@@ -126,18 +134,38 @@ fn is_certified(host: &Host, address: &Address) -> bool {
 }
 
 /// `None` on a host without the CA key, whose certificate must already have the addresses.
-fn authority(host: &Host, new: &State) -> Result<Option<Authority>> {
+fn authority(host: &Host, old: &State, new: &State) -> Result<Option<Authority>> {
     match host.authority() {
         Err(cause @ Error::NoCaKey { .. }) if !host.has_external_key() => {
             match new.addresses().iter().find(|it| !is_certified(host, it)) {
                 Some(address) => {
-                    Err(Error::Uncertified { address: address.to_string(), cause: cause.into() })
+                    let arguments = issue_arguments(old, new);
+                    Err(Error::Uncertified { address: address.to_string(), arguments, cause: cause.into() })
                 }
                 None => Ok(None),
             }
         }
         result => result.map(Some),
     }
+}
+
+/// The flags of `certs issue` for a certificate that works before and after the change.
+fn issue_arguments(old: &State, new: &State) -> String {
+    let mut addresses = old.addresses();
+    addresses.extend(new.addresses().into_iter().filter(|it| !old.addresses().contains(it)));
+    let addresses: Vec<String> = addresses.iter().map(Address::to_string).collect();
+    let generation = match new.policy.generation.0 {
+        0 => String::new(),
+        number => format!(" --generation {number}"),
+    };
+    format!("--member-address {}{generation}", addresses.join(","))
+}
+
+/// The error for a new peer URL that belongs to a member for which `is_own` is false.
+fn taken(cluster: &Cluster, new: &State, is_own: impl Fn(&Member) -> bool) -> Option<Error> {
+    let url = new.identity.peer_url();
+    let name = cluster.member_at(&url).filter(|member| !is_own(member))?.name.clone();
+    Some(Error::AddressTaken { url, name })
 }
 
 /// Checks that the member can be restarted at its new address. Returns the cluster and the member's ID, unless the
@@ -155,12 +183,19 @@ async fn check_move(
     }
     if !is_running || old.listen != new.listen && !old.listen.is_unspecified() && !new.listen.is_unspecified()
     {
-        check_ports(new, &[])?;
+        // This command has no flags for ports.
+        check_ports(new, &[]).map_err(|error| match error {
+            Error::Listen { socket, error, .. } => {
+                taken(&old.cluster, new, |it| it.peer_urls.contains(&old.identity.peer_url()))
+                    .unwrap_or(Error::CannotMove { socket, error })
+            }
+            error => error,
+        })?;
     }
     let serving = serving_id(host, &old.identity).await;
     let membership = match Membership::read(host, dialer, old).await {
         Ok(membership) => membership,
-        Err(error) if serving.is_some() => return Err(error),
+        Err(cause) if serving.is_some() => return Err(Error::NoMemberList { cause: cause.into() }),
         Err(_) => return Ok(None),
     };
     let own = match membership.own(dialer, &old.identity, serving).await {
@@ -168,6 +203,7 @@ async fn check_move(
         own => own,
     };
     let id = own.ok_or(Error::Removed)?.id;
+    taken(&membership.cluster, new, |it| it.id == id).map_or(Ok(()), Err)?;
     // A smaller cluster cannot keep its quorum through any restart.
     if is_running && membership.cluster.voters().count() > 2 {
         membership.check(id, Departure::Stop).await?;
@@ -236,7 +272,14 @@ async fn resume(host: &Host, state: &State, is_listed: bool, timeout: Duration) 
         service::start()?;
         progress("Waiting for etcd.service to become healthy...");
     } else if check_unused(&state.identity.data_dir).is_ok() {
-        let pending = format!("Then complete the change with:\n  {}", repeat(host, state));
+        // An earlier run may have updated the list.
+        let has_url = |it: Membership| it.cluster.member_at(&state.identity.peer_url()).is_some();
+        let is_listed = is_listed || Membership::read(host, &dialer, state).await.is_ok_and(has_url);
+        let pending = format!(
+            "Then complete the change with:\n  {}\nWarning: the member list could not be updated, which needs a quorum. \
+             Do not move or stop another host until you have completed the change.",
+            repeat(host, state)
+        );
         let (settings, then) = (shown(&host.path(MEMBER_ENV)), if is_listed { next } else { pending });
         return Ok(format!("Start the member with:\n  (set -a; . {settings}; exec etcd)\n{then}"));
     }

@@ -57,6 +57,8 @@ pub struct Target {
     pub reader: Reader,
     /// The parts of the settings around it that could not be read, and may name more certificates or addresses.
     pub gaps: Vec<String>,
+    /// Facts about its host that are not problems of a certificate.
+    pub notes: Vec<String>,
 }
 
 /// The result of a check.
@@ -87,6 +89,9 @@ pub(crate) fn check_at(targets: &[Target], now: i64) -> Report {
     let mut report = Report::default();
     for target in &all {
         Check { target, now, report: &mut report }.run();
+    }
+    for note in targets.iter().flat_map(|target| &target.notes) {
+        let _ = writeln!(report.text, "\nNote: {note}");
     }
     report.text += &match (report.errors, report.warnings, report.unchecked) {
         (0, 0, 0) => "\nNo problems found.\n".to_owned(),

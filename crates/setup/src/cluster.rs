@@ -164,11 +164,6 @@ impl Dialer {
         probe(&Endpoint::parse(url), Some(&self.tls), Instant::now() + TIMEOUT).await.err()
     }
 
-    /// The number of certificates that a member presents, if it is reachable and trusted.
-    pub(crate) async fn chain_length(&self, url: &str) -> Option<usize> {
-        Some(self.chain(url).await?.len())
-    }
-
     /// The certificates that a member presents, if it is reachable and trusted.
     pub(crate) async fn chain(&self, url: &str) -> Option<Vec<CertificateDer<'static>>> {
         let trust = Trust::new(&pki::files::bundle(self.tls.ca.as_ref()?.to_str()?).ok()?);

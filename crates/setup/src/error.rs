@@ -51,6 +51,9 @@ errors! {
     OtherRotation { name: String } =>
         "member {name} is already in a rotation. First apply and finish that rotation on every host. If \
          its file is lost, repeat etcdctl certs rotate-ca start on that member's host",
+    NotApplied { name: String } =>
+        "member {name} is in a CA rotation that this host has not applied, so nothing was changed. First run etcdctl \
+         certs rotate-ca apply here, and then finish the rotation on every host",
     ExistingData { path: String } =>
         "{path} already has a member's data; the package starts a member when it is installed. If nothing \
          uses that member, add --move-existing-data, which stops the service and moves the data aside",
@@ -110,14 +113,21 @@ errors! {
         "the cluster cannot do without this member now, so nothing was changed: {reasons}. Run etcdctl doctor",
     Request { action: &'static str, reason: String } =>
         "cannot {action}: {reason}. Check the cluster with etcdctl doctor, and repeat this command",
+    NoMemberList { cause: Box<Error> } =>
+        "nothing was changed, because the cluster has no quorum or does not accept this host, as after a missed CA \
+         rotation: {cause}",
+    AddressTaken { url: String, name: String } =>
+        "{url} is the address of member {name}. Choose another --address",
+    CannotMove { socket: SocketAddr, error: io::Error } =>
+        "cannot listen on {socket}: {error}. Free the port, or choose another --address or --listen-address",
     AddressInUse { address: String, reason: &'static str } =>
         "cannot remove the address {address}, because {reason}",
-    Uncertified { address: String, cause: Box<Error> } =>
+    Uncertified { address: String, arguments: String, cause: Box<Error> } =>
         "the member's certificate lacks {address}, and {cause}. Or first install a certificate with the old \
-         and the new addresses, from etcdctl certs issue --member-address",
+         and the new addresses, from: etcdctl certs issue --ca-key FILE {arguments} --output DIR",
     MovePending { cause: Box<Error>, command: String } =>
-        "this host has its new settings, but the member list may not have its address yet: {cause}. Once \
-         the cluster has quorum, run: {command}",
+        "this host has its new settings, but the member list may not have its address yet: {cause}. Do not \
+         move or stop another host yet. Once the cluster has quorum, run: {command}",
     VoterSource { url: String, source: IpAddr } =>
         "the member at {url} connects to this host from {source}, which its certificate lacks, so this host \
          would reject it. Use an --address in that member's network, or first run on its host: sudo etcdctl \

@@ -89,6 +89,7 @@ pub async fn invite(host: &Host, destination: &Destination, invitee: &[Address])
     if authority.rotation.is_some() {
         return Err(Error::Rotating);
     }
+    crate::rotate::elsewhere::check_applied(host, &state).await?;
     let status = crate::cluster::refresh(host, &mut state).await?;
     let (local, shared_addresses): (Vec<_>, Vec<_>) =
         state.extra_addresses.iter().cloned().partition(Address::is_local_ip);
@@ -190,6 +191,7 @@ pub async fn join(host: &Host, options: Options, file: &Path, key: &Key) -> Resu
     let dialer = Dialer::in_memory(&probes.trust, &probes.member)?;
     state.cluster = find_cluster(&dialer, &state).await?;
     check_voters(&dialer, &state).await?;
+    crate::rotate::elsewhere::warn_if_behind(&dialer, &state.cluster, &probes.trust).await;
     if is_dry_run {
         return Ok(DRY_RUN.into());
     }

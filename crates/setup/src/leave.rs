@@ -14,6 +14,7 @@ use crate::files::{self, shown};
 use crate::host::{CA_KEY, MEMBER_PEM, ROOT_PEM, Stage, State};
 use crate::install::{DRY_RUN, check_unused};
 use crate::membership::{Membership, serving_id};
+use crate::rotate::elsewhere;
 use crate::{Error, Host, Result, progress, service};
 
 /// How a command changes the membership.
@@ -43,11 +44,21 @@ pub async fn leave(host: &Host, execution: Execution) -> Result<String> {
     } else {
         "Stop its process for good if that is still running, and stop renewing its certificates."
     };
+    // During a rotation, `start` would hand out the CA that this host may already have.
+    let rotation = if elsewhere::is_open(host, &state.cluster).await? {
+        format!(
+            "the CA must be replaced.\nA rotation is in progress, and this host may have its CA. First finish it on every \
+             remaining host:\n  {}\nThen start another on one of them",
+            host.remote_command("certs rotate-ca finish"),
+        )
+    } else {
+        "rotate the CA on a remaining host".to_owned()
+    };
     Ok(format!(
         "Member {} has left the cluster. {services}\n\nNothing was deleted. These secrets remain on the disk:\n{}\
          So do any invitations, backups and client keys that you have stored here.\n\n{}\n\
          Next, remove {} from the endpoints of clients, load balancers and monitoring. Unless this disk will be \
-         destroyed, rotate the CA on a remaining host:\n  {}\n",
+         destroyed, {rotation}:\n  {}\n",
         state.identity.name,
         secrets(host, &state)?,
         Dialer::of(host).tolerance(&state.cluster).await,
@@ -58,7 +69,9 @@ pub async fn leave(host: &Host, execution: Execution) -> Result<String> {
 
 async fn remove_member(host: &Host, state: &mut State, execution: Execution) -> Result<()> {
     let (dialer, identity) = (Dialer::of(host), &state.identity);
-    let membership = Membership::read(host, &dialer, state).await?;
+    let membership = Membership::read(host, &dialer, state)
+        .await
+        .map_err(|cause| Error::NoMemberList { cause: cause.into() })?;
     let serving = serving_id(host, identity).await;
     let Some(own) = membership.own(&dialer, identity, serving).await else {
         // A member that is running, but cannot be identified, may be joining or be listed at another address.

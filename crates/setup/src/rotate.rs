@@ -3,6 +3,7 @@
 //! Between `apply` and `finish`, a host trusts both CAs and presents a chain that leads to either. Hosts and clients
 //! can therefore move in any order. `reopen` returns a host to that state.
 
+pub(crate) mod elsewhere;
 pub(crate) mod missed;
 mod readiness;
 
@@ -44,7 +45,9 @@ pub async fn start(host: &Host, destination: &Destination) -> Result<Sealed> {
         authority = authority.successor(now())?;
     } else {
         crate::progress(
-            "A rotation is in progress, so the file gets the same CA. For another one, finish it first.",
+            "A rotation is in progress, so the file gets the same CA. For another one, finish it first.\n\
+             Warning: a host that has applied this CA keeps its access, even if it has left. To lock it out, finish this \
+             rotation and start another.",
         );
     }
     let key = destination.seal(&NewAuthority { authority: authority.to_pem() })?;
@@ -61,17 +64,12 @@ pub async fn start(host: &Host, destination: &Destination) -> Result<Sealed> {
     Ok(Sealed { key, message })
 }
 
-/// Members of two different rotations could never finish. One that is rotating presents a cross-signed certificate.
+/// Members of two different rotations could never finish.
 async fn check_no_rotation(host: &Host, state: &State) -> Result<()> {
     let dialer = Dialer::of(host);
-    for member in dialer.cluster(state).await.unwrap_or_else(|_| state.cluster.clone()).members {
-        if let Some(url) = member.peer_urls.first()
-            && dialer.chain_length(url).await.is_some_and(|length| length > 1)
-        {
-            return Err(Error::OtherRotation { name: member.name });
-        }
-    }
-    Ok(())
+    let cluster = dialer.cluster(state).await.unwrap_or_else(|_| state.cluster.clone());
+    let first = elsewhere::rotating(&dialer, &cluster).await.into_iter().next();
+    first.map_or(Ok(()), |member| Err(Error::OtherRotation { name: member.name }))
 }
 
 /// Moves this host to the new CA. A host that did not have the old key does not store the new one.
@@ -128,6 +126,9 @@ fn newest_ca(host: &Host) -> Result<String> {
 /// Stops trusting the old CA. This needs no CA key. `ca.crt` changes last, so an interrupted run is still in progress.
 pub async fn finish(host: &Host) -> Result<String> {
     let (_lock, mut state) = host.open()?;
+    if !is_in_progress(host)? {
+        elsewhere::check_applied(host, &state).await?;
+    }
     let mut key_note =
         "Unless you have done so on another host, repeat this with --ca-key, which updates that file.\n";
     save_previous_ca(host)?;

@@ -27,9 +27,13 @@ fn named(cluster: &Cluster) -> Option<Finding> {
         what += &format!("; {} need renewal in all", count(due.len(), "client certificate"));
     }
     let describe = |UsedCertificate { details, expiry, .. }: &UsedCertificate| {
+        let validity = if expiry.days_left().is_some_and(|days| days < 0) {
+            format!("expired at {}", cli::text::date_and_time(details.not_after_unix.max(0).unsigned_abs()))
+        } else {
+            format!("is valid until {}", expiry.date())
+        };
         format!(
-            "The certificate of {details} is valid until {}, was issued by \"{}\", and has {}.",
-            expiry.date(),
+            "The certificate of {details} {validity}, was issued by \"{}\", and has {}.",
             details.issuer,
             count(details.connections as usize, "open connection"),
         )

@@ -116,7 +116,8 @@ fn elections(cluster: &Cluster, seen: &Observation) -> Option<Finding> {
     };
     let restarts = restart_order(cluster).into_iter().map(|one| Step::restart(one.member, doubled.flags()));
     Some(finding.remedy_if(
-        "If the latency cannot be reduced, raise the timeouts. Failover then takes longer:",
+        "If the latency cannot be reduced, raise the timeouts. Planned restarts and leadership transfers do not \
+         call for this. Failover then takes longer:",
         restarts,
     ))
 }

@@ -54,6 +54,18 @@ pub(super) fn details(cluster: &Cluster, label: &str) -> Vec<String> {
     failures(cluster, target).into_iter().map(sentence).collect()
 }
 
+pub(super) const MISSED_ROTATION: &str = "If a host from etcdctl setup has missed a CA rotation, run etcdctl certs rotate-ca \
+    apply and then finish on it, or repeat its etcdctl setup join with a new invitation. Both keep its data.";
+
+/// The advice for a member whose certificate the others reject. Neither a restart nor new data would cure that.
+pub(super) fn certificate_advice(cluster: &Cluster, target: &Member) -> Option<String> {
+    use LinkFailure::{CertificateExpired, CertificateName, CertificateUntrusted};
+    let mut failures = failures(cluster, target).into_keys();
+    let failure =
+        failures.find(|it| matches!(it, CertificateExpired | CertificateUntrusted | CertificateName))?;
+    Some(advice(target, failure))
+}
+
 fn advice(target: &Member, failure: LinkFailure) -> String {
     let (name, id) = (target.label(), target.id.unwrap_or_default());
     let if_moved =
@@ -73,7 +85,7 @@ fn advice(target: &Member, failure: LinkFailure) -> String {
             format!("Renew the --peer-cert-file of {name} or its CA, and check the members' clocks. {reload}")
         }
         LinkFailure::CertificateUntrusted => format!(
-            "Reissue the --peer-cert-file of {name} with the cluster's CA, or add its CA to the --peer-trusted-ca-file of \
+            "{MISSED_ROTATION} Otherwise, reissue the --peer-cert-file of {name} with the cluster's CA, or add its CA to the --peer-trusted-ca-file of \
              the connecting members. {reload}"
         ),
         LinkFailure::CertificateName => {

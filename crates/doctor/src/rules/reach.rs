@@ -3,6 +3,7 @@
 use client::probe::Failure;
 use client::{Endpoint, Scheme};
 
+use super::links::{MISSED_ROTATION, certificate_advice};
 use super::replace::{IF_IT_PERSISTS, join_flags, remove, replace};
 use crate::facts::{Cluster, Contact, Denial, Member, Observation, Problem};
 use crate::finding::{Check, Finding, Kind, Severity, Step};
@@ -26,9 +27,10 @@ pub(super) fn check(cluster: &Cluster, member: &Member) -> Option<Finding> {
         }
         Contact::Failed(Problem::Connection(failure)) => connection(cluster, member, failure),
         Contact::Failed(Problem::PeerPort(client_urls)) => peer_port(cluster, member, client_urls),
-        Contact::Failed(Problem::Waiting(status)) => {
-            waiting(cluster, status).remedy_if(IF_IT_PERSISTS, replace(cluster, member))
-        }
+        Contact::Failed(Problem::Waiting(status)) => match certificate_advice(cluster, member) {
+            Some(advice) => waiting(cluster, status).advice(advice),
+            None => waiting(cluster, status).remedy_if(IF_IT_PERSISTS, replace(cluster, member)),
+        },
         Contact::Failed(Problem::Request(why)) => not_etcd(member, why),
         Contact::NeverStarted => never_started(cluster, member),
         Contact::SharedUrl => hidden(cluster, member),
@@ -87,10 +89,10 @@ fn connection(cluster: &Cluster, member: &Member, failure: &Failure) -> Finding 
         Failure::ServerCertificateUntrusted(_)
             if cluster.responders().any(|one| one.seen.certificate.is_some()) =>
         {
-            tls(
+            tls(&format!(
                 "Other members' certificates are trusted. Check whether this host was set up again as a separate cluster, or has \
-             missed a CA rotation. If it has its own CA on purpose, add that to --cacert.",
-            )
+                 missed a CA rotation. If it has its own CA on purpose, add that to --cacert. {MISSED_ROTATION}",
+            ))
         }
         Failure::ServerCertificateUntrusted(_) => {
             tls("Pass the valid certificate of the CA that signed the server certificate with --cacert.")
@@ -117,7 +119,10 @@ const IF_DATA_IS_LOST: &str =
 fn down(cluster: &Cluster, member: &Member, what: String) -> Finding {
     let finding = error(Kind::Down, what);
     let finding = if member.id.is_none() {
-        finding.advice(format!("Start the member, or correct the address in --endpoints. {ROOT_SETTINGS}"))
+        finding.advice(format!(
+            "Start the member, or correct the address in --endpoints. {ROOT_SETTINGS} If that file lists a \
+             member that has moved or left, run etcdctl certs renew, and source it again."
+        ))
     } else {
         let mut text = format!("Start {}. If it exits again, check its log for the reason.", member.label());
         if cluster.responders().any(|one| one.seen.is_outvoted()) {
@@ -153,6 +158,9 @@ fn start_majority_first(cluster: &Cluster, member: &Member) -> Vec<Step> {
 fn not_serving(cluster: &Cluster, member: &Member) -> Finding {
     let what = format!("{} accepts connections, but does not respond to requests", member.endpoint);
     let finding = error(Kind::NotServing, what);
+    if let Some(advice) = certificate_advice(cluster, member) {
+        return finding.advice(advice);
+    }
     if cluster.has_quorum() {
         return finding.advice(
             "The process is paused, stuck on its disk, or still joining the cluster. Check its log and that it reaches \

@@ -673,3 +673,19 @@ fn the_members_that_remain_must_be_a_connected_quorum() {
     assert!(judge(&cluster, &[], "twin", Departure::Stop).is_err());
     assert_eq!(obstacles(&cluster, "3", Departure::Stop), "");
 }
+
+#[test]
+fn a_member_with_a_rejected_certificate_is_not_replaced() {
+    for (failure, advice) in [
+        (LinkFailure::CertificateUntrusted, "rotate-ca"),
+        (LinkFailure::CertificateExpired, "Renew"),
+        (LinkFailure::CertificateName, "Reissue"),
+    ] {
+        let mut cluster = healthy(3);
+        fail(&mut cluster, 3, Failure::Silent);
+        let mut links = own(seen(&mut cluster, 1)).links.iter_mut().flatten();
+        links.find(|link| link.member_id.0 == 3).unwrap().failure = Some(failure);
+        let text = report::text(&cluster, &diagnose(&cluster));
+        assert!(text.contains(advice) && !text.contains("member remove"), "{text}");
+    }
+}

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use super::source::{Source, UNIT_DIRS};
 use super::{Reader, Role, Target, read};
-use crate::host::{CA_KEY, ISSUED, MEMBER_ENV, ROOT_ENV, STATE, TRUST};
-use crate::{Address, DEFAULT_DIR, Error, Host, Result, files, service};
+use crate::host::{CA_KEY, ISSUED, MEMBER_ENV, ROOT_ENV, STATE, Stage, TRUST};
+use crate::{Address, DEFAULT_DIR, Error, Host, Result, files, renew, service};
 
 /// The first of the usual places that has certificates.
 pub fn default_path() -> PathBuf {
@@ -21,6 +21,9 @@ pub fn default_path() -> PathBuf {
 pub fn find(path: &Path) -> Result<Vec<Target>> {
     let state = if path.join(STATE).exists() { Host::new(path, None)?.state()? } else { None };
     let mut targets = if let Some(state) = state {
+        // The settings have absolute paths, and each file is listed once.
+        let host = Host::new(path, None)?;
+        let path = &host.dir;
         let mut targets = of_settings(&path.join(MEMBER_ENV))?;
         let user = Reader::User { name: service::USER.into(), groups: Vec::new() };
         let reader = if state.has_service { user } else { Reader::Caller };
@@ -30,7 +33,22 @@ pub fn find(path: &Path) -> Result<Vec<Target>> {
         }
         targets.extend(of_settings(&path.join(ROOT_ENV))?);
         let key = Some(path.join(CA_KEY)).filter(|key| key.exists());
-        targets.insert(0, Target { cert: path.join(TRUST), key, role: Some(Role::Ca), ..Target::default() });
+        let note = match state.stage {
+            Stage::Left => {
+                Some("this host has left its cluster, so these certificates are no longer renewed.".into())
+            }
+            _ => renew::watch_note(&host, &state)?,
+        };
+        targets.insert(
+            0,
+            Target {
+                cert: path.join(TRUST),
+                key,
+                notes: Vec::from_iter(note),
+                role: Some(Role::Ca),
+                ..Target::default()
+            },
+        );
         let issued = Target { ca: Some(path.join(TRUST)), role: Some(Role::Issued), ..Target::default() };
         let copies = files::list(&path.join(ISSUED))?.into_iter().filter(|path| has_extension(path));
         targets.extend(copies.map(|cert| Target { cert, ..issued.clone() }));

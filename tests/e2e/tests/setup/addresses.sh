@@ -17,6 +17,7 @@ fails 'Stop it first' change m1 --address 127.0.0.1
 kill_member m1
 fails 'not an address of this host' change m1 --address 192.0.2.1
 change m1 --address 127.0.0.1 > advice
+check grep 'Do not move or stop another host' advice
 serve m1
 eventually curl -fsS --noproxy '*' 127.0.0.1:2381/health
 grep '^  etcdctl' advice | bash -e
@@ -35,13 +36,28 @@ change m2 --add-extra-address new.test --remove-extra-address lb.test
 join m2 127.0.0.2
 check has_name m2 new.test
 check not has_name m2 lb.test
+change m2 --remove-extra-address lb.tset 2>&1 | grep 'lb.tset was not an extra address'
+fails 'main address' change m2 --remove-extra-address 127.0.0.2
+mv m2/private/ca.key ca.away
+fails 'member-address 127.0.0.2,new.test,127.0.0.12 --output' change m2 --address 127.0.0.12
+mv ca.away m2/private/ca.key
+check test "$(etcdctl certs check --dir m2 | grep -c 'ca.crt (CA)')" = 1
+
+echo 'The settings of an earlier release do not cancel the watches of a deleted user.'
+sed -i /^ETCD_WATCH_RECHECK_PERMISSIONS=/d m2/etcd.env
+for command in renew check; do
+  etcdctl certs $command --dir m2 2>&1 | grep RECHECK
+  etcdctl certs $command --dir m1 > output 2>&1
+  check not grep RECHECK output
+done
 
 echo 'One of three moves, and keeps its ID and the edits of its settings.'
 id=$(id_at 127.0.0.3)
 kill_member m3
 sed -i 's|^ETCD_LISTEN_METRICS_URLS=.*|ETCD_LISTEN_METRICS_URLS=http://127.0.0.3:2381,http://127.0.0.33:2381|' m3/etcd.env
 fails 'cannot do without' etcdctl setup leave --dir m2
-change m3 --address 127.0.0.13
+fails 'address of member etcd-127.0.0.2' change m3 --address 127.0.0.2
+for _ in 1 2; do change m3 --address 127.0.0.13 | grep 'Next, give clients'; done
 check grep '127.0.0.13:2381,http://127.0.0.33:2381' m3/etcd.env
 serve m3
 for n in 3 2 1; do eventually has_voters m$n 3; done
@@ -69,12 +85,15 @@ check grep private/ca.key output
 check has_voters m1 2
 check test -s m3/data/member/snap/db
 etcdctl setup leave --dir m3
+etcdctl certs check --dir m3 | grep 'has left'
+check not grep 'rotation is in progress' output
 fails 'has left' invite m3
 fails 'has left' join m3 127.0.0.23
 
 echo 'A member without data may rejoin only while the cluster lists it.'
 id=$(id_at 127.0.0.2)
 kill_member m2
+fails 'nothing was changed' etcdctl setup leave --dir m1
 mv m2/data m2/data.away
 etcdctl certs renew --dir m2
 check grep 'JOIN=.*127.0.0.1' m2/etcd.env

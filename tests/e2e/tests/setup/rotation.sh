@@ -43,6 +43,7 @@ says '"nightly" from 127.0.0.1 last used' rotate 1 status
 kill_member m2
 fails 'not a quorum' rotate 1 finish --yes --force
 serve m2
+eventually fails 'has not applied' rotate 2 finish --yes
 rotate 2 apply new.ca --key-file new.key
 eventually fails 'with --force' rotate 1 finish --yes
 fails '"app" from 127.0.0.1 is connected' rotate 2 finish --force < /dev/null
@@ -67,6 +68,10 @@ done
 for n in 1 2; do rotate $n finish --yes --force; done
 
 # The third host returns without the rotation's file.
+serve m3
+eventually says 'rotate-ca' with m1/root.env doctor
+check not grep 'member remove' said
+kill_member m3
 invite later
 cp m3/ca.crt missed.crt
 join 3 later --dry-run
@@ -96,6 +101,8 @@ fails 'permission denied' with leaked/client.env get /app/key
 
 # Another rotation rejects the leaked certificate. This time, the host without the key misses it.
 rotate 1 start --output next.ca --key-file next.key
+fails 'has not applied' etcdctl setup invite --dir m3 --output early --key-file early.key
+eventually says 'invitation has only the old CA' join 4 later --dry-run
 rotate 3 apply next.ca --key-file next.key
 kill_member m2
 for n in 1 3; do rotate $n finish --yes --force; done
@@ -105,3 +112,9 @@ join 2 last
 check test ! -e m2/private/ca.key
 serve m2
 eventually with m2/root.env endpoint health --cluster
+
+# A host that leaves during a rotation has the new CA.
+rotate 1 start --output open.ca --key-file open.key
+for n in 2 3; do rotate $n apply open.ca --key-file open.key; done
+eventually says 'Then start another' etcdctl setup leave --dir m3
+says 'keeps its access' rotate 1 start --output again.ca --key-file again.key
