@@ -57,7 +57,7 @@ fn sections(recording: &str) -> Vec<(Vec<String>, String)> {
 
 /// Commands of our own, which no help text of Go's lists.
 const OWN: [(&str, &[&str]); 2] = [
-    ("etcdctl", &["backup", "certs", "console", "doctor", "setup", "top"]),
+    ("etcdctl", &["backup", "certs", "console", "doctor", "setup", "standby", "top"]),
     ("etcdutl", &["check", "inspect", "repair"]),
 ];
 
