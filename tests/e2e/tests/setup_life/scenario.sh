@@ -214,6 +214,8 @@ rotate_without_host_5() {
 
   ip link set port5 up
   on 5 'systemctl start --no-block etcd etcd-certs.timer'
+  # An ARP request from before the link came up can still fail a connection.
+  for n in 2 3; do await on 5 "bash -c 'true < /dev/tcp/${address[$n]}/2380'"; done
   rotation 5 2
   rotation 5 5
   # Only new connections prove that the clients trust the new CA.
