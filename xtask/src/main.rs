@@ -32,8 +32,8 @@ usage: cargo xtask VERB
   tidy [--record]  check the project's rules for crate dependencies, file headers, sizes and wording;
                    --record lowers the recorded sizes
   recipes          follow the recipes of CONTRIBUTING.md in a copy of the tree, and check their results
-  codegen          generate crates/api/src/gen from crates/api/proto
-  codegen FOLDER   generate crates/kubernetes/src/schema.txt, the fields of Kubernetes objects, from a
+  codegen          generate crates/core/api/src/gen from crates/core/api/proto
+  codegen FOLDER   generate crates/tools/kubernetes/src/schema.txt, the fields of Kubernetes objects, from a
                    directory with checkouts of api, apimachinery, apiextensions-apiserver and kube-aggregator
   peers [VERSION]  build the upstream etcd releases that tests compare against, outside the source tree
   bench [ARGS]     build release binaries, benchmark them against upstream etcd and write docs/bench.md (23 minutes);

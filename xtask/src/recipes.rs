@@ -70,7 +70,7 @@ fn apply_all(diff: &[&str], tree: &Path) -> Result<BTreeSet<String>> {
     let mut changed = BTreeSet::new();
     for hunk in diff.chunk_by(|_, next| !next.starts_with("@@ ")) {
         let name = hunk[0].trim_start_matches("@@ ");
-        let Some((package, _)) = name.strip_prefix("crates/").and_then(|rest| rest.split_once('/')) else {
+        let Some(package) = name.strip_prefix("crates/").and_then(|rest| rest.split('/').nth(1)) else {
             return Err(Failure::new(format!("a diff must begin with `@@ crates/...`, not `{}`", hunk[0])));
         };
         changed.insert(package.to_owned());

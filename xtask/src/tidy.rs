@@ -22,7 +22,7 @@ impl Source {
     }
 
     fn is_generated(&self) -> bool {
-        self.path.starts_with("crates/api/src/gen/")
+        self.path.starts_with("crates/core/api/src/gen/")
     }
 
     /// Whether this file is compiled for tests only.
@@ -153,7 +153,7 @@ mod tests {
         let sources = sources().unwrap();
         let this = sources.iter().find(|s| s.path == "xtask/src/tidy.rs").unwrap();
         assert!(this.text.contains("fn the_tree_is_read"));
-        assert!(sources.iter().any(|s| s.path == "crates/api/proto/rpc.proto"));
+        assert!(sources.iter().any(|s| s.path == "crates/core/api/proto/rpc.proto"));
         assert!(!sources.iter().any(|s| s.path.starts_with("target/") || s.path.starts_with("tests/data/")));
         check(&sources).unwrap();
     }

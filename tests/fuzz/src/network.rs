@@ -11,7 +11,7 @@ use crate::srv;
 
 /// The codec of streams between members. It is part of the crate `etcd`, which is a program and cannot be a
 /// dependency.
-#[path = "../../../crates/rafthttp/src/codec.rs"]
+#[path = "../../../crates/server/rafthttp/src/codec.rs"]
 #[allow(dead_code, unreachable_pub, reason = "the members' own use of it is elsewhere")]
 mod codec;
 

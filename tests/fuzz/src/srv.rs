@@ -1,6 +1,6 @@
 //! The parser for answers of name servers. It is private to the crate `client`, so its file is included here.
 
-#[path = "../../../crates/client/src/srv/message.rs"]
+#[path = "../../../crates/common/client/src/srv/message.rs"]
 #[allow(dead_code, unreachable_pub, reason = "its words and limits are for those who ask")]
 mod message;
 

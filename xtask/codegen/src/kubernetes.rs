@@ -52,7 +52,7 @@ const OWN_FORMS: [(&str, &str); 8] = [
 /// Where the table is checked in.
 #[must_use]
 pub(crate) fn target() -> PathBuf {
-    crate::messages::root().join("crates/kubernetes/src/schema.txt")
+    crate::messages::root().join("crates/tools/kubernetes/src/schema.txt")
 }
 
 #[derive(Debug)]

@@ -53,6 +53,6 @@ mod tests {
         );
         assert_eq!(license("bare v1.0.0||"), None);
         assert_eq!(parse("bytes v1.2.3|MIT| (*)"), parse("bytes v1.2.3|MIT|"));
-        assert_eq!(parse("bolt v0.1.0 (/src/crates/bolt)|Apache-2.0|"), None);
+        assert_eq!(parse("bolt v0.1.0 (/src/crates/core/bolt)|Apache-2.0|"), None);
     }
 }

@@ -100,7 +100,7 @@ fn revision(commit_times: &[u64]) -> Result<String> {
 
 /// Reads `api::version::TRACKED` from its source, because xtask has no dependencies.
 fn tracked() -> Result<String> {
-    let path = root().join("crates/api/src/version.rs");
+    let path = root().join("crates/core/api/src/version.rs");
     let source = super::read(&path)?;
     let value = source.lines().find_map(|line| line.strip_prefix("pub const TRACKED: &str = \""));
     let version = value.and_then(|rest| rest.strip_suffix("\";"));

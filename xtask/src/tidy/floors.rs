@@ -1,11 +1,11 @@
-//! The floors of `crates/etcd`: a file uses its own floor and those below, in the order of ARCHITECTURE.md.
+//! The floors of `crates/server/etcd`: a file uses its own floor and those below, in the order of ARCHITECTURE.md.
 
 use std::collections::BTreeSet;
 
 use super::{Finding, Source};
 use crate::shell::{Failure, Result};
 
-const ROOM: &str = "crates/etcd/src/";
+const ROOM: &str = "crates/server/etcd/src/";
 
 pub(super) fn check(sources: &[Source]) -> Result<Vec<Finding>> {
     let architecture = sources.iter().find(|s| s.path == "ARCHITECTURE.md");
@@ -71,8 +71,8 @@ mod tests {
     fn findings(main: &str, net: &str) -> Vec<String> {
         let sources = [
             source("ARCHITECTURE.md", TABLE),
-            source("crates/etcd/src/main.rs", main),
-            source("crates/etcd/src/net/io.rs", net),
+            source("crates/server/etcd/src/main.rs", main),
+            source("crates/server/etcd/src/net/io.rs", net),
         ];
         check(&sources).unwrap().into_iter().map(|found| found.what).collect()
     }
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn every_module_has_a_floor_and_every_floor_a_module() {
-        let mut sources = vec![source("ARCHITECTURE.md", TABLE), source("crates/etcd/src/new.rs", "")];
+        let mut sources = vec![source("ARCHITECTURE.md", TABLE), source("crates/server/etcd/src/new.rs", "")];
         let found = check(&sources).unwrap();
         assert_eq!(found.len(), 3, "{found:?}");
         sources.truncate(0);

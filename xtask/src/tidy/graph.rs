@@ -67,6 +67,7 @@ pub(super) fn check(sources: &[Source]) -> Result<Vec<Finding>> {
         else {
             continue;
         };
+        let name = name.rsplit('/').next().unwrap_or(name);
         seen.insert(name.to_owned());
         findings.extend(one_crate(name, &source.path, &manifest, &allowed));
     }

@@ -158,7 +158,7 @@ mod tests {
         let lines = "x\n".repeat(700);
         assert_eq!(long(&[source("crates/a/src/b.rs", &lines)]).len(), 1);
         assert!(long(&[source("crates/a/src/b/tests.rs", &lines)]).is_empty());
-        assert!(long(&[source("crates/api/src/gen/b.rs", &lines)]).is_empty());
+        assert!(long(&[source("crates/core/api/src/gen/b.rs", &lines)]).is_empty());
         assert!(
             long(&[source(
                 "crates/a/src/b.rs",

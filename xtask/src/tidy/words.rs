@@ -25,12 +25,12 @@ const MACHINE_PATHS: &[&str] =
 
 /// The only files of shipped code with `unsafe`.
 const UNSAFE_ROOMS: &[&str] = &[
-    "crates/disk/src/map.rs",
-    "crates/disk/src/os.rs",
-    "crates/disk/src/sigbus.rs",
-    "crates/client/src/names.rs",
-    "crates/posix/src/signals.rs",
-    "crates/telemetry/src/system/memory.rs",
+    "crates/core/disk/src/map.rs",
+    "crates/core/disk/src/os.rs",
+    "crates/core/disk/src/sigbus.rs",
+    "crates/common/client/src/names.rs",
+    "crates/common/posix/src/signals.rs",
+    "crates/server/telemetry/src/system/memory.rs",
 ];
 
 /// Crates that must behave the same every time: no clock, no threads, no random order.
@@ -111,7 +111,7 @@ fn names(source: &Source) -> Vec<Finding> {
 
 /// `unsafe`, clocks, threads and random order stay in the files and crates that may use them.
 fn rooms(source: &Source) -> Vec<Finding> {
-    let Some(name) = source.path.strip_prefix("crates/").and_then(|p| p.split('/').next()) else {
+    let Some(name) = source.path.strip_prefix("crates/").and_then(|p| p.split('/').nth(1)) else {
         return Vec::new();
     };
     let mut findings = Vec::new();
@@ -146,14 +146,17 @@ mod tests {
 
     #[test]
     fn a_property_test_needs_the_fixed_seed() {
-        assert_eq!(found("crates/a/src/b.rs", "proptest! {\n#[test]\n"), 1);
-        assert_eq!(found("crates/a/src/b.rs", "proptest! {\n#![proptest_config(property::config(9))]\n"), 0);
+        assert_eq!(found("crates/core/a/src/b.rs", "proptest! {\n#[test]\n"), 1);
+        assert_eq!(
+            found("crates/core/a/src/b.rs", "proptest! {\n#![proptest_config(property::config(9))]\n"),
+            0
+        );
     }
 
     #[test]
     fn unfinished_work_is_found() {
         for (word, _) in UNFINISHED {
-            assert_eq!(found("crates/a/src/b.rs", &format!("    {word}\n")), 1, "{word}");
+            assert_eq!(found("crates/core/a/src/b.rs", &format!("    {word}\n")), 1, "{word}");
         }
         for path in MACHINE_PATHS {
             assert_eq!(found("README.md", &format!("cd {path}x\n")), 1);
@@ -170,23 +173,23 @@ mod tests {
             format!("pub mod {};", EMPTY_NAMES[0]),
             format!("enum {empty} {{}}"),
         ] {
-            assert_eq!(found("crates/a/src/b.rs", &line), 1, "{line}");
+            assert_eq!(found("crates/core/a/src/b.rs", &line), 1, "{line}");
         }
-        assert_eq!(found(&format!("crates/a/src/{}.rs", EMPTY_NAMES[5]), ""), 1);
+        assert_eq!(found(&format!("crates/core/a/src/{}.rs", EMPTY_NAMES[5]), ""), 1);
         for line in ["let common_prefix = 1;", "// in common use", "struct Manage;", "fn utility() {}"] {
-            assert_eq!(found("crates/a/src/b.rs", line), 0, "{line}");
+            assert_eq!(found("crates/core/a/src/b.rs", line), 0, "{line}");
         }
     }
 
     #[test]
     fn unsafe_and_clocks_stay_in_their_rooms() {
         let block = concat!("    uns", "afe { f() }\n");
-        assert_eq!(found("crates/mvcc/src/a.rs", block), 1);
-        assert_eq!(found("crates/disk/src/map.rs", block), 0);
-        assert_eq!(found("crates/mvcc/src/a.rs", "// no unsafe { here }\n"), 0);
+        assert_eq!(found("crates/core/mvcc/src/a.rs", block), 1);
+        assert_eq!(found("crates/core/disk/src/map.rs", block), 0);
+        assert_eq!(found("crates/core/mvcc/src/a.rs", "// no unsafe { here }\n"), 0);
         let allow = "#![allow(clippy::disallowed_methods)]\n";
-        assert_eq!(found("crates/mvcc/src/a.rs", allow), 1);
-        assert_eq!(found("crates/mvcc/src/a/tests.rs", allow), 0);
-        assert_eq!(found("crates/etcd/src/a.rs", allow), 0);
+        assert_eq!(found("crates/core/mvcc/src/a.rs", allow), 1);
+        assert_eq!(found("crates/core/mvcc/src/a/tests.rs", allow), 0);
+        assert_eq!(found("crates/server/etcd/src/a.rs", allow), 0);
     }
 }

@@ -100,6 +100,6 @@ impl Fixture {
 
 /// An object as the Kubernetes API server stores it, such as `apps.v1.Deployment`.
 pub(super) fn kubernetes_object(name: &str) -> Vec<u8> {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/kubernetes/testdata");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/tools/kubernetes/testdata");
     std::fs::read(directory.join(format!("{name}.pb"))).unwrap()
 }

@@ -14,8 +14,8 @@ use parity::semantics::{Group, Target, same};
 use super::{auth_revision, authenticate, login, nobody, role, users, with};
 
 /// Both sides sign with this key.
-const PRIVATE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/pki/testdata/rsa.pem");
-const PUBLIC: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/pki/testdata/rsa.pub");
+const PRIVATE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/core/pki/testdata/rsa.pem");
+const PUBLIC: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/core/pki/testdata/rsa.pub");
 
 static SIGNS: LazyLock<String> =
     LazyLock::new(|| format!("--auth-token=jwt,priv-key={PRIVATE},pub-key={PUBLIC},sign-method=RS256"));
