@@ -8,10 +8,11 @@
 //! to standard output with exit code 0, and a wrong flag shows the usage on standard error with exit code 1.
 //!
 //! Reading order: this file (the table), `flag.rs` (kinds of values), `parse.rs`, `help.rs`, `reference.rs`;
-//! then the output: [`json`], [`table`], [`text`], [`progress`], [`remedy`].
+//! then the output: [`check`], [`json`], [`table`], [`text`], [`progress`], [`remedy`].
 
 #![allow(clippy::disallowed_methods, reason = "progress lines need a clock and a thread")]
 
+pub mod check;
 mod completion;
 mod csv;
 mod flag;
