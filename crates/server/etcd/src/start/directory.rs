@@ -43,10 +43,18 @@ fn touch(path: &Path, logger: &Logger) -> Result<(), String> {
     }
     let probe = std::path::absolute(path).unwrap_or_else(|_| path.to_path_buf()).join(".touch");
     let written = File::options().write(true).create(true).truncate(true).mode(0o600).open(&probe);
-    match written.and_then(|_| std::fs::remove_file(&probe)) {
+    match written.and_then(|_| remove_probe(&probe)) {
         // A member must start on a full disk, so that the user can free space.
         Err(error) if !is_full(&error) => Err(format!("open {}: {}", probe.display(), os_words(&error))),
         _ => Ok(()),
+    }
+}
+
+/// No lock is held yet, so a start that overlaps with this one may have removed the same file.
+fn remove_probe(probe: &Path) -> std::io::Result<()> {
+    match std::fs::remove_file(probe) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed,
     }
 }
 
@@ -223,6 +231,19 @@ mod tests {
         assert!(wait.must_go_on(&disk).unwrap());
         drop(user);
         assert!(wait.must_go_on(&disk).unwrap());
+    }
+
+    /// Two starts created and removed the same probe file, and the one that came second to remove it exited.
+    #[test]
+    fn overlapping_starts_find_the_directory_writable() {
+        let directory = tempfile::tempdir().unwrap();
+        remove_probe(&directory.path().join(".touch")).unwrap();
+        thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| (0..500).for_each(|_| touch(directory.path(), &Logger::silent()).unwrap()));
+            }
+        });
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
     }
 
     #[test]
