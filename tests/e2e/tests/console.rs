@@ -5,5 +5,6 @@ mod failures;
 mod fixture;
 mod guards;
 mod keys;
+mod layout;
 mod load;
 mod secured;

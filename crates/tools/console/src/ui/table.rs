@@ -111,7 +111,7 @@ pub(crate) fn sortable<const N: usize>(
                     aria-sort=[(at == sorted).then_some(order)] { a href=(link(at)) { (column.title()) } }
             } } }
             tbody { @for row in rows.iter().take(ROWS_MAX) {
-                tr { @for (cell, column) in row.iter().zip(columns) { td.number[column.is_number()] { (cell.markup) } } }
+                tr { @for (cell, column) in row.iter().zip(columns) { td.number[column.is_number()].wrap[!column.is_number()] { (cell.markup) } } }
             } }
         } }
         @if rows.len() > ROWS_MAX {

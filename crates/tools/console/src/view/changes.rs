@@ -144,8 +144,8 @@ fn row(app: &App, event: &Event) -> Markup {
         tr {
             td { (kv.mod_revision) }
             td { (change) }
-            td { a href=(link.with("as", if kv.version > 1 { "diff" } else { "" })) { (text::name(&kv.key)) } }
-            td.muted {
+            td.wrap { a href=(link.with("as", if kv.version > 1 { "diff" } else { "" })) { (text::name(&kv.key)) } }
+            td.muted.preview {
                 @if is_deletion {
                 } @else if is_secret(kv) {
                     (badge(Tone::Neutral, "Masked"))

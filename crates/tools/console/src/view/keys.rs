@@ -160,11 +160,11 @@ fn row(app: &App, shared: usize, entry: &Entry, size: &Markup) -> Markup {
     html! {
         @match entry {
             Entry::Directory { prefix, keys } => tr {
-                td { a.entry.directory href=(app.prefix_link(prefix)) { (text::name(name)) } }
+                td.wrap { a.entry.directory href=(app.prefix_link(prefix)) { (text::name(name)) } }
                 td.number { (units::count(*keys)) } td.number { (size) } td colspan="3" {}
             },
             Entry::Key(kv) => tr {
-                td { a.entry href=(app.key_link(&kv.key)) { (text::name(name)) } }
+                td.wrap { a.entry href=(app.key_link(&kv.key)) { (text::name(name)) } }
                 td {} td.number { (size) } td.number { (kv.version) } td.number.muted { (kv.create_revision) } td.number { (kv.mod_revision) }
             },
         }
@@ -190,7 +190,7 @@ async fn permitted(app: &App, store: &Store) -> Markup {
         Err(error) => empty("The user's roles cannot be read", error.to_string()),
         Ok(ranges) if ranges.is_empty() => empty("Nothing", "No role of this user has a read permission."),
         Ok(ranges) => {
-            html! { table { tbody { @for range in &ranges { tr { td { (scope_link(app, range)) } } } } } }
+            html! { table { tbody { @for range in &ranges { tr { td.wrap { (scope_link(app, range)) } } } } } }
         }
     };
     card(&format!("What {} may read", usage::Key::from(user.as_bytes())), open, body)

@@ -72,7 +72,7 @@ pub(crate) async fn one(visit: &Visit<'_>) -> Result<Page, Error> {
     let keys = html! {
         @if lease.keys.is_empty() { (empty("No keys", "No key is attached to this lease.")) }
         table { tbody { @for key in lease.keys.iter().take(PAGE) {
-            tr { td { a.entry href=(visit.app.key_link(key)) { (text::name(key)) } } }
+            tr { td.wrap { a.entry href=(visit.app.key_link(key)) { (text::name(key)) } } }
         } } }
         @if lease.keys.len() > PAGE { footer { "The first " (PAGE) " keys are shown." } }
     };

@@ -24,10 +24,10 @@ fn connections(cluster: &Cluster) -> Markup {
     let body = html! { div.scroll { table #links {
         thead { tr {
             th.word { "From" }
-            @for to in &cluster.members { th { "To " (text::inline(to.name.as_bytes())) } }
+            @for to in &cluster.members { th.wrap { "To " (text::inline(to.name.as_bytes())) } }
         } }
         tbody { @for from in &cluster.members { tr {
-            td { strong { (text::inline(from.name.as_bytes())) } }
+            td.wrap { strong { (text::inline(from.name.as_bytes())) } }
             @for to in &cluster.members {
                 @let link = from.status.iter().flat_map(|status| &status.links).find(|link| link.member_id == to.id);
                 td.wrap { @if from.id == to.id { span.muted { "–" } } @else { (connection(link)) } }
@@ -51,7 +51,7 @@ fn certificates(cluster: &Cluster) -> Markup {
     let body = html! { div.scroll { table #certificates {
         thead { tr { th.word { "Member" } @for flag in &flags { th { "--" (flag) } } } }
         tbody { @for (member, status) in cluster.responding() { tr {
-            td { strong { (text::inline(member.name.as_bytes())) } }
+            td.wrap { strong { (text::inline(member.name.as_bytes())) } }
             @for flag in &flags { td.wrap {
                 @match status.certificates.iter().find(|one| one.flag == *flag) {
                     Some(certificate) => (expiry(certificate)),
@@ -68,7 +68,7 @@ fn clients(all: &[UsedCertificate]) -> Markup {
     let body = html! { div.scroll { table #client-certificates {
         thead { tr { th.word { "Name" } th { "Address" } th { "Issuer" } th { "Connections" } th { "Expires" } } }
         tbody { @for UsedCertificate { details, validity, expiry } in all.iter().take(CLIENTS_MAX) { tr {
-            td { @if details.name.0.is_empty() { span.muted { "No name" } } @else { strong { (text::inline(&details.name.0)) } } }
+            td.wrap { @if details.name.0.is_empty() { span.muted { "No name" } } @else { strong { (text::inline(&details.name.0)) } } }
             td { (text::inline(details.address.as_bytes())) }
             td.wrap { (text::inline(&details.issuer.0)) }
             td { (units::count(details.connections)) }

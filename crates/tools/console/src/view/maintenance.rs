@@ -30,7 +30,7 @@ fn members(cluster: &Cluster) -> Markup {
     html! { div.scroll { table {
         thead { tr { th.wide { "Member" } th.medium { "Role" } th.number { "Database" } th.number { "Reclaimable" } th {} } }
         tbody { @for member in &cluster.members { tr {
-            td { strong { (member.name) } }
+            td.wrap { strong { (member.name) } }
             td { (role(cluster, member)) }
             @if let Ok(status) = &member.status {
                 @let link = |action| review(action).with("member", member.id);

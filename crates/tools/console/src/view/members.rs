@@ -20,9 +20,9 @@ pub(super) fn render(cluster: &Cluster) -> Markup {
             tbody {
                 @for member in cluster.members.iter().filter(is_listed) {
                     tr {
-                        td title={ "ID " (member.id.to_string()) } { strong { (text::inline(member.name.as_bytes())) } }
+                        td.wrap title={ "ID " (member.id.to_string()) } { strong { (text::inline(member.name.as_bytes())) } }
                         td { (role(cluster, member)) }
-                        td.muted { (member.endpoint) }
+                        td.muted.wrap { (member.endpoint) }
                         @match &member.status {
                             Ok(status) => (figures(status)),
                             Err(reason) => td.muted.wrap colspan="4" { (reason.to_string()) },
@@ -31,7 +31,7 @@ pub(super) fn render(cluster: &Cluster) -> Markup {
                 }
                 @for (endpoint, reason) in &cluster.strays {
                     tr {
-                        td.muted { "Given endpoint" } td { (badge(Tone::Bad, "Unreachable")) } td.muted { (endpoint) }
+                        td.muted { "Given endpoint" } td { (badge(Tone::Bad, "Unreachable")) } td.muted.wrap { (endpoint) }
                         td.muted.wrap colspan="4" { (reason.to_string()) }
                     }
                 }

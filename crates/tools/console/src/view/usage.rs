@@ -153,7 +153,7 @@ fn limits(cluster: &Cluster) -> Markup {
         tbody { @for (member, limit) in all {
             @let format: fn(u64) -> String = if limit.unit == "bytes" { units::bytes } else { units::count };
             tr {
-                td { (limit.name) } td { (member.name) }
+                td.wrap { (limit.name) } td.wrap { (member.name) }
                 td { @if limit.warn_only { (badge(Tone::Neutral, "Warns")) } @else { (badge(Tone::Accent, "Rejects")) } }
                 td {
                     @if let Some(used) = limit.used { (meter(share(used, limit.limit), fullness(share(used, limit.limit)))) (format(used)) " of " }

@@ -43,7 +43,7 @@ pub(crate) async fn page(visit: &Visit<'_>) -> Result<Page, Error> {
     let user_table = html! { table #users {
         thead { tr { th.wide { "User" } th { "Roles" } } }
         tbody { @for (user, roles) in &granted { tr {
-            td { (text::name(user.as_bytes())) }
+            td.wrap { (text::name(user.as_bytes())) }
             td.wrap {
                 @if roles.is_empty() { span.muted { "No roles" } }
                 @for role in roles { a href=(Link::to("users").with("q", role)) { (badge(Tone::Accent, text::name(role.as_bytes()))) } " " }
@@ -138,18 +138,18 @@ impl Names {
 fn role_rows(app: &App, role: &str, permissions: &[Permission]) -> Markup {
     let name = text::name(role.as_bytes());
     if role == ROOT {
-        return html! { tr { td { (name) } td { (badge(Tone::Warning, "Everything")) } td { "All keys, and administration" } } };
+        return html! { tr { td.wrap { (name) } td { (badge(Tone::Warning, "Everything")) } td { "All keys, and administration" } } };
     }
     html! {
-        @if permissions.is_empty() { tr { td { (name) } td.muted colspan="2" { "No permissions" } } }
+        @if permissions.is_empty() { tr { td.wrap { (name) } td.muted colspan="2" { "No permissions" } } }
         @for (at, permission) in permissions.iter().enumerate().take(PAGE) { tr {
-            td { @if at == 0 { (name) } }
+            td.wrap { @if at == 0 { (name) } }
             td { @match permission.perm_type() {
                 Type::Read => (badge(Tone::Neutral, "Read")),
                 Type::Write => (badge(Tone::Accent, "Write")),
                 Type::Readwrite => (badge(Tone::Accent, "Read and write")),
             } }
-            td { (scope_link(app, &Scope::of(permission))) }
+            td.wrap { (scope_link(app, &Scope::of(permission))) }
         } }
         @if permissions.len() > PAGE {
             tr { td {} td.muted colspan="2" { (permissions.len() - PAGE) " more. " code { "etcdctl role get" } " lists all." } }

@@ -1,0 +1,64 @@
+//! In a narrow window, fixed columns hid the names of members and cut off keys.
+
+use harness::ours;
+
+use super::browser::Browser;
+use super::fixture::Console;
+
+const MEMBER: &str = "etcd-0.etcd-headless.kube-system.svc.cluster.local";
+const NAME: &str = "kube-controller-manager-ip-10-0-123-45.eu-central-1.compute.internal.17f3a9c2b8d4e6f0";
+
+/// Returns the text of every cell with `arguments[0]` that extends beyond the cell, or beyond the visible part of the table.
+const HIDDEN: &str = "
+    const cells = [...document.querySelectorAll('main td')].filter((cell) => cell.textContent.includes(arguments[0]));
+    const isHidden = (cell) => {
+        const range = document.createRange();
+        range.selectNodeContents(cell);
+        const edge = Math.min(...[cell, cell.closest('.card')].map((box) => box.getBoundingClientRect().right));
+        return range.getBoundingClientRect().right > Math.min(edge, innerWidth) + 1;
+    };
+    return cells.length ? cells.filter(isHidden).map((cell) => cell.textContent).join() : 'no such cell';";
+
+#[test]
+fn no_name_or_key_is_hidden() {
+    let Some(browser) = Browser::start() else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let mut member = harness::Member::place(&ours(), &dir.path().join("data"), harness::Options::default());
+    member.set_flags(vec![
+        format!("--name={MEMBER}"),
+        format!("--initial-cluster={MEMBER}={}", member.peer_url()),
+    ]);
+    member.start_again();
+    let endpoints = format!("--endpoints={}", member.endpoint());
+    let ctl = |line: &str| {
+        let words: Vec<&str> = [endpoints.as_str()].into_iter().chain(line.split(' ')).collect();
+        harness::run(&ours().etcdctl, &words).ok()
+    };
+    let lease = ctl("lease grant 600").split(' ').nth(1).unwrap().to_owned();
+    ctl(&format!("put /events/{NAME} {} --lease={lease}", "v".repeat(300)));
+    ctl(&format!("put /{NAME}/a b"));
+    ctl(&format!("user add {NAME} --no-password"));
+    ctl(&format!("role add {NAME}"));
+    ctl(&format!("role grant-permission {NAME} read /{NAME}"));
+    let console = Console::start(dir.path(), &[&endpoints, "--allow-writes"]);
+    browser.enter(&console.url);
+    let lease_view = format!("lease?id={lease}");
+    for width in [960, 1280] {
+        browser.resize(width, 800);
+        for (view, text) in [
+            ("overview", MEMBER),
+            ("maintenance", MEMBER),
+            ("keys?prefix=/", NAME),
+            ("keys?prefix=/events/", NAME),
+            ("changes", NAME),
+            ("usage?prefix=/", &NAME[..20]),
+            ("users", NAME),
+            (&lease_view, NAME),
+        ] {
+            browser.open(view);
+            browser.sees("main td", text);
+            assert_eq!(browser.script(HIDDEN, text).unwrap(), "", "{view} at {width} pixels");
+        }
+    }
+    browser.assert_no_errors();
+}
