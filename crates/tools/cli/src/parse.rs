@@ -79,7 +79,7 @@ pub fn read(tool: &'static Tool, arguments: Vec<Vec<u8>>) -> Result<Read, Misuse
     }
     let Some(run) = command.run else {
         // Upstream's command groups print their help and succeed, which scripts may rely on. Ours report the mistake.
-        if let Some(first) = parsed.arguments.first().filter(|_| command.is_new) {
+        if let Some(first) = parsed.arguments.first().filter(|_| path.iter().any(|above| above.is_new)) {
             let children: Vec<&str> = command.children.iter().map(|child| child.name).collect();
             let first = String::from_utf8_lossy(first);
             return Err(misused(format!("expected a subcommand ({}), not {first:?}", children.join(", "))));

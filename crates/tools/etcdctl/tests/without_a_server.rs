@@ -112,6 +112,19 @@ fn a_line_of_a_transaction_that_is_no_request_is_refused() {
     }
 }
 
+/// `certs rotate-ca statsu` printed the help and succeeded, which a script took for a completed rotation.
+#[test]
+fn a_mistyped_subcommand_fails_at_any_depth() {
+    let scratch = tempfile::tempdir().expect("scratch is writable");
+    for words in
+        [&["certs", "chek"][..], &["certs", "rotate-ca", "statsu"], &["certs", "rotate-ca", "aply", "x"]]
+    {
+        let ended = run(OURS, words, scratch.path(), "");
+        assert_eq!(ended.status.code(), Some(1), "{ended:?}");
+        assert!(String::from_utf8_lossy(&ended.stderr).contains("expected a subcommand"), "{ended:?}");
+    }
+}
+
 /// They were in UTC.
 #[test]
 fn log_lines_have_the_local_time() {

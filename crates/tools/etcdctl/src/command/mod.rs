@@ -53,7 +53,7 @@ const UTILITY: &str = "Utility commands";
 
 static ROOT: Command = Command {
     name: "etcdctl",
-    short: "Reads and writes keys, and administers an etcd cluster.",
+    short: "Mainstay's etcdctl reads and writes keys, and administers an etcd cluster.",
     persistent: crate::global::FLAGS,
     children: &[
         &compaction::COMMAND,

@@ -17,8 +17,13 @@ pub use snapshot::{RESTORE, STATUS, restore_config, restore_request};
 use cli::{Command, Flag, Kind, Tool};
 
 /// `etcdutl` as a table of commands.
-pub static TOOL: Tool =
-    Tool { root: &ROOT, shows_globals: true, describes: false, footer: "", repeats_errors: true };
+pub static TOOL: Tool = Tool {
+    root: &ROOT,
+    shows_globals: true,
+    describes: false,
+    footer: "This is Mainstay's etcdutl.\n",
+    repeats_errors: true,
+};
 
 static ROOT: Command = Command {
     name: "etcdutl",
@@ -52,6 +57,11 @@ static HELP: Command = Command { name: "help", short: "Shows help for a command"
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn the_help_names_mainstay() {
+        assert!(cli::command_help(&super::TOOL, &[&super::ROOT]).contains("Mainstay"));
+    }
+
     #[test]
     fn the_reference_page_is_current() {
         let introduction = "# etcdutl
