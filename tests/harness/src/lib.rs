@@ -43,7 +43,7 @@ pub use ports::free_port;
 pub use process::{Process, lone_member};
 pub use rootless::{as_process_1, ran_in_a_namespace};
 pub use skip::{has_ipv6_loopback, skip};
-pub use tool::{Output, is_duration, run, run_with_input};
+pub use tool::{CONNECTION_CAUSE, Output, is_duration, run, run_with_input};
 pub use waits::{
     AtEnd, BUILD_LIMIT, Beside, Killed, PATIENCE, connect, first_line, joined, output, output_with_input,
 };

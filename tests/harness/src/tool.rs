@@ -5,6 +5,9 @@ use std::process::Command;
 
 use crate::waits::{PATIENCE, output_with_input};
 
+/// The start of the line in which Mainstay's `etcdctl` names why it has no connection. Upstream's has no such line.
+pub const CONNECTION_CAUSE: &str = "Cannot connect to ";
+
 /// The result of a tool.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Output {

@@ -6,6 +6,7 @@
 //!   search for that line.
 
 use std::fmt::Debug;
+use std::pin::Pin;
 use std::time::Duration;
 
 use api::error::{Code, Status};
@@ -13,6 +14,7 @@ use api::etcdserverpb as pb;
 use api::metadata;
 use api::methods::Method;
 use api::{ErrorCode, v3electionpb, v3lockpb};
+use bytes::Bytes;
 use prost::Message;
 use tokio::time::Instant;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
@@ -24,6 +26,7 @@ use tonic_prost::ProstCodec;
 
 use crate::client::{Client, Field};
 use crate::connection::{Connection, Place};
+use crate::encoded::{BytesCodec, EncodedRequest};
 use crate::error::Error;
 
 /// Maximum number of attempts for one call, including the first.
@@ -203,7 +206,25 @@ impl Client {
     /// # Errors
     /// The error of the last attempt, or [`Error::DeadlineExceeded`] once the deadline has passed.
     pub async fn call<R: Rpc>(&self, request: R, context: Context) -> Result<R::Response, Error> {
-        let size = request.encoded_len();
+        let encoded = EncodedRequest::new(&request);
+        drop(request);
+        let response = self.call_boxed(encoded, context).await?;
+        R::Response::decode(response)
+            .map_err(|error| Error::Status(Status::new(Code::Internal, error.to_string())))
+    }
+
+    /// The box keeps the future's code in this crate; see [`crate::encoded`].
+    #[inline(never)]
+    fn call_boxed(
+        &self,
+        request: EncodedRequest,
+        context: Context,
+    ) -> Pin<Box<dyn Future<Output = Result<Bytes, Error>> + Send + '_>> {
+        Box::pin(self.call_with_retries(request, context))
+    }
+
+    async fn call_with_retries(&self, request: EncodedRequest, context: Context) -> Result<Bytes, Error> {
+        let size = request.message.len();
         let limit = self.config().max_request_bytes;
         let mut logins = 0;
         let mut attempt = 0;
@@ -223,12 +244,12 @@ impl Client {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => failure,
             };
-            self.log_failure(R::METHOD, attempt, &failure);
+            self.log_failure(request.method, attempt, &failure);
             let error = failure.error;
             if matches!(error.code(), Code::DeadlineExceeded | Code::Canceled) && context.is_over() {
                 return Err(Error::DeadlineExceeded);
             }
-            if self.can_log_in() && logins < 2 && token_is_refused(&error, R::METHOD) {
+            if self.can_log_in() && logins < 2 && token_is_refused(&error, request.method) {
                 logins += 1;
                 self.renew_token(context).await.inspect_err(|error| {
                     let text = "retrying of unary invoker failed to fetch new auth token";
@@ -241,7 +262,7 @@ impl Client {
                     );
                 })?;
             } else if !failure.is_declined
-                && !passes(&error, R::REPEATABLE, self.pool().count(), self.token().is_some())
+                && !passes(&error, request.is_repeatable, self.pool().count(), self.token().is_some())
             {
                 return Err(error);
             }
@@ -278,29 +299,30 @@ impl Client {
         self.log("warn", line!(), "retrying of unary invoker failed", fields);
     }
 
-    async fn attempt<R: Rpc>(&self, request: &R, context: Context) -> Result<R::Response, Failure> {
+    async fn attempt(&self, request: &EncodedRequest, context: Context) -> Result<Bytes, Failure> {
         // These two wait until somebody else gives something up.
-        let lasts = matches!(R::METHOD, Method::Lock | Method::ElectionCampaign);
-        let (connection, _place) = self.pool().pick(context.deadline, lasts).await?;
-        let _expected_pause = (R::METHOD == Method::MaintenanceDefragment).then(|| connection.expect_pause());
+        let lasts = matches!(request.method, Method::Lock | Method::ElectionCampaign);
+        let (connection, _place) = self.pick(context, lasts).await?;
+        let _expected_pause =
+            (request.method == Method::MaintenanceDefragment).then(|| connection.expect_pause());
         let answer = self.call_on(&connection, request, context).await;
         answer.map_err(|failure| Failure { peer: Some(connection.peer().to_owned()), ..failure })
     }
 
     /// Makes a call once, on the given connection.
-    pub(crate) async fn call_on<R: Rpc>(
+    pub(crate) async fn call_on(
         &self,
         connection: &Connection,
-        request: &R,
+        request: &EncodedRequest,
         context: Context,
-    ) -> Result<R::Response, Failure> {
-        let mut message = Request::new(request.clone());
-        self.describe(&mut message, R::METHOD, context)?;
+    ) -> Result<Bytes, Failure> {
+        let mut message = Request::new(request.message.clone());
+        self.describe(&mut message, request.method, context)?;
         let call = async {
             let mut grpc = self.grpc(connection);
             grpc.ready().await.map_err(|error| Error::unavailable(error.to_string()))?;
-            let path = PathAndQuery::from_static(R::METHOD.path());
-            let answer = grpc.unary(message, path, ProstCodec::<R, R::Response>::default()).await;
+            let path = PathAndQuery::from_static(request.method.path());
+            let answer = grpc.unary(message, path, BytesCodec).await;
             answer.map(tonic::Response::into_inner).map_err(|status| Failure::of_status(&status, connection))
         };
         match context.deadline {
@@ -369,7 +391,7 @@ impl Client {
         request: R,
         context: Context,
     ) -> Result<Streaming<R::Response>, Error> {
-        let (connection, place) = self.pool().pick(context.deadline, true).await.map_err(|error| {
+        let (connection, place) = self.pick(context, true).await.map_err(|error| {
             // Go's client retries only this one of the calls with a stream of answers, and logs its failures.
             if R::METHOD == Method::MaintenanceSnapshot {
                 let fields = vec![("error", Field::Text(form_of_grpc(&error)))];
@@ -400,7 +422,7 @@ impl Client {
         S: Stream<Item = R> + Send + 'static,
     {
         self.begin_stream(context).await?;
-        let picked = self.pool().pick(context.deadline, true).await;
+        let picked = self.pick(context, true).await;
         let (connection, place) = picked.map_err(|error| over(error, context))?;
         let mut message = Request::new(requests);
         self.describe(&mut message, R::METHOD, context)?;

@@ -1,6 +1,7 @@
 //! The client: its settings, its auth token, and its log.
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use api::ErrorCode;
 use api::etcdserverpb::AuthenticateRequest;
 
 use crate::call::Context;
-use crate::connection::Dial;
+use crate::connection::{Connection, Dial, Place};
 use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::pool::Pool;
@@ -83,6 +84,8 @@ pub struct Config {
     pub logger: String,
     /// Receives the log lines. `None` discards them.
     pub log: Option<Log>,
+    /// The client sets this while a call waits for a connection, and clears it when a call gets one.
+    pub lacks_connection: Option<Arc<AtomicBool>>,
 }
 
 impl Default for Config {
@@ -98,6 +101,7 @@ impl Default for Config {
             max_answer_bytes: i32::MAX as usize,
             logger: "etcd-client".into(),
             log: None,
+            lacks_connection: None,
         }
     }
 }
@@ -162,6 +166,19 @@ impl Client {
         }
         self.pool().stay();
         Ok(())
+    }
+
+    /// Waits for a connection for one call; see [`Pool::pick`].
+    pub(crate) async fn pick(
+        &self,
+        context: Context,
+        lasts: bool,
+    ) -> Result<(Arc<Connection>, Place), Error> {
+        let lacks_connection = self.shared.config.lacks_connection.as_deref();
+        lacks_connection.inspect(|flag| flag.store(true, Ordering::Relaxed));
+        let picked = self.pool().pick(context.deadline, lasts).await?;
+        lacks_connection.inspect(|flag| flag.store(false, Ordering::Relaxed));
+        Ok(picked)
     }
 
     fn new(config: Config) -> Result<Client, Error> {
@@ -246,7 +263,7 @@ impl Client {
             return Ok(());
         };
         let request = AuthenticateRequest { name: name.clone(), password: password.clone() };
-        let answer = Box::pin(self.call(request, context)).await?;
+        let answer = self.call(request, context).await?;
         self.set_token(Some(answer.token));
         Ok(())
     }

@@ -5,11 +5,11 @@
 //! Everything runs on the caller's tokio runtime; a current-thread one is enough. Each call gets its deadline
 //! from the caller ([`Context`]). By default there is none.
 //!
-//! Reading order: [`Config`] and [`Client`] (`client.rs`), one call with its retries (`call.rs`). Then the
+//! Reading order: [`Config`] and [`Client`] (`client.rs`), one call with its retries (`call.rs`, `encoded.rs`). Then the
 //! layers below a call: `pool.rs` (chooses a connection), `connection.rs` (opens one), `proxy.rs`, `tcp.rs` (hosts
 //! with several addresses), `lookup.rs`, `endpoint.rs`, `tls.rs`. Then the layers above: `watch.rs`, `lease.rs`,
 //! `concurrency.rs`, `monitor.rs`. Independent of these are `http.rs` (HTTP/1.1 requests), `page.rs` (a member's
-//! HTTP pages), `srv.rs` (the resolver) and `names.rs` (name lookups in static programs).
+//! HTTP pages), `listen.rs` (binding an address), `srv.rs` (the resolver) and `names.rs` (name lookups in static programs).
 
 // The client waits for sockets and deadlines, so it needs a clock.
 #![allow(clippy::disallowed_methods, reason = "deadlines and backoff need a clock")]
@@ -18,11 +18,13 @@ mod call;
 mod client;
 mod concurrency;
 mod connection;
+mod encoded;
 mod endpoint;
 mod error;
 pub mod file_thread;
 pub mod http;
 mod lease;
+pub mod listen;
 pub mod lookup;
 mod monitor;
 pub mod names;

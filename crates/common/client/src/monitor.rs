@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 
 use crate::call::Context;
 use crate::client::Client;
+use crate::encoded::EncodedRequest;
 use crate::pool::Probe;
 
 /// Pause between two rounds of probes.
@@ -31,7 +32,7 @@ impl Client {
             for (endpoint, connection) in self.pool().connections_to_probe() {
                 let client = self.clone();
                 probes.spawn(async move {
-                    let request = MemberListRequest { linearizable: true };
+                    let request = EncodedRequest::new(&MemberListRequest { linearizable: true });
                     let probe = match client
                         .call_on(&connection, &request, Context::timeout(PROBE_TIMEOUT))
                         .await

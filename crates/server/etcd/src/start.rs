@@ -31,6 +31,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use authn::Authority;
+use client::listen::{SocketOptions, bind};
 use config::{Config, value};
 use disk::monitor::MonitoredDisk;
 use etcdserver::apply::{Applier, Settings};
@@ -47,7 +48,6 @@ use telemetry::tracing::Exporter;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use transport::http::client::Dialer;
 use transport::listen::{ClientListener, MaybeTlsListener, bind_clients};
-use transport::net::listen::{SocketOptions, bind};
 use transport::tls::{self, ServerTls};
 
 use crate::chores;

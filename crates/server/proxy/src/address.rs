@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use client::listen::{Listener, SocketOptions, bind};
 use config::value::parse_url;
-use transport::net::listen::{Listener, SocketOptions, bind};
 
 /// Host and port as texts, or what is wrong with the address, as `net.SplitHostPort` of Go has it.
 pub(super) fn split(address: &str) -> Result<(&str, &str), String> {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use client::listen::Listener;
 use client::srv::Srv;
 use gotext::os_words;
 use rand::Rng;
@@ -22,7 +23,6 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use transport::net::accept::Acceptor;
 use transport::net::io::{Socket, prepare};
-use transport::net::listen::Listener;
 
 use super::Failure;
 

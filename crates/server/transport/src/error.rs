@@ -23,6 +23,12 @@ impl fmt::Display for ListenError {
 
 impl std::error::Error for ListenError {}
 
+impl From<client::listen::BindError> for ListenError {
+    fn from(error: client::listen::BindError) -> ListenError {
+        ListenError::Bind(error.0)
+    }
+}
+
 impl From<ListenError> for String {
     fn from(error: ListenError) -> String {
         error.to_string()

@@ -4,8 +4,8 @@ use config::Config;
 
 use crate::ListenError;
 use crate::net::enter::Serves;
-use crate::net::listen::{Listener, SocketOptions, bind};
 use crate::tls::{ServedTls, ServerTls};
+use client::listen::{Listener, SocketOptions, bind};
 
 /// What is served on a client's connection.
 #[derive(Clone)]

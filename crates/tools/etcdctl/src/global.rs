@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cli::text::variable;
-use cli::{BAD_CONNECTION, BAD_FEATURE, ERROR, Exit, Flag, Invocation, Kind, Outcome};
+use cli::{BAD_CONNECTION, BAD_FEATURE, ERROR, Exit, Flag, INTERRUPTED, Invocation, Kind, Outcome};
 use client::{Client, Config, Context, Credentials, Endpoint, Error, Scheme, TlsSettings, srv};
 
+use crate::connection_failure;
 use crate::log;
 use crate::password;
 use crate::print::{Format, Printer};
@@ -115,7 +116,7 @@ impl Session {
     /// Like [`Session::connect_explaining`], with another way to log in.
     pub(crate) async fn connect_with(
         &self,
-        config: Config,
+        mut config: Config,
         connect: impl AsyncFnOnce(Config) -> Result<Client, Error>,
         explain: fn(&Error) -> String,
     ) -> Result<Client, Exit> {
@@ -131,6 +132,7 @@ impl Session {
             );
             return Err(Exit::new(BAD_CONNECTION, text));
         }
+        connection_failure::observe(&mut config);
         connect(config).await.map_err(|error| match error {
             Error::Config(_) => Exit::arguments(error),
             error => Exit::new(BAD_CONNECTION, explain(&error)),
@@ -154,7 +156,11 @@ pub(crate) fn block_on(future: impl Future<Output = Outcome>) -> Outcome {
         .enable_all()
         .build()
         .map_err(|error| Exit::error(format!("start the runtime: {error}")))?;
+    runtime.spawn(connection_failure::report_long_waits());
     let outcome = runtime.block_on(future);
+    if outcome.as_ref().is_err_and(|exit| exit.code != INTERRUPTED) {
+        runtime.block_on(connection_failure::report());
+    }
     // Does not wait for the runtime's threads: one may be blocked in a DNS lookup.
     runtime.shutdown_background();
     outcome
@@ -234,6 +240,7 @@ fn config(invocation: &Invocation) -> Result<Config, Exit> {
         max_answer_bytes: limit("max-recv-bytes", i32::MAX as usize),
         logger: "etcd-client".into(),
         log: Some(Arc::new(log::client_line)),
+        lacks_connection: None,
     })
 }
 

@@ -10,14 +10,12 @@
 #![allow(clippy::disallowed_methods, reason = "deadlines, and took = ... is printed")]
 
 mod command;
+mod connection_failure;
 mod global;
 mod log;
 mod password;
 mod print;
 mod signals;
-
-// `telemetry` has calls to the server's allocator. They are unused here, but a build for `cargo xtask profile` keeps them.
-use mimalloc as _;
 
 fn main() {
     posix::signals::init(posix::signals::Discard::InHandler);

@@ -29,7 +29,7 @@ fn run(program: &Path, endpoint: &str, line: &str) -> Output {
 /// differently.
 fn errors(text: &str) -> String {
     let mut kept = String::new();
-    for line in text.lines() {
+    for line in text.lines().filter(|line| !line.starts_with(harness::CONNECTION_CAUSE)) {
         if line.starts_with("Usage:") {
             break;
         }

@@ -51,7 +51,7 @@ fn run(program: &Path, folder: &Path, line: &str) -> Left {
 }
 
 /// Reduces log lines to level, message, logger and error. Drops usage texts, the log of Go's gRPC library,
-/// and the errors of `stty`.
+/// the errors of `stty`, and the cause of a failed connection.
 fn messages(text: &str) -> String {
     let mut kept = String::new();
     let ends =
@@ -65,7 +65,7 @@ fn messages(text: &str) -> String {
                 value[..end].to_owned()
             };
             kept.push_str(&[field("level"), field("msg"), field("logger"), cause(&field("error"))].join(" "));
-        } else if line.starts_with("stty: ") {
+        } else if line.starts_with("stty: ") || line.starts_with(harness::CONNECTION_CAUSE) {
             continue;
         } else {
             kept.push_str(&took(line));

@@ -139,7 +139,7 @@ fn stderr(text: &str) -> String {
     let mut in_usage = false;
     for line in text.lines() {
         in_usage = (in_usage || line.starts_with("Usage:")) && !line.starts_with("Error:");
-        if in_usage {
+        if in_usage || line.starts_with(harness::CONNECTION_CAUSE) {
             continue;
         }
         let line = if line.starts_with('{') {

@@ -11,6 +11,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
+use client::listen::Listener;
 use config::Config;
 use futures_util::future::LocalBoxFuture;
 use hyper::body::Incoming;
@@ -23,7 +24,6 @@ use transport::listen::Protocols;
 use transport::net::accept::Acceptor;
 use transport::net::enter::{Serves, is_tls};
 use transport::net::io::{Socket, Stream};
-use transport::net::listen::Listener;
 
 use super::Port;
 use super::client::{hostname, is_json_api, is_welcome};

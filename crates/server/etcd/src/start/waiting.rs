@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::thread::JoinHandle;
 
+use client::listen::Listener;
 use telemetry::notify::extending_start_timeout;
 use telemetry::runtime;
 use tokio::runtime::Runtime;
@@ -10,7 +11,6 @@ use tokio::sync::oneshot;
 use tokio::task::LocalSet;
 use transport::listen::{MaybeTlsListener, Protocols};
 use transport::net::enter::Serves;
-use transport::net::listen::Listener;
 use transport::tls::ServerTls;
 
 use super::Listeners;

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use client::listen::Listener;
 use telemetry::logging::Logger;
 use telemetry::metrics::file_limit;
 use tokio::sync::mpsc;
 use transport::listen::{ClientListener, Protocols};
 use transport::net::accept::Acceptor;
 use transport::net::io::{DetachedSocket, Socket};
-use transport::net::listen::Listener;
 
 /// Descriptors that are kept for the member: WAL, database, listeners, peers. The number is upstream's.
 pub(crate) const DESCRIPTORS_RESERVED: usize = 150;

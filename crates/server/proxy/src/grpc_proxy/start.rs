@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::etcdserverpb::{MemberListRequest, RangeRequest};
+use client::listen::{Listener, SocketOptions, bind};
 use client::{Client, Config, Context, Field, LogLine, TlsSettings};
 use config::security::Security;
 use config::value::parse_url;
@@ -22,7 +23,6 @@ use transport::http::client::Dialer;
 use transport::net::accept::Acceptor;
 use transport::net::enter::{Greeting, Serves, first_bytes};
 use transport::net::io::Stream;
-use transport::net::listen::{Listener, SocketOptions, bind};
 use transport::tls::{self, ClientTls, ServerTls};
 
 use super::leasing::{self, Leasing};

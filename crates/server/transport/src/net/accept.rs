@@ -10,7 +10,7 @@ use telemetry::logging::{Logger, Value};
 use telemetry::metrics::file_limit;
 
 use crate::net::io::Socket;
-use crate::net::listen::Listener;
+use client::listen::Listener;
 
 /// Shortest time between two warnings about waiting connections.
 const SAID_EACH: Duration = Duration::from_secs(60);

@@ -4,12 +4,11 @@
 //! connections in one turn of that runtime leave as one batch, and answers are written once per connection
 //! and turn.
 //!
-//! Reading order: `listen.rs` (binding), `accept.rs`, `io.rs` and `session.rs` (a socket, with or without
+//! Reading order: `accept.rs`, `io.rs` and `session.rs` (a socket, with or without
 //! TLS), `enter.rs` (the protocol of a new connection), then in `v3rpc` `client.rs` (one connection) and
 //! `thread.rs` (all connections of a thread).
 
 pub mod accept;
 pub mod enter;
 pub mod io;
-pub mod listen;
 pub mod session;

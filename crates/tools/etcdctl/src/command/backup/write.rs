@@ -6,9 +6,9 @@ use backup::metrics::Metrics;
 use backup::{Error, Job, keep};
 use cli::{Exit, Invocation, Outcome};
 use client::Client;
+use client::listen::{Listener, SocketOptions, bind};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use transport::net::listen::{Listener, SocketOptions, bind};
 
 use super::flags;
 use crate::command::lock::Signals;
@@ -66,7 +66,7 @@ pub(in crate::command) fn listen(address: &str) -> Result<TcpListener, Exit> {
     let host_and_port = address.strip_prefix("http://").unwrap_or(address);
     let url =
         api::url::parse(&format!("http://{host_and_port}")).map_err(|_| invalid("invalid address".into()))?;
-    match bind(&url, SocketOptions::default()).map_err(|error| invalid(error.to_string()))? {
+    match bind(&url, SocketOptions::default()).map_err(|error| invalid(error.into()))? {
         Listener::Tcp(listener) => TcpListener::from_std(listener).map_err(Exit::error),
         Listener::Unix(_) => unreachable!("the scheme is http"),
     }

@@ -3,19 +3,32 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::net::UnixListener;
 
-use config::value::Address;
+use api::url::Address;
 use gotext::os_words;
 
 /// A bound, non-blocking socket.
 #[derive(Debug)]
 pub enum Listener {
+    /// A TCP socket.
     Tcp(std::net::TcpListener),
+    /// A Unix domain socket.
     Unix(UnixListener),
+}
+
+/// An address cannot be resolved or bound. It holds upstream's text.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BindError(pub String);
+
+impl From<BindError> for String {
+    fn from(error: BindError) -> String {
+        error.0
+    }
 }
 
 /// Options of listening sockets.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SocketOptions {
+    /// Sets `SO_REUSEPORT`.
     pub reuse_port: bool,
 }
 
@@ -23,8 +36,8 @@ pub struct SocketOptions {
 const BACKLOG: i32 = i32::MAX;
 
 /// Binds one URL; the error has the text that Go gives it.
-pub fn bind(url: &Address, options: SocketOptions) -> Result<Listener, crate::ListenError> {
-    bind_url(url, options).map_err(crate::ListenError::Bind)
+pub fn bind(url: &Address, options: SocketOptions) -> Result<Listener, BindError> {
+    bind_url(url, options).map_err(BindError)
 }
 
 fn bind_url(url: &Address, options: SocketOptions) -> Result<Listener, String> {
@@ -51,7 +64,7 @@ fn bind_url(url: &Address, options: SocketOptions) -> Result<Listener, String> {
 /// The first address of a name, with IPv4 before IPv6, as in Go. `localhost` works even without a hosts file,
 /// as in a container image that holds only this program.
 fn look_up(name: &str, port: u16) -> Result<SocketAddr, String> {
-    let found = client::srv::addresses_of(name, port).or_else(|error| match name {
+    let found = crate::srv::addresses_of(name, port).or_else(|error| match name {
         "localhost" => Ok(vec![(Ipv4Addr::LOCALHOST, port).into()]),
         _ => Err(format!("listen tcp: {error}")),
     })?;
@@ -147,7 +160,7 @@ mod tests {
     /// Whoever came by IPv6 was refused, where Go's server lets them in.
     #[test]
     fn all_addresses_are_those_of_both_families() {
-        let url = config::value::parse_url("http://0.0.0.0:0").unwrap();
+        let url = api::url::parse("http://0.0.0.0:0").unwrap();
         let Listener::Tcp(listener) = bind(&url, SocketOptions::default()).unwrap() else { unreachable!() };
         let port = listener.local_addr().unwrap().port();
         assert!(std::net::TcpStream::connect(("127.0.0.1", port)).is_ok());
@@ -169,7 +182,7 @@ mod tests {
     #[test]
     fn a_port_alone_stands_for_all_addresses() {
         let bound = |host: &str| {
-            let url = config::value::parse_url(&format!("http://{host}")).unwrap();
+            let url = api::url::parse(&format!("http://{host}")).unwrap();
             bind_url(&url, SocketOptions::default())
         };
         let Listener::Tcp(listener) = bound(":0").unwrap() else { unreachable!() };
