@@ -28,28 +28,20 @@ const RUNTIMES: &[&str] = &[
     "tower",
 ];
 
-/// The crates that face the outside. Everything else may not use [`RUNTIMES`].
-const OUTER: &[&str] = &[
-    "client",
-    "telemetry",
-    "audit",
-    "authn",
-    "discovery",
-    "transport",
-    "rafthttp",
-    "proxy",
-    "etcd",
-    "cli",
-    "kubernetes",
-    "datadir",
-    "etcdutl",
-    "backup",
-    "doctor",
-    "setup",
-    "top",
-    "console",
-    "etcdctl",
+/// The directories of `crates`, each with those whose crates it may use. Crates in `core` may not use [`RUNTIMES`].
+const GROUPS: [(&str, &[&str]); 4] = [
+    ("core", &["core"]),
+    ("common", &["core", "common"]),
+    ("server", &["core", "common", "server"]),
+    ("tools", &["core", "common", "tools"]),
 ];
+
+/// A row of the table of crates.
+struct Row {
+    /// The directory under whose heading it is listed.
+    group: String,
+    may_use: BTreeSet<String>,
+}
 
 pub(super) fn check(sources: &[Source]) -> Result<Vec<Finding>> {
     let text = |path: &str| {
@@ -67,9 +59,9 @@ pub(super) fn check(sources: &[Source]) -> Result<Vec<Finding>> {
         else {
             continue;
         };
-        let name = name.rsplit('/').next().unwrap_or(name);
+        let (group, name) = name.split_once('/').unwrap_or(("", name));
         seen.insert(name.to_owned());
-        findings.extend(one_crate(name, &source.path, &manifest, &allowed));
+        findings.extend(one_crate((group, name), &source.path, &manifest, &allowed));
     }
     for name in allowed.keys().filter(|name| !seen.contains(*name)) {
         findings.push(Finding::new(
@@ -82,46 +74,50 @@ pub(super) fn check(sources: &[Source]) -> Result<Vec<Finding>> {
 }
 
 fn one_crate(
-    name: &str,
+    (group, name): (&str, &str),
     path: &str,
     manifest: &Manifest,
-    allowed: &BTreeMap<String, BTreeSet<String>>,
+    rows: &BTreeMap<String, Row>,
 ) -> Vec<Finding> {
-    let Some(mine) = allowed.get(name) else {
-        return vec![Finding::new(path, "no row in the table of crates in ARCHITECTURE.md")];
+    let Some((_, usable_groups)) = GROUPS.iter().find(|(known, _)| *known == group) else {
+        return vec![Finding::new(path, "a crate belongs in crates/core, common, server or tools")];
+    };
+    let Some(own) = rows.get(name).filter(|row| row.group == group) else {
+        return vec![Finding::new(
+            path,
+            format!("no row under `{group}` in the tables of crates in ARCHITECTURE.md"),
+        )];
     };
     let mut findings = Vec::new();
+    let mut report = |what: String| findings.push(Finding::new(path, what));
     for dependency in &manifest.normal {
-        if allowed.contains_key(dependency) && !mine.contains(dependency) {
-            findings.push(Finding::new(
-                path,
-                format!("{name} may not use {dependency} (ARCHITECTURE.md, crates)"),
-            ));
+        if let Some(row) = rows.get(dependency) {
+            if !usable_groups.contains(&row.group.as_str()) {
+                report(format!("a crate in {group} may not use {dependency}, which is in {}", row.group));
+            } else if !own.may_use.contains(dependency) {
+                report(format!("{name} may not use {dependency} (ARCHITECTURE.md, crates)"));
+            }
         }
-        if !OUTER.contains(&name) && RUNTIMES.contains(&dependency.as_str()) {
-            findings.push(Finding::new(
-                path,
-                format!("{name} is values in, values out: {dependency} is not for it"),
-            ));
+        if group == "core" && RUNTIMES.contains(&dependency.as_str()) {
+            report(format!("{name} is values in, values out: {dependency} is not for it"));
         }
     }
     findings
 }
 
-/// Crate to the crates it may use, from the rows "| `name` | a b c |" below the heading that ends in "Crates".
-fn table(architecture: &str) -> BTreeMap<String, BTreeSet<String>> {
-    let mut rows = BTreeMap::new();
+/// The rows "| `name` | a b c |" of the section whose heading ends in "Crates". Each group has a heading "### `group`".
+fn table(architecture: &str) -> BTreeMap<String, Row> {
+    let (mut rows, mut group) = (BTreeMap::new(), "");
     let section =
         architecture.lines().skip_while(|l| !(l.starts_with("## ") && l.ends_with("Crates"))).skip(1);
     for line in section.take_while(|l| !l.starts_with("## ")) {
+        group = line.strip_prefix("### ").map_or(group, |heading| heading.trim_matches('`'));
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
         if let ["", name, uses, ..] = cells[..]
             && let Some(name) = name.strip_prefix('`').and_then(|n| n.strip_suffix('`'))
         {
-            rows.insert(
-                name.to_owned(),
-                uses.split_whitespace().filter(|u| *u != "-").map(str::to_owned).collect(),
-            );
+            let may_use = uses.split_whitespace().filter(|u| *u != "-").map(str::to_owned).collect();
+            rows.insert(name.to_owned(), Row { group: group.to_owned(), may_use });
         }
     }
     rows
@@ -191,14 +187,14 @@ mod tests {
     use super::super::tests::source;
     use super::*;
 
-    const TABLE: &str = "# A\n\n## 2. Crates\n\n| crate | may use |\n|---|---|\n| `a` | - |\n| `b` | a |\n\n## 3. Rest\n| `c` | a |\n";
+    const TABLE: &str = "# A\n\n## 2. Crates\n\n### `core`\n| crate | may use |\n|---|---|\n| `a` | - |\n| `b` | a |\n\n## 3. Rest\n| `c` | a |\n";
 
     fn findings(a: &str, b: &str, workspace: &str) -> Vec<String> {
         let sources = [
             source("ARCHITECTURE.md", TABLE),
             source("Cargo.toml", &format!("[workspace.dependencies]\n{workspace}")),
-            source("crates/a/Cargo.toml", a),
-            source("crates/b/Cargo.toml", b),
+            source("crates/core/a/Cargo.toml", a),
+            source("crates/core/b/Cargo.toml", b),
         ];
         check(&sources).unwrap().into_iter().map(|f| f.what).collect()
     }
@@ -210,6 +206,25 @@ mod tests {
         assert_eq!(found, ["a may not use b (ARCHITECTURE.md, crates)"]);
         // Dependencies of tests do not count.
         assert_eq!(findings("[dev-dependencies]\nb.workspace = true\n", "", ""), [""; 0]);
+    }
+
+    #[test]
+    fn a_tool_may_not_use_the_server_even_if_the_table_allows_it() {
+        let found = |tool: &str| {
+            let sources = [
+                source("ARCHITECTURE.md", "## Crates\n### `server`\n| `a` | - |\n### `tools`\n| `b` | a |\n"),
+                source("Cargo.toml", ""),
+                source("crates/server/a/Cargo.toml", ""),
+                source(tool, "[dependencies]\na.workspace = true\n"),
+            ];
+            check(&sources).unwrap().into_iter().map(|f| f.what).collect::<Vec<_>>()
+        };
+        assert_eq!(
+            found("crates/tools/b/Cargo.toml"),
+            ["a crate in tools may not use a, which is in server"]
+        );
+        assert!(found("crates/server/b/Cargo.toml")[0].starts_with("no row under `server`"));
+        assert!(found("crates/b/Cargo.toml")[0].starts_with("a crate belongs in"));
     }
 
     #[test]
@@ -237,8 +252,8 @@ mod tests {
         let sources = [
             source("ARCHITECTURE.md", TABLE),
             source("Cargo.toml", ""),
-            source("crates/a/Cargo.toml", ""),
-            source("crates/z/Cargo.toml", ""),
+            source("crates/core/a/Cargo.toml", ""),
+            source("crates/core/z/Cargo.toml", ""),
         ];
         assert_eq!(check(&sources).unwrap().len(), 2);
     }
