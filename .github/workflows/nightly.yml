@@ -195,7 +195,7 @@ jobs:
       - uses: actions/checkout@v4
       - run: rustup default 1.95
       - uses: Swatinem/rust-cache@v2
-      - run: ulimit -n 1024 && MAINSTAY_NETWORK_THREADS=8 cargo xtask test
+      - run: ulimit -Sn 1024 && MAINSTAY_NETWORK_THREADS=8 cargo xtask test
 
   stock-kernel:
     runs-on: ubuntu-24.04

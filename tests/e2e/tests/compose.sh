@@ -89,7 +89,7 @@ for service in "${services[@]}"; do
   endpoint=${addresses[$service]}:$(< "services/$service/port")
   check test "$(/usr/local/bin/etcdctl --endpoints "$endpoint" get greeting --print-value-only)" = hello
 done
-check test "$(inside etcd1 etcdctl member list | grep -c started)" = 3
+check test "$(inside etcd1 etcdctl member list | grep -c ', started, ')" = 3
 stop etcd2 etcd3
 check eventually not is_healthy etcd1
 finish

@@ -1,4 +1,4 @@
-//! The end-to-end suites, linked into one binary.
+//! The end-to-end suites outside the quick set, linked into one binary.
 //!
 //! A suite is one file or directory here, and one line below. `cargo xtask test` runs each suite in a process of its own.
 
@@ -13,7 +13,6 @@ mod batch_interval;
 mod calls;
 mod checksums;
 mod clients;
-mod cluster;
 mod cluster_guards;
 mod cluster_long_apply;
 mod cluster_mixed;
@@ -23,6 +22,7 @@ mod cluster_users;
 mod cold_start;
 mod company;
 mod compose;
+mod connection_errors;
 mod connections;
 mod console;
 mod damage;
@@ -32,7 +32,6 @@ mod docs;
 mod doctor;
 mod earlier_directories;
 mod etcdctl;
-mod faults;
 mod full_disk;
 mod full_disk_cluster;
 mod h2spec;
@@ -41,7 +40,6 @@ mod host;
 mod hostile;
 mod initial_auth;
 mod kubelet;
-mod leader_ends;
 mod limits;
 mod locks;
 mod lost_files;
@@ -60,7 +58,6 @@ mod site;
 mod space;
 mod stalled_disk;
 mod standby;
-mod start_stop;
 mod stock_kernel;
 mod tarball;
 mod tls;

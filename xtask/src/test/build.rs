@@ -120,10 +120,10 @@ mod tests {
     #[test]
     fn a_name_builds_only_what_it_needs() {
         let named = |name: &str| commands(&Selection::Named(vec![name.to_owned()]));
-        assert_eq!(named("faults"), ["build --workspace --test=e2e", ""]);
+        assert_eq!(named("faults"), ["build --workspace --test=quick", ""]);
         assert_eq!(
             named("cluster::any"),
-            ["build --workspace --test=e2e --bin=etcd --bin=etcdctl --bin=etcdutl", ""]
+            ["build --workspace --test=quick --bin=etcd --bin=etcdctl --bin=etcdutl", ""]
         );
         let [integration, unit] = named("gotext");
         assert_eq!(integration, "");
@@ -135,6 +135,7 @@ mod tests {
     fn the_quick_set_builds_no_development_tools() {
         let [integration, unit] = commands(&Selection::Quick);
         assert!(!integration.contains("parity") && !integration.contains("replay"), "{integration}");
+        assert!(!integration.contains("--test=e2e"), "{integration}");
         assert!(unit.contains("--exclude=parity") && unit.contains("--exclude=fuzz"), "{unit}");
         assert!(!unit.contains("bench") && !unit.contains("codegen"), "{unit}");
     }

@@ -1,7 +1,7 @@
 //! The test suites of the workspace, found without compiling anything.
 //!
-//! The unit tests of a package are the suite `PACKAGE/unit`. Each private module of a `tests/main.rs` is a suite. Any other
-//! integration test is one suite, named after its target.
+//! The unit tests of a package are the suite `PACKAGE/unit`. Each private module of a `tests/main.rs` or `quick/main.rs` is a
+//! suite. Any other integration test is one suite, named after its target.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -25,7 +25,10 @@ impl fmt::Display for Suite {
 impl Target {
     /// Whether each module of this target is a suite.
     pub(super) fn has_module_suites(&self) -> bool {
-        self.kind == Kind::Test && self.root_file == self.package_dir.join("tests/main.rs")
+        self.kind == Kind::Test
+            && ["tests/main.rs", "quick/main.rs"]
+                .iter()
+                .any(|root| self.root_file == self.package_dir.join(root))
     }
 
     /// The suite of a test of this target, and the test's name within that suite.

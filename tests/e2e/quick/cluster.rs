@@ -443,7 +443,6 @@ fn a_member_of_a_lost_cluster_goes_on_alone() {
     cluster.member_mut(1).start_again();
     cluster.ctl_on(1, &["put", "/new", "yes"]).ok();
     // The restarted cluster has a started member.
-    let new = cluster.len();
-    let joined = cluster.ctl_on(1, &["member", "list"]).ok();
-    assert!(joined.contains("started"), "{joined} {new}");
+    let list = cluster.ctl_on(1, &["member", "list"]).ok();
+    assert!(list.contains(", started, m1, "), "{list}");
 }
