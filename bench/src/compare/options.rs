@@ -15,7 +15,7 @@ pub(super) struct Length {
 }
 
 impl Length {
-    /// For the figures of the README.
+    /// For the main rows.
     pub(super) const LONG: Length = Length { rounds: 5, seconds: 10.0 };
     pub(super) const SHORT: Length = Length { rounds: 3, seconds: 1.5 };
 }
@@ -26,12 +26,12 @@ pub(crate) struct Options {
     /// Lower the defaults of other options, and measure TLS and authentication only in combination
     #[arg(long)]
     pub(super) quick: bool,
-    /// Rounds per workload; the report shows their median and spread [default: 5 for the README's figures, 2 for the
+    /// Rounds per workload; the report shows their median and spread [default: 5 for the main rows, 2 for the
     /// large store, otherwise 3] [--quick: 2]
     #[arg(long, default_value_if("quick", "true", "2"))]
     pub(super) rounds: Option<usize>,
     /// Measured seconds per workload, server and round; rounds at equal load take four times this value [default: 10
-    /// for the README's figures, otherwise 1.5 to 4] [--quick: 1]
+    /// for the main rows, otherwise 1.5 to 4] [--quick: 1]
     #[arg(long, default_value_if("quick", "true", "1"))]
     pub(super) seconds: Option<f64>,
     /// Also measure the rows that are not on the page

@@ -14,7 +14,7 @@ use super::rounds::Rounds;
 use super::rows::{CLOUD_ROWS, CLUSTER_ROWS, LATENCY_ROWS};
 use super::{Options, access, bad_days, cluster, large_store, report, steady, store};
 
-/// In the order of the page. The README's figures come early, while there is time left for repeated rounds.
+/// In the order of the page. The main rows come early, while there is time left for repeated rounds.
 #[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
 pub(super) enum Section {
     EqualLoad,
