@@ -37,6 +37,8 @@ is_enabled() {
 }
 
 is_active() { has_systemd && systemctl --quiet is-active "$1"; }
+is_starting() { has_systemd && [ "$(systemctl is-active "$1")" = activating ]; }
+is_masked() { [ "$(readlink "$root/etc/systemd/system/$1")" = /dev/null ]; }
 
 start_if_enabled() {
   if has_systemd && is_enabled "$1"; then invoke start "$1"; fi
@@ -44,7 +46,11 @@ start_if_enabled() {
 
 # A member that is still starting is not active yet, so try-restart decides instead of is_active.
 restart_if_running() {
-  [ "$(readlink "$root/etc/systemd/system/$1")" = /dev/null ] || invoke try-restart "$1"
+  if ! is_masked "$1"; then
+    invoke try-restart "$1"
+  elif is_active "$1" || is_starting "$1"; then
+    note "warning: $1 is masked, so it was not restarted and still runs the old version. Run: systemctl unmask $1 && systemctl restart $1"
+  fi
 }
 
 create_user() {

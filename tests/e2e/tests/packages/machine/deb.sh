@@ -170,6 +170,18 @@ scenario_disabled_masked_and_forbidden_services_stay_so() {
   check not running
 }
 
+scenario_an_upgrade_reports_a_masked_member_that_keeps_running() {
+  pkg -i "$server"
+  check running
+  before=$(pid)
+  systemctl mask etcd
+  pkg -i "$server" > output
+  check test "$(pid)" = "$before"
+  sed -n 's/.*still runs the old version. Run: //p' output | sh -e
+  check running
+  check test "$(pid)" != "$before"
+}
+
 scenario_a_masked_service_of_debian_is_replaced() {
   systemctl mask etcd
   install_like_apt

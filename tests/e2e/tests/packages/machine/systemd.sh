@@ -28,6 +28,7 @@ check systemctl is-active etcd
 check grep -q '^Seccomp:.2' "/proc/$(show MainPID)/status"
 check grep -q ' /usr .* ro,' "/proc/$(show MainPID)/mounts"
 check grep -qw mincore <(show SystemCallFilter)
+check test "$(show TimeoutStartUSec)" = infinity
 ctl put key first-value
 ctl snapshot save snapshot.db
 systemctl stop etcd
