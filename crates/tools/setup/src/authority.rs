@@ -27,7 +27,7 @@ pub(crate) const MEMBER: &str = "etcd-member";
 pub(crate) const BACKDATE: i64 = 3600;
 const CA_LIFETIME: Duration = Duration::from_secs(3650 * 86_400);
 const CA_PREFIX: &str = "Mainstay etcd CA ";
-const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+pub(crate) const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// In Unix seconds.
 type Validity = RangeInclusive<i64>;

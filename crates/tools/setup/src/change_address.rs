@@ -1,23 +1,28 @@
 //! `setup change-address`: moves the member to another address, and changes the extra addresses of its certificate.
 //!
 //! Invariants:
-//! 1. Nothing is changed before all checks have passed, and the member keeps its ID and its data.
+//! 1. Nothing is changed while a check fails, and the member keeps its ID and its data.
 //! 2. The member list is updated first if the cluster has quorum, and otherwise once the member runs again.
 //! 3. The advertised peer URL is the last setting to change, so an interrupted command can be repeated.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use cli::check::Check;
 use doctor::Departure;
 
 use crate::authority::Authority;
+use crate::checks::Checks;
 use crate::cluster::{self, Cluster, Dialer, Member};
+use crate::extra_addresses::{is_certified, require_certified};
 use crate::files::shown;
-use crate::host::{MEMBER_ENV, MEMBER_PEM, State};
-use crate::install::{DRY_RUN, await_voter, check_ports, check_unused, listen_address};
+use crate::host::{MEMBER_ENV, State};
+use crate::install::{await_voter, check_ports, check_unused, listen_address};
 use crate::membership::{Membership, PAUSE, serving_id};
 use crate::renew::{Renewal, reconcile};
-use crate::{Address, Error, Execution, Host, Identity, Result, join, now, progress, service, settings};
+use crate::{
+    Address, Error, Execution, Host, Identity, Result, callback, join, now, progress, service, settings,
+};
 
 /// What to change.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -41,10 +46,12 @@ pub async fn change_address(host: &Host, change: &AddressChange, execution: Exec
     let probes = authority.as_ref().map(|ca| ca.issue_for_probes(&new.holder())).transpose()?;
     let dialer = probes.map_or(Ok(Dialer::of(host)), |it| Dialer::in_memory(&it.trust, &it.member))?;
     let needs_restart = new.identity != old.identity || new.listen != old.listen;
-    let listed = if needs_restart { check_move(host, &dialer, &old, &new).await? } else { None };
+    let checks = Checks::default();
+    let listed = if needs_restart { check_move(host, &dialer, &old, &new, &checks).await? } else { None };
     if execution.is_dry_run {
-        return Ok(DRY_RUN.into());
+        return Ok(checks.dry_run());
     }
+    checks.report();
     if let Some((membership, id)) = &listed {
         update_peer_url(membership, *id, &old.identity, &new.identity).await?;
     }
@@ -128,37 +135,14 @@ fn plan(old: &State, change: &AddressChange) -> Result<State> {
     Ok(new)
 }
 
-fn is_certified(host: &Host, address: &Address) -> bool {
-    let chain = host.certificates(MEMBER_PEM).unwrap_or_default();
-    chain.first().is_some_and(|it| it.leaf().check_host(&address.to_string()).is_ok())
-}
-
 /// `None` on a host without the CA key, whose certificate must already have the addresses.
 fn authority(host: &Host, old: &State, new: &State) -> Result<Option<Authority>> {
     match host.authority() {
-        Err(cause @ Error::NoCaKey { .. }) if !host.has_external_key() => {
-            match new.addresses().iter().find(|it| !is_certified(host, it)) {
-                Some(address) => {
-                    let arguments = issue_arguments(old, new);
-                    Err(Error::Uncertified { address: address.to_string(), arguments, cause: cause.into() })
-                }
-                None => Ok(None),
-            }
+        Err(Error::NoCaKey { .. }) if !host.has_external_key() => {
+            require_certified(host, old, new, &new.addresses()).map(|()| None)
         }
         result => result.map(Some),
     }
-}
-
-/// The flags of `certs issue` for a certificate that works before and after the change.
-fn issue_arguments(old: &State, new: &State) -> String {
-    let mut addresses = old.addresses();
-    addresses.extend(new.addresses().into_iter().filter(|it| !old.addresses().contains(it)));
-    let addresses: Vec<String> = addresses.iter().map(Address::to_string).collect();
-    let generation = match new.policy.generation.0 {
-        0 => String::new(),
-        number => format!(" --generation {number}"),
-    };
-    format!("--member-address {}{generation}", addresses.join(","))
 }
 
 /// The error for a new peer URL that belongs to a member for which `is_own` is false.
@@ -175,6 +159,7 @@ async fn check_move(
     dialer: &Dialer,
     old: &State,
     new: &State,
+    checks: &Checks,
 ) -> Result<Option<(Membership, u64)>> {
     let in_use = check_unused(&old.identity.data_dir);
     let is_running = in_use.is_err();
@@ -191,12 +176,21 @@ async fn check_move(
             }
             error => error,
         })?;
+    } else if old.listen != new.listen {
+        checks
+            .add(Check::not_checked(format!("the ports on {}", new.listen), "the running member holds them"));
     }
     let serving = serving_id(host, &old.identity).await;
     let membership = match Membership::read(host, dialer, old).await {
         Ok(membership) => membership,
         Err(cause) if serving.is_some() => return Err(Error::NoMemberList { cause: cause.into() }),
-        Err(_) => return Ok(None),
+        Err(cause) => {
+            checks.add(Check::not_checked(
+                "the member list and the connections from other members",
+                cause.to_string(),
+            ));
+            return Ok(None);
+        }
     };
     let own = match membership.own(dialer, &old.identity, serving).await {
         None => membership.own(dialer, &new.identity, serving).await,
@@ -214,12 +208,16 @@ async fn check_move(
     for url in
         membership.cluster.voters().filter(|voter| voter.id != id).filter_map(|voter| voter.peer_urls.first())
     {
-        // A refusal concerns a new member, and a voter that is down has been judged above.
-        if let Err(error @ (Error::NoCallback { .. } | Error::VoterSource { .. })) =
-            join::check_admission(dialer, &probe, url).await
-        {
-            return Err(error);
-        }
+        checks.add(match callback::check_admission(dialer, &probe, url).await {
+            Ok(check) => check,
+            Err(error @ (Error::NoCallback { .. } | Error::VoterSource { .. })) => return Err(error),
+            // A refusal concerns a new member, and a voter that is down has been judged above.
+            Err(Error::Rejected { .. }) => Check::not_checked(
+                callback::subject(new, url),
+                "that member does not connect on request at present",
+            ),
+            Err(error) => Check::not_checked(callback::subject(new, url), error.to_string()),
+        });
     }
     Ok(Some((membership, id)))
 }

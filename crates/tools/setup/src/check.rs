@@ -1,6 +1,6 @@
 //! `certs check`: names every problem of a set of certificate files, from any tool. It only reads.
 
-mod access;
+pub(crate) mod access;
 mod find;
 mod source;
 #[cfg(test)]

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::etcdserverpb as pb;
+use cli::check::Check;
 use client::http::{Route, send_via};
 use client::probe::{Failure, probe};
 use client::{Endpoint, TlsSettings};
@@ -14,7 +16,7 @@ use futures_util::future::join_all;
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::{Method, Request, Response};
-use pki::verify::{Allowed, ServerVerifier, Trust};
+use pki::verify::{Allowed, ClientVerifier, ServerVerifier, Trust};
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustls::pki_types::CertificateDer;
 use rustls::sign::SingleCertAndKey;
@@ -22,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
+use tokio_rustls::TlsAcceptor;
 
 use crate::files::failed;
 use crate::host::{MEMBER_PEM, ROOT_PEM, State, TRUST};
@@ -146,8 +149,8 @@ impl Dialer {
     }
 
     /// Compares the clocks. The server is not verified, because a wrong clock makes its certificate look invalid.
-    pub(crate) async fn check_clock(&self, url: &str) -> Result<()> {
-        let before = now_millis();
+    pub(crate) async fn check_clock(&self, url: &str) -> Result<Check> {
+        let (subject, before) = (format!("the clock of {url}"), now_millis());
         let unverified = TlsSettings { skip_verify: true, ..self.tls.clone() };
         let response = send(&unverified, url, "/raft/probing", None).await?;
         let time = field(&response, "Now").and_then(|time| cli::text::rfc3339_millis(&time));
@@ -155,8 +158,40 @@ impl Dialer {
             Some(skew) if skew > SKEW_MAX_MILLIS => {
                 Err(Error::ClockSkew { url: url.into(), seconds: skew / 1000 })
             }
-            _ => Ok(()),
+            Some(_) => Ok(Check::passed(subject)),
+            None => Ok(Check::not_checked(subject, "the member does not report its time")),
         }
+    }
+
+    fn client_config(&self, endpoints: Vec<String>) -> client::Config {
+        client::Config { endpoints, tls: Some(self.tls.clone()), log: None, ..Default::default() }
+    }
+
+    /// The status of the member at a client URL, if it responds.
+    pub(crate) async fn status(&self, url: &str) -> Option<pb::StatusResponse> {
+        let request = async {
+            let client = client::Client::connect(self.client_config(vec![url.to_owned()])).await.ok()?;
+            client.call(pb::StatusRequest {}, client::Context::timeout(TIMEOUT)).await.ok()
+        };
+        tokio::time::timeout(TIMEOUT, request).await.ok()?
+    }
+
+    fn trust(&self) -> Option<Trust> {
+        Some(Trust::new(&pki::files::bundle(self.tls.ca.as_ref()?.to_str()?).ok()?))
+    }
+
+    /// Accepts connections as the member would.
+    pub(crate) fn acceptor(&self) -> Option<TlsAcceptor> {
+        let config = rustls::ServerConfig::builder_with_provider(pki::provider())
+            .with_safe_default_protocol_versions()
+            .ok()?
+            .with_client_cert_verifier(Arc::new(ClientVerifier::new(
+                self.trust()?,
+                Allowed::default(),
+                false,
+            )))
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(self.tls.pair().ok()??)));
+        Some(Arc::new(config).into())
     }
 
     /// Why a handshake fails. One that succeeds on a peer port yields [`Failure::NotGrpc`].
@@ -166,7 +201,7 @@ impl Dialer {
 
     /// The certificates that a member presents, if it is reachable and trusted.
     pub(crate) async fn chain(&self, url: &str) -> Option<Vec<CertificateDer<'static>>> {
-        let trust = Trust::new(&pki::files::bundle(self.tls.ca.as_ref()?.to_str()?).ok()?);
+        let trust = self.trust()?;
         let config = rustls::ClientConfig::builder_with_provider(pki::provider())
             .with_safe_default_protocol_versions()
             .ok()?
@@ -229,15 +264,13 @@ pub(crate) async fn refresh(host: &Host, state: &mut State) -> Result<String> {
 
 /// The settings of a client that connects as the user `root`.
 pub(crate) fn root_config(host: &Host, endpoints: Vec<String>) -> client::Config {
-    let Dialer { tls, .. } = Dialer::as_root(host);
-    client::Config { endpoints, tls: Some(tls), log: None, ..Default::default() }
+    Dialer::as_root(host).client_config(endpoints)
 }
 
 /// Whether the running member has authentication enabled. `None` if it does not say.
 pub(crate) async fn is_auth_enabled(host: &Host, state: &State) -> Option<bool> {
     let client = client::Client::connect(root_config(host, vec![state.identity.client_url()])).await.ok()?;
-    let status =
-        client.call(api::etcdserverpb::AuthStatusRequest {}, client::Context::timeout(TIMEOUT)).await;
+    let status = client.call(pb::AuthStatusRequest {}, client::Context::timeout(TIMEOUT)).await;
     status.ok().map(|status| status.enabled)
 }
 

@@ -132,6 +132,15 @@ errors! {
         "the member at {url} connects to this host from {source}, which its certificate lacks, so this host \
          would reject it. Use an --address in that member's network, or first run on its host: sudo etcdctl \
          setup change-address --add-extra-address {source}",
+    QuotaTooSmall { quota: String, size: String, needed: String } =>
+        "this host's quota is {quota}, and the cluster's database has {size}, so this member would stop all writes. \
+         Nothing was changed. Set ETCD_QUOTA_BACKEND_BYTES to {needed} where this host sets it: in etcd.env, \
+         /etc/default/etcd or a drop-in of etcd.service",
+    NoAccess { path: String, obstacle: String } =>
+        "the user etcd cannot reach {path}, so the member would not start. To let it pass through {obstacle}, run: \
+         sudo chmod a+x {obstacle}",
+    LinkedDataDir { path: String, target: String } =>
+        "{path} is a link to a directory that the user etcd does not own. Use --data-dir {target}",
     NeedsSystemd =>
         "installing the service requires root and systemd. Use sudo, or add --dir DIR --no-start to write \
          only the files",
@@ -194,6 +203,9 @@ errors! {
         "the key does not belong to {path}. Each file has its own key; use the one that was created with it",
     OtherInvitee { address: String } =>
         "the invitation has no certificate for {address}. Create one that lists it in --member-address",
+    UnusableInvitation { address: String, addresses: String } =>
+        "the member's certificate lacks {address}, and the invitation has no current one with all addresses of this \
+         member. Create an invitation with --member-address {addresses}",
     NoCaKey { path: String } =>
         "there is no CA key at {path}. If it is kept elsewhere, name its file with --ca-key",
     RenewalDue { path: String, cause: Box<Error> } =>

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::authority::{Authority, is_generated};
 use crate::cluster::Cluster;
 use crate::files::{self, MARK, PUBLIC, SECRET, failed, malformed, shown};
+use crate::limits::{self, Limits};
 use crate::settings::{self, Settings};
 use crate::{Address, Error, Generation, Holder, Result};
 
@@ -115,6 +116,9 @@ pub(crate) struct State {
     pub(crate) extra_addresses: Vec<Address>,
     pub(crate) listen: IpAddr,
     pub(crate) policy: Policy,
+    /// The limits with which `etcd.env` was written.
+    #[serde(default)]
+    pub(crate) limits: Limits,
     pub(crate) has_service: bool,
     /// The token from which `init` derives the cluster ID. `None` on a host that has joined.
     pub(crate) token: Option<String>,
@@ -364,8 +368,10 @@ impl Host {
         if identity.metrics_port != 0 {
             settings.push(("ETCD_LISTEN_METRICS_URLS", listen("http", identity.metrics_port)));
         }
-        if !state.policy.is_for_kubernetes {
-            settings.push(("ETCD_AUTO_COMPACTION_RETENTION", "1h".into()));
+        for name in limits::NAMES {
+            let compacts = name == limits::RETENTION && !state.policy.is_for_kubernetes;
+            let default = compacts.then(|| limits::default(name, false).to_owned());
+            settings.extend(state.limits.get(name).cloned().or(default).map(|value| (name, value)));
         }
         settings
     }

@@ -15,7 +15,7 @@ use crate::authority::{Authority, validity};
 use crate::cluster::{Cluster, Member};
 use crate::files::{self, failed, shown};
 use crate::host::{Stage, State};
-use crate::install::{DRY_RUN, Existing, Installer};
+use crate::install::{Existing, Installer};
 use crate::{Error, Generation, Host, Identity, Options, Policy, Result, now, progress, service};
 
 const DEFAULT_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
@@ -50,14 +50,16 @@ pub async fn init(host: &Host, options: Options, init: InitOptions) -> Result<St
             (false, _, Some(selection)) => {
                 return Err(Error::RestoreIncomplete { selection: selection.clone() });
             }
-            _ if is_dry_run => return Ok(DRY_RUN.into()),
+            _ if is_dry_run => {
+                return installer.check_resumable(&state, None).map(|()| installer.checks.dry_run());
+            }
             _ => resume(host, &installer, &mut state, init)?,
         }
         state
     } else {
         let (authority, mut state) = plan(&installer, saved_authority(host)?, init).await?;
         if is_dry_run {
-            return Ok(DRY_RUN.into());
+            return Ok(installer.checks.dry_run());
         }
         configure(host, &mut installer, &mut state, &authority, init)?;
         state
@@ -146,6 +148,7 @@ pub(crate) fn resume(
     init: InitOptions,
 ) -> Result<()> {
     state.policy.lifetime = init.lifetime.unwrap_or(state.policy.lifetime);
+    installer.check_resumable(state, None)?;
     installer.resume(state)?;
     store_ca_key(host, init)
 }

@@ -7,16 +7,20 @@ use std::os::unix::fs::lchown;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
+use cli::check::Check;
+use gotext::quantity;
 use pki::inspect::Details;
 
 use crate::authority::{Authority, HostCertificates};
+use crate::checks::Checks;
 use crate::cluster::{Cluster, Dialer};
 use crate::files::{self, PUBLIC, SECRET, failed, shown};
 use crate::host::{CA_KEY, FILES, ISSUED, MEMBER_ENV, MEMBER_PEM, ROOT_PEM, STATE, Stage, State, TRUST};
+use crate::limits::{self, Limits, Values};
 use crate::renew::{self, Renewal};
 use crate::service::{self, Service};
 use crate::summary::{Outcome, summary};
-use crate::{Address, Error, Host, Identity, Policy, Result, now, progress, settings};
+use crate::{Address, Error, Host, Identity, Policy, Result, extra_addresses, now, progress, settings};
 
 pub(crate) const DRY_RUN: &str =
     "All checks have passed, and nothing was changed. Next, repeat the command without --dry-run.\n";
@@ -61,6 +65,7 @@ pub(crate) struct Installer<'a> {
     pub(crate) previous: Option<State>,
     /// Whether the new cluster takes the place of that of `previous`, whose quorum then no longer matters.
     pub(crate) supersedes: bool,
+    pub(crate) checks: Checks,
     lock: Option<File>,
 }
 
@@ -78,7 +83,7 @@ impl<'a> Installer<'a> {
                 .try_for_each(|name| files::require_absent(&host.path(name)))?;
             host.check_owner()?;
         }
-        Ok(Installer { host, options, service, previous, supersedes: false, lock })
+        Ok(Installer { host, options, service, previous, supersedes: false, checks: Checks::default(), lock })
     }
 
     pub(crate) fn supersede(&mut self) {
@@ -89,8 +94,10 @@ impl<'a> Installer<'a> {
     pub(crate) fn keep_extra_addresses(&mut self) {
         let previous =
             self.previous.as_ref().filter(|it| it.identity.address == self.options.identity.address);
-        if let Some(previous) = previous.filter(|_| self.options.extra_addresses.is_empty()) {
-            self.options.extra_addresses.clone_from(&previous.extra_addresses);
+        for address in previous.iter().flat_map(|it| &it.extra_addresses) {
+            if !self.options.extra_addresses.contains(address) {
+                self.options.extra_addresses.push(address.clone());
+            }
         }
     }
 
@@ -117,12 +124,33 @@ impl<'a> Installer<'a> {
     /// The earlier setup of the same member, if it has written the certificates.
     pub(crate) fn resumable(&self) -> Option<State> {
         let mut state = self.previous.clone()?;
-        if !self.options.extra_addresses.is_empty() {
-            state.extra_addresses.clone_from(&self.options.extra_addresses);
-        }
+        state.add_extra_addresses(&self.options.extra_addresses);
         let is_same = state.identity == self.options.identity
             && self.options.listen.is_none_or(|ip| ip == state.listen);
         (is_same && !matches!(state.stage, Stage::Claimed | Stage::Left)).then_some(state)
+    }
+
+    /// The variables that the member gets from elsewhere than `etcd.env`.
+    pub(crate) fn service_variables(&self) -> Result<Values> {
+        self.service.as_ref().map_or(Ok(Values::new()), |_| service::variables())
+    }
+
+    /// The limits of an earlier setup, which the new member is likely to need as well.
+    fn earlier_limits(&self, policy: Policy) -> Result<Limits> {
+        let Some(previous) = &self.previous else { return Ok(Limits::default()) };
+        let (variables, was_for_kubernetes) =
+            (self.host.member_variables()?, previous.policy.is_for_kubernetes);
+        // An interrupted command may have moved the file.
+        let mut limits = if variables.is_empty() {
+            previous.limits.clone()
+        } else {
+            previous.limits.after_edits(&variables, was_for_kubernetes)
+        };
+        if policy.is_for_kubernetes != was_for_kubernetes {
+            limits.forget_compaction();
+        }
+        limits.yield_to(&self.service_variables()?);
+        Ok(limits)
     }
 
     /// Checks this host for a new member, without changing anything.
@@ -133,6 +161,7 @@ impl<'a> Installer<'a> {
             extra_addresses: self.options.extra_addresses.clone(),
             listen: listen_address(&self.options.identity.address, self.options.listen)?,
             policy,
+            limits: self.earlier_limits(policy)?,
             has_service: self.service.is_some(),
             token: None,
             restored: None,
@@ -142,6 +171,7 @@ impl<'a> Installer<'a> {
         check_dedicated(self.host, &state.identity)?;
         if let Some(service) = &self.service {
             service.check_unconfigured(self.host, &state)?;
+            self.checks.add(service::check_access(self.host, &state.identity.data_dir)?);
         }
         if let Some(previous) = self.previous.as_ref().filter(|previous| previous.stage != Stage::Claimed) {
             self.check_replaceable(previous, &state).await?;
@@ -163,6 +193,12 @@ impl<'a> Installer<'a> {
             check_unused(&state.identity.data_dir)?;
         }
         check_ports(&state, &held)?;
+        let Identity { client_port, peer_port, metrics_port, .. } = state.identity;
+        if self.options.is_dry_run
+            && [client_port, peer_port, metrics_port].iter().any(|it| *it != 0 && held.contains(it))
+        {
+            self.checks.add(Check::not_checked("the ports", "etcd.service holds them until it is stopped"));
+        }
         Ok(state)
     }
 
@@ -184,10 +220,11 @@ impl<'a> Installer<'a> {
         let cluster = current.as_ref().unwrap_or(&previous.cluster);
         match cluster.member_at(&old.peer_url()).filter(|it| !it.is_learner && cluster.voters().count() > 1) {
             Some(member) if current.is_ok() => return Err(Error::StillVoter { id: member.id }),
-            Some(_) => progress(
-                "Warning: this host was one of several voters, none of which responds. If they return, that cluster \
-                 may need this member's old data and certificates for quorum, so keep them.",
-            ),
+            Some(_) => self.checks.add(Check::not_checked(
+                "the quorum of this host's earlier cluster",
+                "this host was one of several voters, none of which responds. If they return, that cluster may need \
+                 this member's old data and certificates for quorum, so keep them",
+            )),
             None => {}
         }
         Ok(())
@@ -207,6 +244,7 @@ impl<'a> Installer<'a> {
                 return Err(Error::Locked { path: shown(&host.dir) });
             }
         }
+        self.checks.report();
         if self.service.is_some() {
             service::stop()?;
         }
@@ -237,7 +275,11 @@ impl<'a> Installer<'a> {
     fn clear(&self, state: &State, certificates: &HostCertificates) -> Result<()> {
         if let Some(previous) = &self.previous {
             // A setup that has lost some of its files must not be resumed.
-            self.host.save(&State { stage: Stage::Claimed, ..previous.clone() })?;
+            self.host.save(&State {
+                stage: Stage::Claimed,
+                limits: state.limits.clone(),
+                ..previous.clone()
+            })?;
             let aside = create_aside(&self.host.path("private/files"))?;
             let keeps_ca = self.supersedes && self.has_same_ca(certificates)?;
             let names = FILES.iter().filter(|name| !(keeps_ca && CA_FILES.contains(name)));
@@ -247,6 +289,7 @@ impl<'a> Installer<'a> {
             }
             progress(&format!("Moved the earlier settings and certificates to {}.", shown(&aside)));
             self.report_dropped_settings(state, &aside.join(MEMBER_ENV))?;
+            extra_addresses::report_dropped(self.host, previous, state);
         }
         // Once the data is moved, only the state knows its revision.
         self.host.save(state)?;
@@ -264,11 +307,11 @@ impl<'a> Installer<'a> {
         Ok(stored.first().or(trusted.first()).map(Details::name) == new.first().map(Details::name))
     }
 
-    /// The operator's own settings, such as a quota, may be as necessary for the new member as for the old one.
+    /// The operator's other settings may be as necessary for the new member as for the old one.
     fn report_dropped_settings(&self, state: &State, old: &Path) -> Result<()> {
         let mut dropped = settings::parse(&files::read_if_exists(old)?.unwrap_or_default());
-        for (name, _) in self.host.member_settings(state) {
-            dropped.remove(name);
+        for (name, value) in self.host.member_settings(state) {
+            dropped.retain(|old, was| old != name || limits::NAMES.contains(&name) && *was != value);
         }
         if !dropped.is_empty() {
             progress(&format!(
@@ -281,13 +324,26 @@ impl<'a> Installer<'a> {
         Ok(())
     }
 
+    /// Checks that [`Installer::resume`] can do what the options ask for. `offered` are certificates to be installed.
+    pub(crate) fn check_resumable(&self, state: &State, offered: Option<&HostCertificates>) -> Result<()> {
+        if let Some(service) = self.service.as_ref().filter(|_| !state.has_service) {
+            service.check_unconfigured(self.host, state)?;
+            check_unused(&state.identity.data_dir)?;
+            self.checks.add(service::check_access(self.host, &state.identity.data_dir)?);
+        }
+        if offered.is_none() && !files::exists(&self.host.ca_key)? {
+            extra_addresses::require_certified(self.host, state, state, &self.options.extra_addresses)?;
+        }
+        Ok(())
+    }
+
     /// Restores what is missing or out of date in an earlier setup of the same member.
     pub(crate) fn resume(&self, state: &mut State) -> Result<()> {
         progress("This host is already set up; keeping its data and settings.");
+        extra_addresses::report_unlisted(self.host, state, &self.options.extra_addresses);
+        self.checks.report();
         if let Some(service) = &self.service {
             if !state.has_service {
-                service.check_unconfigured(self.host, state)?;
-                check_unused(&state.identity.data_dir)?;
                 let owner = service::create_user()?;
                 for path in [&state.identity.data_dir, &self.host.path(MEMBER_PEM)] {
                     datadir::ownership::set_owner_recursively(path, owner)
@@ -305,6 +361,25 @@ impl<'a> Installer<'a> {
         Ok(())
     }
 
+    /// A backup does not record the quota that its data needs.
+    fn warn_if_full(&self, state: &State) -> Result<()> {
+        let database = etcdserver::bootstrap::database_path(&state.identity.data_dir);
+        let quota = limits::quota(&state.limits, &self.service_variables()?);
+        if let (Ok(file), Some(quota)) = (database.metadata(), quota)
+            && limits::is_nearly_full(file.len(), quota)
+        {
+            progress(&format!(
+                "Warning: the database has {}, and writes stop at the quota of {}. Raise {} in {}, and restart the \
+                 member before you invite other hosts.",
+                quantity::bytes(file.len()),
+                quantity::bytes(quota),
+                limits::QUOTA,
+                shown(&self.host.path(MEMBER_ENV))
+            ));
+        }
+        Ok(())
+    }
+
     /// Completes the setup, starts the member unless the caller will, and describes the result.
     pub(crate) async fn start(self, mut state: State) -> Result<String> {
         let (host, dialer) = (self.host, Dialer::of(self.host));
@@ -312,6 +387,9 @@ impl<'a> Installer<'a> {
         let is_new = state.stage != Stage::Complete && state.token.is_some();
         state.stage = Stage::Complete;
         host.save(&state)?;
+        if is_new {
+            self.warn_if_full(&state)?;
+        }
         // The service renews its certificates before it starts.
         drop(self.lock);
         let cluster = if self.service.is_some() {

@@ -6,20 +6,24 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs, UdpSocket};
 use std::path::Path;
 
-use autopilot::Refusal;
+use cli::check::Check;
 use client::probe::Failure;
 use futures_util::future::join_all;
 use pki::inspect::Details;
 use serde::{Deserialize, Serialize};
-use tokio::net::TcpListener;
 
 use crate::authority::{Authority, HostCertificates, validity};
-use crate::cluster::{Cluster, Dialer};
+use crate::checks::Checks;
+use crate::cluster::{Cluster, Dialer, Member};
 use crate::envelope::{self, Contents};
 use crate::host::State;
-use crate::install::{DRY_RUN, Existing, Installer};
+use crate::install::{Existing, Installer};
+use crate::limits::{self, Limits, Local, Report};
 use crate::rotate::missed;
-use crate::{Address, Destination, Error, Holder, Host, Key, Options, Policy, Result, Sealed, files, now};
+use crate::{
+    Address, Destination, Error, Holder, Host, Key, Options, Policy, Result, Sealed, callback,
+    extra_addresses, files, now, progress,
+};
 
 #[derive(Serialize, Deserialize)]
 struct Invitation {
@@ -29,6 +33,9 @@ struct Invitation {
     /// The addresses that all members have, such as a load balancer's.
     #[serde(default)]
     shared_addresses: Vec<Address>,
+    /// The limits of the inviting member, for a host that cannot reach any client port.
+    #[serde(default)]
+    report: Option<Report>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -53,6 +60,39 @@ impl Secret {
     fn ca(&self) -> &str {
         let (Secret::Authority(pem) | Secret::Certificates(HostCertificates { trust: pem, .. })) = self;
         pem
+    }
+
+    /// Records the addresses that a new member's certificate has without a flag, so that renewals keep them.
+    fn add_addresses(&self, state: &mut State, previous: Option<&State>) {
+        let is_same =
+            |it: &&State| it.identity.address == state.identity.address && it.cluster.id == state.cluster.id;
+        let addresses = match self {
+            Secret::Authority(_) => {
+                previous.filter(is_same).map(|it| it.extra_addresses.clone()).unwrap_or_default()
+            }
+            Secret::Certificates(certificates) => extra_addresses::certified(&certificates.member),
+        };
+        state.add_extra_addresses(&addresses);
+    }
+
+    /// The certificates to install on a host that has joined, if it needs them for further addresses. A host with the
+    /// CA key issues its own.
+    fn offer(&self, host: &Host, state: &mut State, file: &Path) -> Result<Option<HostCertificates>> {
+        if let Secret::Certificates(certificates) = self
+            && extra_addresses::extends(host, state, certificates)?
+        {
+            state.add_extra_addresses(&extra_addresses::certified(&certificates.member));
+        }
+        if files::exists(&host.ca_key)?
+            || state.addresses().iter().all(|it| extra_addresses::is_certified(host, it))
+        {
+            return Ok(None);
+        }
+        let certificates = match self {
+            Secret::Authority(_) => self.credentials(state, file)?.certificates,
+            Secret::Certificates(certificates) => certificates.clone(),
+        };
+        Ok(extra_addresses::is_usable(host, state, &certificates)?.then_some(certificates))
     }
 
     fn credentials(&self, state: &State, file: &Path) -> Result<Credentials> {
@@ -105,11 +145,17 @@ pub async fn invite(host: &Host, destination: &Destination, invitee: &[Address])
         let certificates = authority.issue_for_host(&member, &validity(now(), state.policy.lifetime))?;
         (Secret::Certificates(certificates), "one host's certificates, but not the CA key", "the new host")
     };
+    let report = if is_stopped(&state) {
+        None
+    } else {
+        limits::report(&Dialer::as_root(host), &state.identity.client_url()).await
+    };
     let key = destination.seal(&Invitation {
         cluster: state.cluster,
         policy: state.policy,
         secret,
         shared_addresses,
+        report,
     })?;
     let address = invitee.first().map_or("ADDRESS".to_owned(), Address::to_string);
     let no_start = if state.has_service { "" } else { " --no-start" };
@@ -133,14 +179,14 @@ fn describe_sharing(shared: &[Address], local: &[Address]) -> String {
 
 /// Sets up a further member, or completes an earlier attempt. Returns what to do next.
 pub async fn join(host: &Host, options: Options, file: &Path, key: &Key) -> Result<String> {
-    let Invitation { cluster, policy, secret, shared_addresses } = envelope::open(file, key)?;
+    let Invitation { cluster, policy, secret, shared_addresses, report } = envelope::open(file, key)?;
     let mut installer = Installer::new(host, options, Existing::Nothing)?;
     let Options { is_dry_run, may_move_data, .. } = *installer.options();
     let earlier = installer
         .resumable()
         .filter(|state| [state.cluster.id, state.first_cluster_id].contains(&cluster.id));
     // A member has no data until it is admitted.
-    if let Some(mut state) = earlier
+    if let Some(state) = earlier
         && let has_data = state.identity.has_data()?
         && (has_data || Dialer::of(host).is_own(&state.identity.client_url()).await)
     {
@@ -149,7 +195,7 @@ pub async fn join(host: &Host, options: Options, file: &Path, key: &Key) -> Resu
             let dialer = Dialer::in_memory(&probes.trust, &probes.member)?;
             find_cluster(&dialer, &State { cluster: cluster.clone(), ..state.clone() }).await?;
             if is_dry_run {
-                return Ok(DRY_RUN.into());
+                return Ok(installer.checks.dry_run());
             }
             missed::catch_up(host, &certificates, authority.as_ref())?;
         }
@@ -166,36 +212,58 @@ pub async fn join(host: &Host, options: Options, file: &Path, key: &Key) -> Resu
                 }
             }
             _ => {
+                if let Err(error) = &current {
+                    installer.checks.add(Check::not_checked("this host's membership", error.to_string()));
+                }
                 if may_move_data || current.is_err() {
                     let known = State { cluster: current.unwrap_or(cluster), ..state.clone() };
                     check_not_replaced(host, &known, secret.credentials(&state, file).ok(), may_move_data)
                         .await?;
                 }
-                if is_dry_run {
-                    return Ok(DRY_RUN.into());
-                }
-                // The flags replace only this host's own extra addresses.
-                let kept = installer.previous.iter().flat_map(|it| &it.extra_addresses);
-                state.add_extra_addresses(&Vec::from_iter(
-                    kept.filter(|it| shared_addresses.contains(it)).cloned(),
-                ));
-                installer.resume(&mut state)?;
-                return installer.start(state).await;
+                return resume(host, installer, state, &secret, &shared_addresses, file).await;
             }
         }
     }
     compare_generations(host, &mut installer, policy, &secret)?;
     let mut state = installer.plan(policy, cluster).await?;
     state.add_extra_addresses(&shared_addresses);
+    secret.add_addresses(&mut state, installer.previous.as_ref());
     let Credentials { authority, probes, certificates } = secret.credentials(&state, file)?;
     let dialer = Dialer::in_memory(&probes.trust, &probes.member)?;
     state.cluster = find_cluster(&dialer, &state).await?;
-    check_voters(&dialer, &state).await?;
+    check_voters(&dialer, &state, &installer.checks).await?;
+    let root = Dialer::in_memory(&probes.trust, &probes.root)?;
+    state.limits = choose_limits(&installer, &root, &state, report).await?;
     crate::rotate::elsewhere::warn_if_behind(&dialer, &state.cluster, &probes.trust).await;
     if is_dry_run {
-        return Ok(DRY_RUN.into());
+        return Ok(installer.checks.dry_run());
     }
     installer.configure(&mut state, &certificates, authority.as_ref())?;
+    installer.start(state).await
+}
+
+/// Repeats the command on a host whose member has joined.
+async fn resume(
+    host: &Host,
+    installer: Installer<'_>,
+    mut state: State,
+    secret: &Secret,
+    shared_addresses: &[Address],
+    file: &Path,
+) -> Result<String> {
+    let offered = secret.offer(host, &mut state, file)?;
+    installer.check_resumable(&state, offered.as_ref()).map_err(|error| match error {
+        Error::Uncertified { address, .. } => {
+            Error::UnusableInvitation { address, addresses: extra_addresses::list(&state.addresses()) }
+        }
+        error => error,
+    })?;
+    extra_addresses::report_shared(host, &state, shared_addresses);
+    if installer.options().is_dry_run {
+        return Ok(installer.checks.dry_run());
+    }
+    offered.map_or(Ok(()), |it| extra_addresses::install(host, &it))?;
+    installer.resume(&mut state)?;
     installer.start(state).await
 }
 
@@ -228,7 +296,7 @@ async fn check_not_replaced(
         return Err(Error::Unconfirmed { id });
     }
     if may_move_data {
-        crate::progress(&format!(
+        progress(&format!(
             "This host already belongs to the invitation's cluster {id:x}, so --move-existing-data has no effect."
         ));
     }
@@ -324,63 +392,41 @@ pub(crate) fn unlisted_source(state: &State, url: &str) -> Option<IpAddr> {
 }
 
 /// Requires a connection to and from every other voter.
-async fn check_voters(dialer: &Dialer, state: &State) -> Result<()> {
-    let own = state.identity.peer_url();
-    for voter in state.cluster.voters().filter(|voter| !voter.peer_urls.contains(&own)) {
+async fn check_voters(dialer: &Dialer, state: &State, checks: &Checks) -> Result<()> {
+    for voter in other_voters(state) {
         let Some(url) = voter.peer_urls.first() else { continue };
         contact(dialer, state, url).await.map_err(|error| match error {
             Error::Unreachable { .. } => Error::VoterDown { id: voter.id, cause: error.into() },
             _ => error,
         })?;
-        check_admission(dialer, state, url).await?;
+        checks.add(dialer.check_clock(url).await?);
+        checks.add(callback::check_admission(dialer, state, url).await?);
     }
     Ok(())
 }
 
-/// Sends a dry run of the member's request. As its last check, the voter connects to the new peer URL, and that
-/// connection shows that the port is open.
-pub(crate) async fn check_admission(dialer: &Dialer, state: &State, url: &str) -> Result<()> {
+fn other_voters(state: &State) -> impl Iterator<Item = &Member> {
     let own = state.identity.peer_url();
-    let request = autopilot::Request {
-        cluster_id: state.cluster.id,
-        name: state.identity.name.clone(),
-        peer_urls: vec![own.clone()],
-        token: 0,
-        replaces: state.cluster.member_at(&own).map(|member| member.id),
-        is_dry_run: true,
-        stays_learner: false,
-    };
-    // The service that is about to be replaced may hold the port. The new member then reports a closed one.
-    let listener = TcpListener::bind((state.listen, state.identity.peer_port)).await.ok();
-    let callback =
-        async { listener.as_ref()?.accept().await.ok().map(|(_, source)| source.ip().to_canonical()) };
-    let mut response = std::pin::pin!(dialer.refusal(url, &request));
-    let (refusal, is_closed) = tokio::select! {
-        biased;
-        Some(source) = callback => {
-            let refusal = response.await?;
-            check_source(dialer, url, source).await?;
-            (refusal, false)
-        }
-        refusal = &mut response => (refusal?, listener.is_some()),
-    };
-    match refusal {
-        Some(Refusal::Unreachable) if is_closed => Err(Error::NoCallback { from: url.to_owned(), to: own }),
-        // Members that join at the same time wait for their turn.
-        None | Some(Refusal::Unreachable | Refusal::Busy) => Ok(()),
-        Some(refusal) => Err(Error::Rejected { refusal }),
-    }
+    state.cluster.voters().filter(move |voter| !voter.peer_urls.contains(&own))
 }
 
-/// The new member will reject a voter that connects from an address which its certificate lacks. That happens where
-/// IPv4 and IPv6 are mixed, and on hosts with several networks.
-async fn check_source(dialer: &Dialer, url: &str, source: IpAddr) -> Result<()> {
-    let Some(leaf) = dialer.chain(url).await.and_then(|chain| pki::leaf::Leaf::parse(chain.first()?)) else {
-        return Ok(());
-    };
-    let mut names = leaf.dns_names.iter().filter_map(|name| name.parse::<Address>().ok());
-    if leaf.check_host(&source.to_string()).is_ok() || names.any(|name| name.leads_to(source)) {
-        return Ok(());
+/// The limits of the new member. `root` connects to client ports, and `invited` stands in for members that are silent.
+async fn choose_limits(
+    installer: &Installer<'_>,
+    root: &Dialer,
+    state: &State,
+    invited: Option<Report>,
+) -> Result<Limits> {
+    let urls: Vec<String> = other_voters(state).filter_map(|it| it.client_urls.first().cloned()).collect();
+    let (reports, check) = limits::survey(root, &urls, invited).await;
+    let (service, is_for_kubernetes) = (&installer.service_variables()?, state.policy.is_for_kubernetes);
+    let decision = limits::decide(&Local { limits: &state.limits, service, is_for_kubernetes }, &reports)?;
+    decision.checks.into_iter().chain([check]).for_each(|check| installer.checks.add(check));
+    for warning in decision.warnings {
+        progress(&format!("Warning: {warning}"));
     }
-    Err(Error::VoterSource { url: url.to_owned(), source })
+    for (name, value) in &decision.limits.copied {
+        progress(&format!("This host's etcd.env gets the cluster's {name}={value}."));
+    }
+    Ok(decision.limits)
 }

@@ -8,7 +8,8 @@
 //! 3. A private key reaches only memory, files of mode 0600 and encrypted envelopes. Types with keys lack `Debug`.
 //!
 //! Reading order: `host.rs` (the files of a host), `authority.rs` (the CA), `install.rs` (what `init.rs` and `join.rs`
-//! share), `restore.rs` with `generation.rs` and `staging.rs`, `renew.rs`, `rotate.rs`, `issue.rs`, `check.rs`,
+//! share), `limits.rs`, `callback.rs`, `extra_addresses.rs` and `checks.rs`,
+//! `restore.rs` with `generation.rs` and `staging.rs`, `renew.rs`, `rotate.rs`, `issue.rs`, `check.rs`,
 //! `change_address.rs` and `leave.rs` (which share `membership.rs`). Below
 //! them are `cluster.rs` (requests to members), `service.rs` (systemd), `summary.rs`,
 //! `envelope.rs`, `address.rs`, `settings.rs`, `files.rs` and `error.rs`.
@@ -17,11 +18,14 @@
 
 mod address;
 mod authority;
+mod callback;
 mod change_address;
 pub mod check;
+mod checks;
 mod cluster;
 mod envelope;
 mod error;
+mod extra_addresses;
 mod files;
 mod generation;
 mod host;
@@ -30,6 +34,7 @@ mod install;
 mod issue;
 mod join;
 mod leave;
+mod limits;
 mod membership;
 mod renew;
 mod restore;

@@ -4,8 +4,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use cli::check::Check;
+
+use crate::check::access::{Access, access};
 use crate::files::{self, MARK, Owner, PUBLIC, failed, shown};
 use crate::host::State;
+use crate::limits::{Limits, Values};
 use crate::{Error, Host, Result, settings};
 
 const UNIT_DIR: &str = "/etc/systemd/system";
@@ -60,18 +64,14 @@ impl Service {
         if !run(&self.etcd.to_string_lossy(), &["--version"])?.contains("Mainstay") {
             return Err(Error::Binary { path: shown(&self.etcd), reason: "it is not Mainstay" });
         }
-        let managed = host.member_settings(state);
+        let managed = host.member_settings(&State { limits: Limits::default(), ..state.clone() });
         let conflicts = |name: &str| {
             CONFLICTS.iter().any(|prefix| name.starts_with(prefix))
                 || CONFLICTING_DIRECTIVES.contains(&name)
                 || managed.iter().any(|(own, _)| *own == name)
         };
-        let mut paths = files::list(&unit_path("etcd.service.d"))?;
-        paths.retain(|path| path.extension().is_some_and(|extension| extension == "conf"));
-        paths.extend([unit_path(UNIT), "/etc/default/etcd".into()]);
-        for path in paths {
-            let text = files::read_if_exists(&path)?.filter(|text| !text.starts_with(MARK));
-            let mut found = settings::parse(&text.unwrap_or_default()).into_iter();
+        for (path, variables) in operator_files()? {
+            let mut found = variables.into_iter();
             if let Some((name, _)) = found.find(|(name, value)| !value.is_empty() && conflicts(name)) {
                 return Err(Error::ExistingSetting { path: shown(&path), name });
             }
@@ -100,6 +100,54 @@ impl Service {
         }
         systemctl(&["daemon-reload"])
     }
+}
+
+/// The assignments in each file with which an operator configures the service. Later files take precedence.
+fn operator_files() -> Result<Vec<(PathBuf, Values)>> {
+    let mut drop_ins = files::list(&unit_path("etcd.service.d"))?;
+    drop_ins.retain(|path| path.extension().is_some_and(|extension| extension == "conf"));
+    let read = |path: PathBuf| {
+        let text = files::read_if_exists(&path)?.filter(|text| !text.starts_with(MARK));
+        Ok((path, settings::parse(&text.unwrap_or_default())))
+    };
+    [unit_path(UNIT)].into_iter().chain(drop_ins).chain(["/etc/default/etcd".into()]).map(read).collect()
+}
+
+/// The variables that the operator has given the service outside `etcd.env`.
+pub(crate) fn variables() -> Result<Values> {
+    let mut variables: Values = operator_files()?.into_iter().flat_map(|(_, variables)| variables).collect();
+    variables.retain(|_, value| !value.is_empty());
+    Ok(variables)
+}
+
+/// Checks that the service's user can reach its certificates and its data. Only the data directory itself gets that
+/// owner: its parents may be shared, and a link may have been planted by that user.
+pub(crate) fn check_access(host: &Host, data_dir: &Path) -> Result<Check> {
+    let (subject, owner) = (format!("the access of the user {USER} to its directories"), user().ok());
+    let mut dirs = vec![host.dir.as_path()];
+    dirs.extend(data_dir.parent());
+    if let Some(target) = data_dir.canonicalize().ok().filter(|_| data_dir.is_symlink()) {
+        let metadata = target.metadata().map_err(failed("read", &target))?;
+        if owner.is_none_or(|it| it.uid != metadata.uid()) && metadata.mode() & 0o022 == 0 {
+            return Err(Error::LinkedDataDir { path: shown(data_dir), target: shown(&target) });
+        }
+        dirs.push(data_dir);
+    }
+    // A user that has yet to be created owns nothing.
+    let name = if owner.is_some() { USER } else { "nobody" };
+    let mut check = Check::passed(&subject);
+    for dir in dirs {
+        // A missing directory is created with enough access, but its nearest parent may be behind a link.
+        match access(name, &[], dir.ancestors().find(|it| it.exists()).unwrap_or(dir)) {
+            Access::Granted => {}
+            Access::Denied(obstacle) => {
+                let path = if dir == host.dir { dir } else { data_dir };
+                return Err(Error::NoAccess { path: shown(path), obstacle: shown(&obstacle) });
+            }
+            Access::Unknown(reason) => check = Check::not_checked(&subject, reason),
+        }
+    }
+    Ok(check)
 }
 
 fn unit_path(name: &str) -> PathBuf {
@@ -187,5 +235,33 @@ pub(crate) fn run(program: &str, arguments: &[&str]) -> Result<String> {
         Ok(output) if output.status.success() => Ok(text(&output.stdout)),
         Ok(output) => Err(failure(text(&output.stderr))),
         Err(error) => Err(failure(error.to_string())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{Permissions, set_permissions};
+    use std::os::unix::fs::{PermissionsExt, symlink};
+
+    use super::*;
+
+    #[test]
+    fn directories_that_the_service_cannot_enter_are_found() {
+        let scratch = tempfile::tempdir_in("/tmp").unwrap();
+        let path = |name: &str| scratch.path().join(name);
+        let set_mode = |name: &str, mode| set_permissions(path(name), Permissions::from_mode(mode)).unwrap();
+        let check = |dir: &str, data: &str| check_access(&Host::new(&path(dir), None).unwrap(), &path(data));
+        set_mode("", 0o755);
+        files::create_dir(&path("closed"), 0o700, None).unwrap();
+        symlink(path("closed"), path("link")).unwrap();
+        assert_eq!(check("etc", "lib/data").unwrap().status, cli::check::Status::Passed);
+        // The data directory itself gets its owner from the setup.
+        assert!(check("etc", "closed").is_ok());
+        assert!(matches!(check("etc", "link"), Err(Error::LinkedDataDir { .. })));
+        for (dir, data) in [("etc", "closed/data"), ("etc", "link/new/data"), ("closed", "data")] {
+            assert!(matches!(check(dir, data), Err(Error::NoAccess { .. })), "{dir} {data}");
+        }
+        set_mode("closed", 0o711);
+        assert!(check("closed", "link/new/data").is_ok());
     }
 }

@@ -106,6 +106,43 @@ async fn a_repeated_init_keeps_the_lifetime_unless_it_is_given() {
     assert_eq!(lifetime_after(Some(LIFETIME * 2)).await, LIFETIME * 2);
 }
 
+#[tokio::test]
+async fn a_repeated_init_keeps_added_addresses_and_installs_its_own() {
+    let it = Fixture::new(21);
+    let init_with = |name: &str| {
+        init(&it.host, Options { extra_addresses: vec![name.parse().unwrap()], ..it.options() }, INIT)
+    };
+    init_with("lb.test").await.unwrap();
+    let change = AddressChange { added: vec!["added.test".parse().unwrap()], ..AddressChange::default() };
+    change_address(&it.host, &change, Execution { is_dry_run: false, timeout: Duration::ZERO })
+        .await
+        .unwrap();
+    init_with("lb.test").await.unwrap();
+    assert!(it.renews_at(now() + 61 * DAY).unwrap());
+    assert!(extra_addresses::is_certified(&it.host, &change.added[0]));
+
+    fs::remove_file(&it.host.ca_key).unwrap();
+    assert!(matches!(init_with("new.test").await, Err(Error::Uncertified { .. })));
+    init_with("lb.test").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_new_setup_on_an_old_host_keeps_the_operators_limits() {
+    let it = Fixture::new(22);
+    it.init().await.unwrap();
+    let path = it.host.path(MEMBER_ENV);
+    fs::write(
+        &path,
+        files::read(&path).unwrap() + "ETCD_QUOTA_BACKEND_BYTES=8000000000\nETCD_FORCE_NEW_CLUSTER=true\n",
+    )
+    .unwrap();
+    let identity = Identity { name: "b".into(), ..it.identity.clone() };
+    init(&it.host, Options { identity, may_move_data: true, ..it.options() }, INIT).await.unwrap();
+    let variables = it.host.member_variables().unwrap();
+    assert_eq!((&variables["ETCD_NAME"][..], &variables[limits::QUOTA][..]), ("b", "8000000000"));
+    assert!(!variables.contains_key("ETCD_FORCE_NEW_CLUSTER"));
+}
+
 /// The fields that restores have added are missing in the files of earlier releases.
 #[tokio::test]
 async fn a_setup_of_an_earlier_release_keeps_its_member_name() {
@@ -114,6 +151,7 @@ async fn a_setup_of_an_earlier_release_keeps_its_member_name() {
     let path = it.host.path(host::STATE);
     let mut json: serde_json::Value = serde_json::from_str(&files::read(&path).unwrap()).unwrap();
     json.as_object_mut().unwrap().remove("restored").unwrap();
+    json.as_object_mut().unwrap().remove("limits").unwrap();
     json["policy"] =
         serde_json::json!({"lifetime": {"secs": 90 * DAY, "nanos": 0}, "is_for_kubernetes": false});
     fs::write(&path, json.to_string()).unwrap();

@@ -37,6 +37,11 @@ fn a_cluster_is_set_up_and_its_ca_is_rotated() {
 }
 
 #[test]
+fn a_new_host_gets_the_limits_and_addresses_that_it_needs() {
+    run_isolated(&[&script("joining.sh")]);
+}
+
+#[test]
 fn members_move_and_leave() {
     run_isolated(&[&script("addresses.sh")]);
 }

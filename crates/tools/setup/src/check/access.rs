@@ -22,14 +22,14 @@ pub enum Reader {
     },
 }
 
-pub(super) enum Access {
+pub(crate) enum Access {
     Granted,
     /// The mode of this file or directory prevents it.
     Denied(PathBuf),
     Unknown(&'static str),
 }
 
-pub(super) fn access(user: &str, groups: &[String], file: &Path) -> Access {
+pub(crate) fn access(user: &str, groups: &[String], file: &Path) -> Access {
     let Some((uid, gids)) = ids(user, groups) else {
         return Access::Unknown("the user or a group is not known here");
     };
