@@ -33,6 +33,11 @@ pub(crate) struct Certificate {
     signature: Vec<u8>,
 }
 
+/// The common name in an encoded distinguished name.
+pub(crate) fn common_name(name: &[u8]) -> Option<String> {
+    Name::parse(Der(name).read(der::SEQUENCE)?).ok()?.common_name
+}
+
 impl Certificate {
     /// Parses a certificate in DER form; the error is Go's text.
     pub(crate) fn parse(raw: &[u8]) -> Result<Certificate, String> {
@@ -105,7 +110,7 @@ impl Certificate {
     }
 
     pub(crate) fn issuer_name(&self) -> Option<String> {
-        Name::parse(Der(&self.issuer).read(der::SEQUENCE)?).ok()?.common_name
+        common_name(&self.issuer)
     }
 
     /// The name of an authority in Go's error messages.

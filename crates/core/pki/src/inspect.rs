@@ -48,6 +48,14 @@ impl Details {
         self.0.issuer_name().unwrap_or_default()
     }
 
+    /// A digest of its subject and its alternative names, which a renewal keeps.
+    pub fn names_digest(&self) -> Vec<u8> {
+        let alternative = self.0.extensions.names.as_ref().map_or(&[][..], |names| &names.raw);
+        ring::digest::digest(&ring::digest::SHA256, &[&self.0.subject, alternative].concat())
+            .as_ref()
+            .to_vec()
+    }
+
     /// The hosts that it is valid for.
     pub fn leaf(&self) -> Leaf {
         Leaf::of(&self.0)
@@ -72,6 +80,11 @@ impl Details {
     pub fn allows(&self, usage: Usage) -> bool {
         chain::is_for(&[&self.0], usage.identifier())
     }
+}
+
+/// The common name in an encoded distinguished name; empty when there is none.
+pub fn common_name(name: &[u8]) -> String {
+    crate::certificate::common_name(name).unwrap_or_default()
 }
 
 /// Checks that a chain leads to one of `roots`, whatever the dates and key usages of its first certificate are. The

@@ -27,6 +27,8 @@ pub struct ClientCertificates {
 pub struct ClientCertificate {
     /// Its common name, or empty.
     pub name: Key,
+    /// A digest of its whole subject and its alternative names, in hex. Older versions do not report it.
+    pub names_digest: String,
     /// The common name of its issuer, or empty.
     pub issuer: Key,
     /// Its serial number, in hex.
@@ -103,7 +105,15 @@ impl ClientCertificate {
         self.connections == 0
             && self.last_connected_unix_ms < other.first_connected_unix_ms
             && self.not_before_unix <= other.not_before_unix
-            && self.name == other.name
+            && self.has_holder_of(other)
+    }
+
+    /// Certificates without a common name often have no other name either, so only the address identifies their clients.
+    fn has_holder_of(&self, other: &ClientCertificate) -> bool {
+        let digests = [&self.names_digest, &other.names_digest];
+        self.name == other.name
+            && (digests[0] == digests[1] || digests.iter().any(|digest| digest.is_empty()))
+            && (!self.name.0.is_empty() || self.address == other.address)
     }
 
     fn identity(&self) -> (i64, &Key, &Key, &str) {
@@ -201,5 +211,23 @@ mod tests {
         }
         // It has since connected to another member.
         assert_eq!(merged(&[&old, &new, &used("app", 0..100, 3)]).len(), 2);
+    }
+
+    /// The warning for a periodic job disappeared when any other client without a common name connected.
+    #[test]
+    fn another_client_does_not_replace_a_certificate() {
+        for (name, digest, address, is_replaced) in [
+            ("", "a", "10.0.0.1", true),
+            ("", "a", "10.0.0.2", false),
+            ("", "b", "10.0.0.1", false),
+            ("app", "a", "10.0.0.2", true),
+            ("app", "b", "10.0.0.1", false),
+            ("app", "", "10.0.0.1", true),
+        ] {
+            let (mut old, mut new) = (used(name, 0..100, 1), used(name, 90..190, 2));
+            (old.names_digest, old.address) = ("a".into(), "10.0.0.1".into());
+            (new.names_digest, new.address) = (digest.into(), address.into());
+            assert_eq!(merged(&[&old, &new]).len() == 1, is_replaced, "{new:?}");
+        }
     }
 }

@@ -17,6 +17,7 @@ const CERTIFICATES_MAX: usize = 1024;
 const NAME_BYTES_MAX: usize = 256;
 /// RFC 5280, section 4.1.2.2.
 const SERIAL_BYTES_MAX: usize = 20;
+const DIGEST_BYTES: usize = 8;
 
 type Row = Arc<Mutex<ClientCertificate>>;
 
@@ -108,16 +109,12 @@ fn describe(der: &[u8]) -> Option<ClientCertificate> {
         format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", BASE64_STANDARD.encode(der));
     let details = Details::all(pem.as_bytes()).ok()?.pop()?;
     let cut = |name: &str| Key(name.bytes().take(NAME_BYTES_MAX).collect());
+    let hex = |bytes: &[u8], max| bytes.iter().take(max).map(|byte| format!("{byte:02x}")).collect();
     Some(ClientCertificate {
         name: cut(details.name()),
+        names_digest: hex(&details.names_digest(), DIGEST_BYTES),
         issuer: cut(&details.issuer()),
-        serial: details
-            .leaf()
-            .serial
-            .iter()
-            .take(SERIAL_BYTES_MAX)
-            .map(|byte| format!("{byte:02x}"))
-            .collect(),
+        serial: hex(&details.leaf().serial, SERIAL_BYTES_MAX),
         not_before_unix: details.not_before(),
         not_after_unix: details.not_after(),
         ..ClientCertificate::default()
