@@ -1,6 +1,9 @@
 //! Finds out why an endpoint cannot be used. A gRPC call retries until its deadline and then reports only that; a
 //! probe connects once and classifies the failure. It sends no request and no credentials.
 
+mod accepted;
+
+use std::sync::Arc;
 use std::{fmt, io};
 
 use pki::leaf::Leaf;
@@ -14,6 +17,7 @@ use crate::TlsSettings;
 use crate::connection::{FRAME_SETTINGS, Stream, io_text};
 use crate::endpoint::{Endpoint, Target};
 use crate::proxy::{self, Proxy};
+pub use accepted::{AcceptedCas, accepted_cas};
 
 /// The client's connection preface and an empty SETTINGS frame (RFC 9113, section 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -213,14 +217,23 @@ impl Probe<'_> {
         let config = tls
             .client_config(self.protocol)
             .map_err(|error| Attempt::Failed(Failure::Settings(error.to_string())))?;
+        let (stream, chain) = self.handshake_with(config, tls).await?;
+        Ok((stream, chain.into_iter().next()))
+    }
+
+    async fn handshake_with(
+        &self,
+        config: Arc<rustls::ClientConfig>,
+        tls: &TlsSettings,
+    ) -> Result<(Box<dyn Stream>, Vec<CertificateDer<'static>>), Attempt> {
         let stream = self.connect().await.map_err(Attempt::Failed)?;
         let name = pki::verify::server_name(&self.server_name(tls))
             .map_err(|error| Attempt::Failed(Failure::Address(error.to_string())))?;
         let handshake = tokio_rustls::TlsConnector::from(config).connect(name, stream);
         let stream =
             timeout_at(self.until, handshake).await.map_err(|_| Attempt::Failed(Failure::Silent))??;
-        let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first()).cloned();
-        Ok((Box::new(stream), certificate))
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        Ok((Box::new(stream), chain))
     }
 
     async fn greet(&self, mut stream: Box<dyn Stream>) -> Result<Protocol, Attempt> {

@@ -67,6 +67,18 @@ impl Check {
     }
 }
 
+/// Like `Not checked: the peer port: it is in use`.
+impl std::fmt::Display for Check {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Check { subject, status, reason } = self;
+        match status {
+            Status::Passed => write!(f, "Passed: {subject}"),
+            Status::NotChecked => write!(f, "Not checked: {subject}: {reason}"),
+            Status::Failed => write!(f, "Failed: {subject}: {reason}"),
+        }
+    }
+}
+
 /// The overall result of some checks.
 #[must_use]
 pub fn status(checks: &[Check]) -> Status {
@@ -76,15 +88,8 @@ pub fn status(checks: &[Check]) -> Status {
 /// A line for each check that did not pass, and a line with the overall result.
 #[must_use]
 pub fn summary(checks: &[Check]) -> String {
-    let mut text = String::new();
-    for check in checks {
-        let label = match check.status {
-            Status::Passed => continue,
-            Status::NotChecked => "Not checked",
-            Status::Failed => "Failed",
-        };
-        text += &format!("{label}: {}: {}\n", check.subject, check.reason);
-    }
+    let shown = checks.iter().filter(|check| check.status != Status::Passed);
+    let text: String = shown.map(|check| check.to_string() + "\n").collect();
     text + match status(checks) {
         Status::Passed => "All checks have passed.\n",
         Status::NotChecked => "No check has failed, but some could not be made.\n",

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use api::etcdserverpb::{AlarmMember, StatusResponse};
-use client::probe::Failure;
+use client::probe::{AcceptedCas, Failure};
 use tokio::time::Instant;
 
 use super::activity::Activity;
@@ -103,6 +103,7 @@ pub(crate) struct Observation {
     pub(crate) lacks_auth: bool,
     /// The certificate that its endpoint presented.
     pub(crate) certificate: Option<Certificate>,
+    pub(crate) accepted_cas: Option<AcceptedCas>,
     pub(crate) pages: Pages,
     pub(crate) activity: Activity,
     /// `None` if it took no part in the comparison of data.

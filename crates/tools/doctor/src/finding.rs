@@ -76,6 +76,7 @@ kinds! {
     DiskHung = "disk-hung", "A member's disk does not complete writes";
     DiskFull = "disk-full", "A member's disk is full";
     NoSpace = "no-space", "The NOSPACE alarm is active";
+    PeerUrl = "peer-url", "The member list has another peer URL than the member's settings";
     PeerLink = "peer-link", "A member cannot open a new connection to another";
     NoLeader = "no-leader", "A member has no leader";
     Read = "read", "A linearizable read fails";
@@ -91,6 +92,7 @@ kinds! {
     Versions = "versions", "Members run different versions";
     Settings = "settings", "Members have different settings";
     AuthDisabled = "auth-disabled", "Authentication is disabled in a cluster that was set up with it";
+    CaRotation = "ca-rotation", "Members still accept the old CA, or accept different CAs";
     Certificate = "certificate", "A member's certificate expires soon or cannot be read";
     ClientCertificate = "client-certificate", "A client's certificate expires soon";
     Clock = "clock", "A member's clock differs from this machine's";

@@ -41,6 +41,9 @@ pub use rules::departure::{Departure, UnknownMember, Verdict};
 pub use rules::health::{Health, State};
 pub use samples::Sample;
 
+/// Starts the name of each CA that `etcdctl setup` or a rotation creates.
+pub const GENERATED_CA_PREFIX: &str = "Mainstay etcd CA ";
+
 /// How to reach the cluster.
 #[derive(Clone, Copy)]
 pub struct Options<'a> {

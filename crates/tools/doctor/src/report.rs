@@ -154,6 +154,7 @@ fn health_json(health: &Health) -> serde_json::Value {
     };
     json!({
         "state": state,
+        "status": health.status().name(),
         "voters": health.voters,
         "available_voters": health.available_voters,
         "failure_tolerance": health.failure_tolerance(),

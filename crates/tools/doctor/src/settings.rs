@@ -187,6 +187,13 @@ impl Pages {
         setting.parse(&setting.flags().iter().map(text).collect::<Option<Vec<&str>>>()?)
     }
 
+    /// Its `--initial-advertise-peer-urls`, if that is visible and was set.
+    pub(crate) fn configured_peer_urls(&self) -> Option<&str> {
+        const FLAG: &str = "initial-advertise-peer-urls";
+        let reported = self.mainstay.as_ref().and_then(|own| own.settings.get(FLAG)).map(String::as_str);
+        reported.or_else(|| self.flag(FLAG)).filter(|urls| !["", "http://localhost:2380"].contains(urls))
+    }
+
     pub(crate) fn directories(&self) -> Option<Directories> {
         if let Some(own) = &self.mainstay {
             return Some(Directories { data: own.data_dir.clone(), wal: own.wal_dir.clone() });

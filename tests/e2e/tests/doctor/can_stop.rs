@@ -8,10 +8,12 @@ fn can_stop(fixture: &Fixture, arguments: &str) -> Output {
     fixture.shell(&format!("{} doctor --can-stop {arguments}", fixture.etcdctl))
 }
 
-fn guards_a_restart(binaries: &Binaries) {
+/// `status` is the result for a healthy cluster.
+fn guards_a_restart(binaries: &Binaries, status: &str) {
     let mut fixture = Fixture::place(binaries, 3, None).launch_all(&[]);
     fixture.use_endpoints(&[0, 1, 2], "");
-    assert_eq!(can_stop(&fixture, "m1 --wait").code, 0);
+    let approved = can_stop(&fixture, "m1 --wait -w json").ok();
+    assert!(approved.contains(&format!("\"status\":\"{status}\"")), "{approved}");
     let unknown = can_stop(&fixture, "m3 --wait");
     assert!(unknown.code == 2 && unknown.stderr.contains("m2 ("), "{unknown:?}");
     assert_ne!(can_stop(&fixture, "''").code, 0);
@@ -31,12 +33,12 @@ fn guards_a_restart(binaries: &Binaries) {
 
 #[test]
 fn a_restart_waits_for_the_previous_member() {
-    guards_a_restart(&ours());
+    guards_a_restart(&ours(), "passed");
 }
 
 #[test]
 fn a_restart_waits_for_the_previous_upstream_member() {
     for binaries in ["3.5", "3.7"].into_iter().filter_map(go_release) {
-        guards_a_restart(&binaries);
+        guards_a_restart(&binaries, "not-checked");
     }
 }

@@ -74,3 +74,18 @@ pub(crate) fn expiring() {
         get(fixture, "billing", "/version");
     });
 }
+
+/// `tests/setup/rotation_mistakes.sh` has a real rotation.
+pub(crate) fn unfinished_rotation() {
+    let fixture = Fixture::place(&ours(), 1, None);
+    let [new, _old] =
+        ["new", "old"].map(|name| Authority::new(fixture.scratch(), &format!("Mainstay etcd CA {name}")));
+    new.sign("server", LOOPBACK);
+    new.sign("client", CLIENT);
+    fixture.shell("cat Mainstay*.pem > ca.pem").ok();
+    let mut fixture = start_with_tls(fixture);
+    let finding = fixture.assert_tools_agree("ca-rotation", 1).about("m0").says("rotate-ca finish");
+    fixture.resolve_with(&finding, 0, |fixture| {
+        drop(fixture.shell("cp Mainstay*new.pem next && mv next ca.pem").ok())
+    });
+}

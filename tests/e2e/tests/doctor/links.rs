@@ -58,3 +58,18 @@ pub(crate) fn stale_peer_url() {
     let finding = broken_link(&fixture, "another server").about("m2").says(&format!("member update {id:x}"));
     fixture.resolve_with(&finding, 0, |fixture| update(fixture, fixture.members[2].peer_url()));
 }
+
+/// No member could join, and the advice repeated the URL at which nothing listened.
+pub(crate) fn restored_without_peer_url() {
+    let mut fixture = Fixture::start(1, &[]);
+    fixture.ctl(0, "snapshot save s.db");
+    fixture.members[0].stop();
+    fixture.shell("mv \"m0's data\" old && etcdutl snapshot restore s.db --data-dir \"m0's data\"").ok();
+    fixture.restart(0, NO_FLAGS);
+    fixture.announce("--learner");
+    let finding = fixture.finding("peer-url").about("m0").says("http://localhost:2380");
+    fixture.finding("not-started").says("Resolve peer-url first");
+    fixture.resolve(&finding, 0);
+    let finding = fixture.finding("not-started");
+    fixture.resolve(&finding, 0);
+}

@@ -68,6 +68,8 @@ const SCENARIOS: &[(&str, fn())] = scenarios![
     access::slow_logins,
     access::certificates,
     access::wrong_addresses,
+    links::restored_without_peer_url,
+    client_certificates::unfinished_rotation,
     space::quota_filled_with_current_data,
     space::uncompacted_history,
     space::fragmentation_and_growth,

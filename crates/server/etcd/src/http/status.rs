@@ -21,12 +21,13 @@ const RAFT_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const ARCHIVE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The flags whose effective values are reported, wherever they were set.
-const SETTINGS: [&str; 9] = [
+const SETTINGS: [&str; 10] = [
     "auto-compaction-mode",
     "auto-compaction-retention",
     "election-timeout",
     "emulated-version",
     "heartbeat-interval",
+    "initial-advertise-peer-urls",
     "max-request-bytes",
     "max-txn-ops",
     "pre-vote",

@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::ErrorCode;
 use api::etcdserverpb as pb;
 use api::version::{Minor, Version};
-use client::probe::{Failure, probe};
+use client::probe::{Failure, accepted_cas, probe};
 use client::{Client, Config, Context, Credentials, Endpoint, Error, page};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
@@ -79,8 +79,11 @@ impl Connector {
     /// A learner accepts tokens but issues none, so it needs `login`, a client that has logged in.
     pub(super) async fn open(&self, endpoint: &str, login: Option<&Client>) -> Opened {
         let until = Instant::now() + self.connect_timeout;
-        let result = match probe(&Endpoint::parse(endpoint), self.config.tls.as_ref(), until).await {
+        let (target, tls) = (Endpoint::parse(endpoint), self.config.tls.as_ref());
+        let (probed, cas) = tokio::join!(probe(&target, tls, until), accepted_cas(&target, tls, until));
+        let result = match probed {
             Ok(reached) => self.query(endpoint, login).await.map(|mut connection| {
+                connection.seen.accepted_cas = cas;
                 connection.seen.certificate = reached.certificate_expiry.map(|end| Certificate {
                     flag: Certificate::SERVER.to_owned(),
                     expiry: Some(end),

@@ -1,4 +1,5 @@
-//! Versions and settings that should be the same on all members.
+//! Versions and settings that should be the same on all members. A difference in a setting is a warning only if it can
+//! stop writes or split the data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,10 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
     findings
 }
 
-fn group_by<T: Ord>(cluster: &Cluster, value: impl Fn(Responder<'_>) -> Option<T>) -> Groups<'_, T> {
+pub(super) fn group_by<T: Ord>(
+    cluster: &Cluster,
+    value: impl Fn(Responder<'_>) -> Option<T>,
+) -> Groups<'_, T> {
     let mut groups = Groups::new();
     for responder in restart_order(cluster) {
         if let Some(value) = value(responder) {
@@ -32,7 +36,7 @@ fn group_by<T: Ord>(cluster: &Cluster, value: impl Fn(Responder<'_>) -> Option<T
     groups
 }
 
-fn describe<T>(groups: &Groups<'_, T>, show: impl Fn(&T) -> String) -> String {
+pub(super) fn describe<T>(groups: &Groups<'_, T>, show: impl Fn(&T) -> String) -> String {
     let group = |(value, members): (&T, &Vec<Responder<'_>>)| {
         format!("{} on {}", show(value), names(members.iter().copied()))
     };
@@ -149,7 +153,7 @@ fn limits(cluster: &Cluster) -> Option<Finding> {
     };
     (groups.len() > 1).then(|| {
         let what = format!("the members enforce different limits, so clients can bypass them: {}", describe(&groups, show));
-        Finding::new(Severity::Warning, Kind::Settings, what).advice(
+        Finding::new(Severity::Note, Kind::Settings, what).advice(
             "Give every member the same --limits-file. Adding the flag needs a restart. Upstream etcd enforces no limits.",
         )
     })
@@ -160,7 +164,7 @@ fn audit_logs(cluster: &Cluster) -> Option<Finding> {
     let without = names(groups.get(&false).filter(|_| groups.len() > 1)?.iter().copied());
     let what = format!("only some members have an audit log, so requests to {without} are not recorded");
     let advice = "Set --audit-log-path on every member. Upstream etcd has no audit log.";
-    Some(Finding::new(Severity::Warning, Kind::Settings, what).advice(advice))
+    Some(Finding::new(Severity::Note, Kind::Settings, what).advice(advice))
 }
 
 fn auth(cluster: &Cluster) -> Option<Finding> {
@@ -193,9 +197,9 @@ fn setting(cluster: &Cluster, setting: Setting) -> Option<Finding> {
     if groups.len() > 1 {
         let values = describe(&groups, |value| value.flags().join(" "));
         let what = format!("the members have different {}: {values}", setting.label());
-        return Some(
-            Finding::new(Severity::Warning, Kind::Settings, what).remedy(restarts(preferred(&groups)?)),
-        );
+        let is_harmful = groups.keys().any(|one| groups.keys().any(|other| conflicts(*one, *other)));
+        let severity = if is_harmful { Severity::Warning } else { Severity::Note };
+        return Some(Finding::new(severity, Kind::Settings, what).remedy(restarts(preferred(&groups)?)));
     }
     let unsafe_members = names(groups.get(&Value::Fsync(false))?.iter().copied());
     let what = format!(
@@ -203,6 +207,21 @@ fn setting(cluster: &Cluster, setting: Setting) -> Option<Finding> {
     );
     let condition = "Unless the data is disposable:";
     Some(Finding::new(Severity::Note, Kind::NoFsync, what).remedy_if(condition, restarts(Value::Fsync(true))))
+}
+
+/// Whether a member with `one` can stop writes or split the data beside a member with `other`.
+fn conflicts(one: Value, other: Value) -> bool {
+    match (one, other) {
+        _ if one == other => false,
+        // As the leader, it would cause elections. etcd requires this ratio of a single member's settings.
+        (Value::Timeouts { heartbeat_ms, .. }, Value::Timeouts { election_ms, .. }) => {
+            heartbeat_ms.saturating_mul(5) > election_ms
+        }
+        // Only the leader compacts, so the database grows to its quota while this member leads.
+        (Value::Compaction(retention), _) => retention == AutoCompaction::Off,
+        (Value::MaxRequestBytes(_) | Value::MaxTxnOps(_) | Value::Fsync(_), _) => true,
+        (Value::Timeouts { .. } | Value::PreVote(_), _) => false,
+    }
 }
 
 /// The value that all members should have. It never lowers a limit, turns off a safeguard or shortens a retention.

@@ -1,14 +1,16 @@
 //! Whether the cluster can do without one of its members, for a restart or for good.
 //!
-//! Invariant: a member that could not be checked counts as unhealthy.
+//! Invariant: a member whose health could not be confirmed counts as unhealthy. Any other check that could not be made
+//! is named in the verdict, but is no obstacle, because upstream etcd reports too little to pass them all.
 
 use std::fmt;
 
+use cli::check::{self, Status};
 use serde_json::json;
 
 use super::{health, links, membership};
 use crate::facts::{Cluster, Member, MemberId, Responder};
-use crate::finding::{Finding, Kind, Severity};
+use crate::finding::{Check, Finding, Kind, Severity};
 use crate::report::{count, printable};
 
 /// What is to happen to a member.
@@ -45,6 +47,8 @@ pub struct Verdict {
     pub member: String,
     /// Why it cannot. Empty if it can.
     pub obstacles: Vec<String>,
+    /// The checks that could not be made.
+    pub unchecked: Vec<check::Check>,
     /// Whether the cluster has too few members, so that waiting does not help.
     pub is_too_small: bool,
     /// Whether it is the leader.
@@ -54,24 +58,41 @@ pub struct Verdict {
 }
 
 impl Verdict {
+    /// The overall result.
+    pub fn status(&self) -> Status {
+        let obstacles = if self.obstacles.is_empty() { Status::Passed } else { Status::Failed };
+        Status::worst(self.unchecked.iter().map(|check| check.status).chain([obstacles]))
+    }
+
     /// The verdict on a stop, for a terminal.
     pub fn text(&self) -> String {
         let name = printable(&self.member);
-        if self.obstacles.is_empty() {
-            return format!(
-                "{name} can be stopped: the other members are healthy, have caught up and keep a quorum.\n"
-            );
+        let approval = format!(
+            "{name} can be stopped: the other members are healthy, have caught up and keep a quorum.\n"
+        );
+        match self.status() {
+            Status::Passed => approval,
+            Status::NotChecked => approval + &check::summary(&self.unchecked),
+            Status::Failed => {
+                let lines: Vec<String> =
+                    self.obstacles.iter().map(|obstacle| format!("  - {obstacle}\n")).collect();
+                format!("Do not stop {name}:\n{}", lines.concat())
+            }
         }
-        let lines: Vec<String> = self.obstacles.iter().map(|obstacle| format!("  - {obstacle}\n")).collect();
-        format!("Do not stop {name}:\n{}", lines.concat())
     }
 
     /// The verdict on a stop, as one line of JSON.
     pub fn json(&self) -> String {
-        let (can_stop, reasons) = (self.obstacles.is_empty(), &self.obstacles);
-        json!({"member": self.member, "can_stop": can_stop, "is_leader": self.is_leader, "reasons": reasons})
-            .to_string()
-            + "\n"
+        let unchecked = self.unchecked.iter().map(|it| json!({"subject": it.subject, "reason": it.reason}));
+        let object = json!({
+            "member": self.member,
+            "can_stop": !self.status().is_failure(),
+            "is_leader": self.is_leader,
+            "reasons": self.obstacles,
+            "status": self.status().name(),
+            "unchecked": unchecked.collect::<Vec<_>>(),
+        });
+        object.to_string() + "\n"
     }
 }
 
@@ -100,7 +121,8 @@ pub(crate) fn judge(
         one.member.label.is_empty() || matches!(one.kind, Kind::FilesLost | Kind::DuplicateId)
     };
     verdict.obstacles.extend(errors.clone().filter(is_general).map(describe));
-    let keeps_quorum = links::have_quorum(&ready, quorum);
+    let links = links::quorum_status(&ready, quorum);
+    let keeps_quorum = !links.is_failure();
     if departure == Departure::Stop || !keeps_quorum {
         for member in others() {
             match errors.clone().filter(|one| !is_general(one)).find(|one| one.member.label == member.label())
@@ -124,11 +146,28 @@ pub(crate) fn judge(
         }
         verdict.obstacles.push(reason);
     }
+    verdict.unchecked = unchecked(findings, target, links);
     verdict.is_too_small = others().count() < quorum;
     verdict.is_leader = cluster.leader() == target.id;
     verdict.successors =
         ready.iter().filter_map(|member| Some((member.id?, member.endpoint.clone()))).collect();
     Ok(verdict)
+}
+
+/// The missing checks that could have shown an obstacle.
+fn unchecked(findings: &[Finding], target: &Member, links: Status) -> Vec<check::Check> {
+    const RELEVANT: [Check; 5] =
+        [Check::Members, Check::Requests, Check::Corruption, Check::Disk, Check::Lag];
+    let of_finding = |finding: &Finding| {
+        let subject = Check::list(finding.skipped.iter().filter(|check| RELEVANT.contains(check)));
+        (!subject.is_empty() && finding.member.label != target.label())
+            .then(|| check::Check::not_checked(subject, describe(finding)))
+    };
+    let links = (links == Status::NotChecked).then(|| {
+        let reason = "not all of them report those, and upstream etcd never does";
+        check::Check::not_checked("new connections between the other voters", reason)
+    });
+    findings.iter().filter_map(of_finding).chain(links).collect()
 }
 
 /// Endpoints that lead to no member do not matter, such as that of a retired host.

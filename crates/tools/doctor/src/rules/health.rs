@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use cli::check::Status;
+
 use super::{divergence, links, membership, space};
 use crate::facts::{Cluster, Contact, Denial, Member, MemberId, Responder};
 use crate::finding::{Check, Finding, Severity};
@@ -64,13 +66,22 @@ impl Health {
         }
     }
 
+    /// The overall result of the checks.
+    pub fn status(&self) -> Status {
+        match (self.errors, self.warnings) {
+            (0, 0) if self.unchecked.is_empty() => Status::Passed,
+            (0, 0) => Status::NotChecked,
+            _ => Status::Failed,
+        }
+    }
+
     /// The state in one word.
     pub fn state(&self) -> State {
-        match (self.errors, self.warnings) {
-            (0, 0) if self.unchecked.is_empty() => State::Healthy,
-            (0, 0) => State::Unchecked,
-            (0, _) => State::Warning,
-            _ => State::Error,
+        match self.status() {
+            Status::Passed => State::Healthy,
+            Status::NotChecked => State::Unchecked,
+            Status::Failed if self.errors == 0 => State::Warning,
+            Status::Failed => State::Error,
         }
     }
 

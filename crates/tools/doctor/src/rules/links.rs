@@ -3,8 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use cli::check::Status;
+
 use super::names;
-use crate::facts::{Cluster, Member, Responder};
+use crate::facts::{Cluster, Member, MemberId, Responder};
 use crate::finding::{Finding, Kind, Severity};
 use crate::links::LinkFailure;
 
@@ -44,7 +46,24 @@ pub(super) fn check(cluster: &Cluster, target: &Member) -> Vec<Finding> {
             .about(target)
             .advice(advice(target, failure) + caution)
     };
-    failures(cluster, target).into_iter().map(finding).collect()
+    failures(cluster, target).into_iter().map(finding).chain(disconnected(cluster, target)).collect()
+}
+
+/// What the metrics show of members that do not try new connections, such as upstream etcd.
+fn disconnected(cluster: &Cluster, target: &Member) -> Option<Finding> {
+    cluster.responder(target)?;
+    let is_cut_off = |one: &Responder<'_>| {
+        one.member.link_to(target).is_none() && link_status(one.member, target).is_failure()
+    };
+    let sources = names(cluster.responders().filter(is_cut_off));
+    let what = format!(
+        "etcd_network_active_peers shows no connection from {sources} to its peer URL {}",
+        target.peer_urls.join(",")
+    );
+    let advice = "Unless a member has just started, check the firewall and the routes between these members. Their logs \
+                  have the error, with \"prober detected unhealthy status\".";
+    (!sources.is_empty())
+        .then(|| Finding::new(Severity::Warning, Kind::PeerLink, what).about(target).advice(advice))
 }
 
 /// Sentences for the finding of a member that runs but does not serve, as after a restart with an expired certificate.
@@ -107,20 +126,51 @@ fn advice(target: &Member, failure: LinkFailure) -> String {
     }
 }
 
-fn are_linked(one: &Member, other: &Member) -> bool {
-    let fails = |from: &Member, to: &Member| from.link_to(to).is_some_and(|link| link.failure.is_some());
-    !fails(one, other) && !fails(other, one)
+/// Whether `from` can open a new connection to `to`. An established connection does not prove that, but the lack of
+/// one disproves it, because members keep trying to connect to all their peers.
+fn link_status(from: &Member, to: &Member) -> Status {
+    if from.id == to.id {
+        return Status::Passed;
+    }
+    if let Some(link) = from.link_to(to) {
+        return if link.failure.is_some() { Status::Failed } else { Status::Passed };
+    }
+    let lacks_connection = from.observation().zip(to.id).is_some_and(|(seen, id)| {
+        seen.metrics().member_id.is_some() && !seen.metrics().active_peers.contains(&id)
+    });
+    // Upstream's gauge also drops to 0 when a single request fails, such as a snapshot for a follower.
+    let follows = |follower: &Member, leader: &Member| {
+        follower.observation().is_some_and(|seen| {
+            leader.id == Some(MemberId(seen.status.leader))
+                && follower.is_voter()
+                && matches!(seen.read, Some(Ok(_)))
+        })
+    };
+    if lacks_connection && !follows(from, to) && !follows(to, from) {
+        Status::Failed
+    } else {
+        Status::NotChecked
+    }
+}
+
+fn mutual_status(one: &Member, other: &Member) -> Status {
+    link_status(one, other).max(link_status(other, one))
 }
 
 /// Whether one of these voters can connect to a quorum of them, in both directions.
-pub(super) fn have_quorum(voters: &[&Member], quorum: usize) -> bool {
-    voters.iter().any(|leader| voters.iter().filter(|one| are_linked(leader, one)).count() >= quorum)
+pub(super) fn quorum_status(voters: &[&Member], quorum: usize) -> Status {
+    let holds = |worst: Status| {
+        voters
+            .iter()
+            .any(|leader| voters.iter().filter(|one| mutual_status(leader, one) <= worst).count() >= quorum)
+    };
+    [Status::Passed, Status::NotChecked].into_iter().find(|worst| holds(*worst)).unwrap_or(Status::Failed)
 }
 
 /// How many of the `available` voters can fail, whichever they are, so that one of the rest can still connect to a
 /// quorum. A link that was not checked counts as working.
 pub(super) fn failure_tolerance(available: &[&Member], quorum: usize) -> usize {
-    let works = |one: usize, other: usize| are_linked(available[one], available[other]);
+    let works = |one: usize, other: usize| !mutual_status(available[one], available[other]).is_failure();
     let all = 0..available.len();
     if available.len() > ENUMERATED_VOTERS_MAX {
         let fully_linked = all.clone().filter(|one| all.clone().all(|other| works(*one, other)));
@@ -129,7 +179,7 @@ pub(super) fn failure_tolerance(available: &[&Member], quorum: usize) -> usize {
     let ends_quorum = |lost: &u32| {
         let rest: Vec<&Member> =
             all.clone().filter(|one| lost >> one & 1 == 0).map(|one| available[one]).collect();
-        !have_quorum(&rest, quorum)
+        quorum_status(&rest, quorum).is_failure()
     };
     let fewest = (0..1 << available.len()).filter(ends_quorum).map(u32::count_ones).min();
     fewest.unwrap_or_default().saturating_sub(1) as usize

@@ -6,6 +6,7 @@
 //! - A rule that lacks its facts stays silent, and `coverage.rs` names the check that is missing.
 //! - No remedy deletes files. A remedy that discards history or may lose writes says so.
 
+mod ca_rotation;
 mod client_certificates;
 mod clients;
 mod configuration;
@@ -20,6 +21,7 @@ mod host;
 mod links;
 mod lost_files;
 pub(crate) mod membership;
+mod peer_url;
 mod quorum;
 mod reach;
 mod repair;
@@ -50,12 +52,14 @@ pub(crate) fn diagnose(cluster: &Cluster) -> Vec<Finding> {
     findings.extend(space::check(cluster));
     findings.extend(consistency::check(cluster));
     findings.extend(configuration::check(cluster));
+    findings.extend(ca_rotation::check(cluster));
     findings.extend(client_certificates::check(cluster));
     findings.extend(clients::check_limits(cluster));
     findings.extend(coverage::check(cluster));
     for finding in &mut findings {
         finding.details.extend(details::of(cluster, finding));
     }
+    peer_url::check(cluster, &mut findings);
     duplicates::check(cluster, &mut findings);
     lost_files::check(cluster, &mut findings);
     findings.sort_by(|one, other| {
@@ -66,10 +70,13 @@ pub(crate) fn diagnose(cluster: &Cluster) -> Vec<Finding> {
 
 /// Replaces the remedies of these findings, because they are unsafe until `first` is resolved.
 fn postpone_remedies(findings: &mut [Finding], first: Kind) {
-    let steps = vec![Step::manual(format!("Resolve {} first, then run doctor again.", first.id()))];
     for finding in findings {
-        finding.remedies = vec![Remedy { condition: String::new(), steps: steps.clone() }];
+        finding.remedies = vec![Remedy { condition: String::new(), steps: vec![resolve_first(first)] }];
     }
+}
+
+fn resolve_first(kind: Kind) -> Step {
+    Step::manual(format!("Resolve {} first, then run doctor again.", kind.id()))
 }
 
 fn names<'a>(responders: impl IntoIterator<Item = Responder<'a>>) -> String {

@@ -1,5 +1,7 @@
 //! Cases that are hard to create with real processes. The `doctor` test program covers every finding end to end.
 
+mod evidence;
+
 use std::time::Duration;
 
 use api::etcdserverpb::{AlarmMember, AlarmType, ResponseHeader, StatusResponse};

@@ -110,7 +110,7 @@ async fn can_stop(invocation: &Invocation, session: &Session) -> Outcome {
         sleep(PAUSE).await;
     };
     out(if matches!(session.printer.format, Format::Json) { verdict.json() } else { verdict.text() })?;
-    if verdict.obstacles.is_empty() { Ok(()) } else { Err(Exit::silent(1)) }
+    if verdict.status().is_failure() { Err(Exit::silent(1)) } else { Ok(()) }
 }
 
 pub(super) fn monitor(
