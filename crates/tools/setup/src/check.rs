@@ -1,6 +1,7 @@
 //! `certs check`: names every problem of a set of certificate files, from any tool. It only reads.
 
 pub(crate) mod access;
+mod command;
 mod find;
 mod source;
 #[cfg(test)]
@@ -13,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 pub use access::Reader;
 use access::{Access, access};
+use cli::check::Status;
 pub(crate) use find::hosts;
 pub use find::{default_path, find};
 use pki::inspect::{Details, Usage, check_issuer};
@@ -57,6 +59,8 @@ pub struct Target {
     pub reader: Reader,
     /// The parts of the settings around it that could not be read, and may name more certificates or addresses.
     pub gaps: Vec<String>,
+    /// Why the settings around it cannot start a member.
+    pub errors: Vec<String>,
     /// Facts about its host that are not problems of a certificate.
     pub notes: Vec<String>,
 }
@@ -72,6 +76,17 @@ pub struct Report {
     pub warnings: usize,
     /// The number of checks that could not be made.
     pub unchecked: usize,
+}
+
+impl Report {
+    /// The overall result.
+    pub fn status(&self) -> Status {
+        match (self.errors + self.warnings, self.unchecked) {
+            (0, 0) => Status::Passed,
+            (0, _) => Status::NotChecked,
+            _ => Status::Failed,
+        }
+    }
 }
 
 /// Checks the targets and the CA files that they name.
@@ -93,10 +108,11 @@ pub(crate) fn check_at(targets: &[Target], now: i64) -> Report {
     for note in targets.iter().flat_map(|target| &target.notes) {
         let _ = writeln!(report.text, "\nNote: {note}");
     }
-    report.text += &match (report.errors, report.warnings, report.unchecked) {
-        (0, 0, 0) => "\nNo problems found.\n".to_owned(),
-        (errors, warnings, 0) => format!("\nErrors: {errors}. Warnings: {warnings}.\n"),
-        (errors, warnings, unchecked) => {
+    let Report { errors, warnings, unchecked, .. } = report;
+    report.text += &match report.status() {
+        Status::Passed => "\nNo problems found.\n".to_owned(),
+        Status::Failed if unchecked == 0 => format!("\nErrors: {errors}. Warnings: {warnings}.\n"),
+        Status::NotChecked | Status::Failed => {
             format!("\nErrors: {errors}. Warnings: {warnings}. Not checked: {unchecked}.\n")
         }
     };
@@ -156,6 +172,9 @@ impl Check<'_> {
             Role::Issued => "issued by this host",
         });
         let _ = writeln!(self.report.text, "{} ({role})", shown(&self.target.cert));
+        for error in &self.target.errors {
+            self.error(&format!("the member cannot start: {error}."));
+        }
         for gap in &self.target.gaps {
             self.report.unchecked += 1;
             self.warning(&format!("not checked: {gap}."));
@@ -300,6 +319,13 @@ impl Check<'_> {
         };
         let usage = if self.target.role == Some(Role::Server) { Usage::Server } else { Usage::Client };
         let issuer = chain[0].issuer();
+        let ca_end = roots.iter().filter(|it| it.name() == issuer).map(Details::not_after).max();
+        if let Some(end) = ca_end.filter(|end| *end < chain[0].not_after()) {
+            self.line(&format!(
+                "its CA expires before it, on {}, so every copy of {ca} must be replaced by then",
+                date(end)
+            ));
+        }
         match check_issuer(chain, &roots, usage, self.now) {
             Err(reason) => {
                 let remedy = if roots.iter().chain(&chain[1..]).any(|it| it.name() == issuer) {

@@ -178,12 +178,9 @@ fn check(invocation: &Invocation) -> Outcome {
         }
     }
     let report = check::check(&targets);
+    let is_failure = report.status().is_failure();
     out(report.text)?;
-    match (report.errors, report.warnings) {
-        (0, 0) => Ok(()),
-        (0, _) => Err(Exit::silent(1)),
-        _ => Err(Exit::silent(2)),
-    }
+    if is_failure { Err(Exit::silent(if report.errors == 0 { 1 } else { 2 })) } else { Ok(()) }
 }
 
 fn issue(invocation: &Invocation) -> Outcome {

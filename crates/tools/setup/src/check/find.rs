@@ -166,7 +166,13 @@ fn of_settings(path: &Path) -> Result<Vec<Target>> {
     let mut targets: Vec<Target> =
         [server, incoming, outgoing].into_iter().chain(clients).flatten().collect();
     match targets.first_mut() {
-        Some(first) => first.gaps = source.gaps,
+        Some(first) => (first.gaps, first.errors) = (source.gaps, source.errors),
+        None if !source.errors.is_empty() => {
+            return Err(files::malformed(
+                path,
+                format!("the member cannot start: {}", source.errors.join("; ")),
+            ));
+        }
         None if source.gaps.is_empty() => {}
         None => {
             let gaps = format!(" Not checked: {}.", source.gaps.join("; "));

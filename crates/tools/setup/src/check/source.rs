@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use config::yaml::{self, Value};
 
 use super::access::Reader;
+use super::command::Command;
 use crate::files::{self, shown};
 use crate::{Result, settings};
 
@@ -16,6 +17,10 @@ pub(super) const UNIT_DIRS: [&str; 4] =
     ["/etc/systemd/system", "/run/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 /// The sections of a configuration file, and the prefixes of their variables.
 const SECTIONS: [(&str, &str); 2] = [("client-transport-security", ""), ("peer-transport-security", "peer-")];
+
+const CONFIG_FILE: &str = "ETCD_CONFIG_FILE";
+const EXPANSION: &str =
+    "systemd replaces ${NAME} only in ExecStart=, and $NAME only if that is a whole argument there";
 
 type Variables = BTreeMap<String, String>;
 
@@ -28,6 +33,8 @@ pub(super) struct Source {
     pub(super) reader: Reader,
     /// What could not be checked, and why.
     pub(super) gaps: Vec<String>,
+    /// Why the unit cannot start the member.
+    pub(super) errors: Vec<String>,
 }
 
 impl Source {
@@ -45,7 +52,7 @@ impl Source {
                 source.variables.extend(settings::parse(flags));
             }
         }
-        if let Some(path) = source.path("ETCD_CONFIG_FILE") {
+        if let Some(path) = source.path(CONFIG_FILE) {
             // etcd then ignores its flags and variables.
             source.variables.clear();
             match files::read(&path)
@@ -82,13 +89,7 @@ impl Source {
         let lines: Vec<&str> =
             text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';'])).collect();
         let text = lines.join("\n").replace("\\\n", " ");
-        let mut unit: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        for (key, value) in text.lines().filter_map(|line| line.split_once('=')) {
-            match (unit.entry(key.trim()).or_default(), value.trim()) {
-                (values, "") => values.clear(),
-                (values, value) => values.push(value),
-            }
-        }
+        let unit = service_section(&text);
         let all = |key| unit.get(key).into_iter().flatten().copied();
         self.variables.extend(all("Environment").flat_map(settings::parse));
         for file in all("EnvironmentFile") {
@@ -100,15 +101,16 @@ impl Source {
                 Err(error) => self.gaps.push(format!("an environment file ({error})")),
             }
         }
-        let command = expand(all("ExecStart").next_back().unwrap_or_default(), &self.variables);
-        let words = settings::words(&command);
-        if words.first().is_some_and(|program| program != "etcd" && !program.ends_with("/etcd")) {
-            self.gaps.push(format!("the settings and paths that {} passes on to etcd", words[0]));
-        }
-        self.variables.extend(settings::parse(&command));
         self.directory = all("WorkingDirectory").next_back().unwrap_or("/").trim_start_matches('-').into();
+        if all("ExecStart").count() > 1 && all("Type").next_back() != Some("oneshot") {
+            self.errors.push(
+                "the unit has several ExecStart= lines. Put an empty ExecStart= before the last one".into(),
+            );
+        }
+        let command = Command::parse(all("ExecStart").next_back().unwrap_or_default(), &self.variables);
+        self.read_command(&command);
         let has_other_rights =
-            all("AmbientCapabilities").any(|it| it.contains("DAC")) || command.starts_with(['+', '!']);
+            all("AmbientCapabilities").any(|it| it.contains("DAC")) || command.prefixes.contains(['+', '!']);
         self.reader = match all("User").next_back() {
             _ if has_other_rights || all("DynamicUser").next().is_some() => Reader::Unknown,
             user => Reader::User {
@@ -117,6 +119,52 @@ impl Source {
             },
         };
     }
+
+    fn read_command(&mut self, command: &Command) {
+        let flags = command.flags();
+        let environment = std::mem::take(&mut self.variables);
+        self.variables = environment.clone().into_iter().chain(flags.clone()).collect();
+        if !command.runs_etcd() {
+            let gap = format!("the settings and paths that {} passes on to etcd", command.program);
+            return self.gaps.extend((!command.program.is_empty()).then_some(gap));
+        }
+        for word in &command.omitted {
+            self.errors.push(format!("systemd omits the argument {word}. {EXPANSION}"));
+        }
+        let has_file = self.value(CONFIG_FILE).is_some();
+        for (name, value) in self.variables.iter().filter(|(name, _)| !has_file || *name == CONFIG_FILE) {
+            let is_location = name.starts_with("ETCD_")
+                && ["_FILE", "_URLS", "_INITIAL_CLUSTER"].iter().any(|suffix| name.ends_with(suffix));
+            // Only the command line is expanded.
+            let unknown = command.unknown.iter().filter(|_| flags.contains_key(name));
+            let is_literal = unknown.fold(value.clone(), |rest, it| rest.replace(it, "")).contains('$');
+            if is_location && is_literal && !self.directory.join(value).exists() {
+                self.errors.push(format!("etcd receives {name} as {value}. {EXPANSION}"));
+            }
+            if !has_file && flags.contains_key(name) && environment.get(name).is_some_and(|it| !it.is_empty())
+            {
+                self.errors.push(format!(
+                    "both {name} and its flag are set, which etcd rejects. Remove one of them"
+                ));
+            }
+        }
+    }
+}
+
+/// The values of each key. An empty value resets its list.
+fn service_section(text: &str) -> BTreeMap<&str, Vec<&str>> {
+    let (mut unit, mut is_inside) = (BTreeMap::<_, Vec<_>>::new(), false);
+    for line in text.lines() {
+        if line.starts_with('[') {
+            is_inside = line == "[Service]";
+        }
+        let Some((key, value)) = line.split_once('=').filter(|_| is_inside) else { continue };
+        match (unit.entry(key.trim()).or_default(), value.trim()) {
+            (values, "") => values.clear(),
+            (values, value) => values.push(value),
+        }
+    }
+    unit
 }
 
 fn with_drop_ins(unit: &Path, text: String) -> Result<String> {
@@ -133,7 +181,8 @@ fn with_drop_ins(unit: &Path, text: String) -> Result<String> {
             by_name.entry(path.file_name().map(ToOwned::to_owned)).or_insert(path);
         }
     }
-    by_name.values().try_fold(text, |text, path| Ok(format!("{text}\n{}", files::read(path)?)))
+    // Each file starts outside any section.
+    by_name.values().try_fold(text, |text, path| Ok(format!("{text}\n[]\n{}", files::read(path)?)))
 }
 
 /// The variables of an environment file, whose values may have blanks.
@@ -142,21 +191,6 @@ fn assignments(text: &str) -> Variables {
     let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
     let pairs = lines.filter_map(|line| line.split_once('='));
     pairs.map(|(name, value)| (name.trim().to_owned(), settings::words(value).join(" "))).collect()
-}
-
-/// Replaces `$NAME` and `${NAME}`. Unknown variables stay.
-fn expand(text: &str, variables: &Variables) -> String {
-    let mut parts = text.split('$');
-    let first = parts.next().unwrap_or_default().to_owned();
-    parts.fold(first, |done, part| {
-        let end = part.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(part.len());
-        let (name, rest) =
-            part.strip_prefix('{').and_then(|it| it.split_once('}')).unwrap_or(part.split_at(end));
-        match variables.get(name) {
-            Some(value) => format!("{done}{value}{rest}"),
-            None => format!("{done}${part}"),
-        }
-    })
 }
 
 fn configuration(text: &str) -> std::result::Result<Variables, String> {
@@ -179,6 +213,6 @@ fn configuration(text: &str) -> std::result::Result<Variables, String> {
             variables.entry(settings::variable(&format!("{prefix}{key}"))).or_insert(value);
         }
     }
-    variables.remove("ETCD_CONFIG_FILE");
+    variables.remove(CONFIG_FILE);
     Ok(variables)
 }

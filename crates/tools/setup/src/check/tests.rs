@@ -99,6 +99,45 @@ fn variables_and_the_files_of_a_unit_are_followed() {
     }
 }
 
+/// `--cert-file=$DIR/member.pem` passed, although systemd hands it to etcd unchanged.
+#[test]
+fn a_unit_is_read_as_systemd_reads_it() {
+    let it = Scratch::new();
+    let start = |flags: &str| {
+        format!("Environment=DIR=@ IP=10.0.0.1 \"ARGS={FLAGS}\"\nExecStart=/usr/bin/etcd {flags}")
+    };
+    it.write("etcd.env", "ETCD_PEER_CERT_FILE=${DIR}/member.pem\nETCD_NAME=m");
+    it.write("cost$/ca.crt", &fs::read_to_string(it.0.path().join("ca.crt")).unwrap());
+    for flags in [
+        "$ARGS $UNSET".to_owned(),
+        FLAGS.replace('@', "${DIR}").replace("10.0.0.1", "${IP}"),
+        FLAGS.replace("--", "-").replace('=', " ").replace("@/ca", "@/cost$$/ca"),
+    ] {
+        let report = it.check_unit(&start(&flags));
+        assert!(report.contains("No problems found"), "{flags}: {report}");
+    }
+    for (lines, error) in [
+        (start(&FLAGS.replace('@', "$DIR")), "receives ETCD_CERT_FILE as $DIR/member.pem"),
+        (start(&FLAGS.replace("10.0.0.1", "$IP")), "as https://$IP:2379"),
+        (start(&FLAGS.replace('@', "${DIR:-/etc}")), "as ${DIR:-/etc}/member.pem"),
+        (start(&FLAGS.replace('@', "$${DIR}")), "as ${DIR}/member.pem"),
+        (start(&FLAGS.replace('@', "${DIR}")).replace("=/usr", "=:/usr"), "as ${DIR}/member.pem"),
+        (start("--cert-file $DIR/member.pem"), "omits the argument $DIR/member.pem"),
+        (start("--config-file=$DIR/etcd.yaml"), "as $DIR/etcd.yaml"),
+        (start("${ARGS}"), "error: cannot read"),
+        (start(FLAGS) + "\nEnvironmentFile=@/etcd.env", "receives ETCD_PEER_CERT_FILE as ${DIR}/member.pem"),
+        (start(FLAGS) + " --name=m\nEnvironmentFile=@/etcd.env", "both ETCD_NAME and its flag"),
+        (start(FLAGS) + "\nExecStart=/usr/bin/etcd $ARGS", "several ExecStart="),
+    ] {
+        assert_reports(&it.check_unit(&lines), error);
+    }
+    let misplaced = format!(
+        "ExecStart=/usr/bin/etcd {}\n[Install]\nEnvironment=IP=10.0.0.1",
+        FLAGS.replace("10.0.0.1", "${IP}")
+    );
+    assert_reports(&it.check_unit(&misplaced), "whose value is not known");
+}
+
 #[test]
 fn the_client_certificate_of_the_api_server_is_found() {
     let it = Scratch::new();
