@@ -11,6 +11,7 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use doctor::GENERATED_CA_PREFIX;
 use pki::inspect::{Details, Usage, check_issuer};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
@@ -26,7 +27,6 @@ pub(crate) const MEMBER: &str = "etcd-member";
 /// Certificates are valid for this many seconds before they were issued, for hosts whose clocks are behind.
 pub(crate) const BACKDATE: i64 = 3600;
 const CA_LIFETIME: Duration = Duration::from_secs(3650 * 86_400);
-const CA_PREFIX: &str = "Mainstay etcd CA ";
 pub(crate) const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// In Unix seconds.
@@ -172,7 +172,7 @@ pub(crate) fn is_due(certificate: &Details, now: i64) -> bool {
 
 /// Whether these commands have created the CA of this name.
 pub(crate) fn is_generated(name: &str) -> bool {
-    name.starts_with(CA_PREFIX)
+    name.starts_with(GENERATED_CA_PREFIX)
 }
 
 /// Whether a file has a CA that these commands have created, as the CA file of each client of their clusters does.
@@ -192,7 +192,7 @@ pub(crate) fn pem_block(der: &[u8]) -> String {
 }
 
 fn name_of(key: &KeyPair) -> String {
-    format!("{CA_PREFIX}{}", hex::encode(&Sha256::digest(key.public_key_raw())[..8]))
+    format!("{GENERATED_CA_PREFIX}{}", hex::encode(&Sha256::digest(key.public_key_raw())[..8]))
 }
 
 fn params(common_name: Option<&str>, validity: &Validity) -> CertificateParams {

@@ -54,6 +54,17 @@ errors! {
     NotApplied { name: String } =>
         "member {name} is in a CA rotation that this host has not applied, so nothing was changed. First run etcdctl \
          certs rotate-ca apply here, and then finish the rotation on every host",
+    ConcurrentRotation { name: String } =>
+        "member {name} is in another rotation, which was started at the same time and takes precedence. Discard this \
+         host's file, and apply the other rotation's file on every host, including this one. If that file is lost, \
+         repeat etcdctl certs rotate-ca start on that member's host",
+    SupersededRotation { path: String } =>
+        "two rotations were started at the same time, and the one that this host is in takes precedence over {path}. \
+         Discard that file, and apply the other rotation's file on every host. If that is lost, repeat etcdctl certs \
+         rotate-ca start on this host",
+    UnfinishedElsewhere { members: String } =>
+        "no rotation is in progress on this host, but certificates of another CA are still accepted by {members}. Run \
+         etcdctl certs rotate-ca finish on the host of each, and then restart any member that runs upstream etcd",
     ExistingData { path: String } =>
         "{path} already has a member's data; the package starts a member when it is installed. If nothing \
          uses that member, add --move-existing-data, which stops the service and moves the data aside",

@@ -16,10 +16,11 @@ use std::time::{Duration, Instant};
 use pki::inspect::Details;
 use serde::{Deserialize, Serialize};
 
-use crate::authority::{Authority, is_generated};
+use crate::authority::Authority;
 use crate::cluster::Cluster;
 use crate::files::{self, MARK, PUBLIC, SECRET, failed, malformed, shown};
 use crate::limits::{self, Limits};
+use crate::rotate::succession::{self, Succession};
 use crate::settings::{self, Settings};
 use crate::{Address, Error, Generation, Holder, Result};
 
@@ -318,15 +319,9 @@ impl Host {
         Ok(authority)
     }
 
-    /// Whether this is the newest CA in `ca.crt`, or a new successor of one that is trusted.
+    /// Whether this is the CA in use, or one that this host may move to.
     pub(crate) fn accepts(&self, authority: &Authority) -> Result<bool> {
-        let trusted = self.certificates(TRUST)?;
-        let rank =
-            |name| trusted.iter().filter(|it| is_generated(it.name())).position(|it| it.name() == name);
-        Ok(match rank(authority.name()) {
-            Some(rank) => rank == 0,
-            None => authority.rotation.as_ref().is_some_and(|it| rank(it.previous.name()).is_some()),
-        })
+        Ok(matches!(succession::of(self, authority)?, Succession::Current | Succession::Next))
     }
 
     /// The names of the CAs that this host trusts.

@@ -7,9 +7,12 @@ use std::time::Duration;
 use gotext::for_shell;
 use sha2::{Digest, Sha256};
 
-use crate::authority::{MEMBER, pem, validity};
+use crate::authority::{Authority, MEMBER, pem, validity};
+use crate::cluster::Dialer;
 use crate::files::{self, MARK, Owner, PUBLIC, SECRET, shown};
-use crate::host::{ISSUED, MEMBER_PEM, ROOT_PEM, TRUST};
+use crate::host::{ISSUED, MEMBER_PEM, ROOT_PEM, State, TRUST};
+use crate::rotate::accepted::Survey;
+use crate::rotate::{RESTART_CLIENTS, elsewhere};
 use crate::{Address, Error, Generation, Host, Result, cluster, date, now, settings};
 
 const CLIENT_ENV: &str = "client.env";
@@ -17,6 +20,11 @@ const CLIENT_CERT: &str = "client.crt";
 const CLIENT_KEY: &str = "client.key";
 /// RFC 5280, appendix A.1.
 const COMMON_NAME_MAX: usize = 64;
+
+/// A machine that is no member cannot see how far a rotation has come.
+const UNFINISHED_KEY: &str = "Warning: the CA key's file is in a rotation, so ca.crt has the old CA too. Do not copy that file to a \
+    member, which would then accept the old CA again.\nIf the rotation is finished, update the key's file: on any host, repeat \
+    etcdctl certs rotate-ca finish with --ca-key.\n";
 
 /// Whom a certificate is for.
 #[derive(Clone, Debug)]
@@ -80,18 +88,23 @@ pub async fn issue(host: &Host, holder: &Holder, output: &Path, lifetime: Durati
         (!host.has_external_key() || host.state()?.is_some()).then(|| host.open()).transpose()?;
     let mut authority = if member.is_some() { host.authority()? } else { host.read_authority()? };
     authority.extend(now())?;
-    let validity = validity(now(), lifetime);
+    // Its holder cannot verify any member once the copy of the CA's certificate has expired.
+    let (wanted, ca_end) = (validity(now(), lifetime), authority.certificate.not_after());
+    let validity = *wanted.start()..=ca_end.min(*wanted.end());
+    let limit = if validity == wanted { "" } else { ", together with its ca.crt" };
     let issued = authority.issue(holder, &validity)?;
     let (status, endpoints) = match &mut member {
-        Some((_, state)) => (cluster::refresh(host, state).await? + "\n", state.cluster.endpoints()),
+        Some((_, state)) => (check_cluster(host, state, &authority).await?, state.cluster.endpoints()),
         None => (String::new(), Vec::new()),
     };
-    let restart = match holder {
-        Holder::User(_) | Holder::PasswordLogin if authority.rotation.is_some() => {
-            format!("The CA is being rotated. {}\n", crate::rotate::RESTART_CLIENTS)
-        }
-        _ => String::new(),
-    };
+    let is_rotating = authority.rotation.is_some();
+    let mut rotation = String::new();
+    if is_rotating && holder.addresses().is_empty() {
+        rotation = format!("The CA is being rotated. {RESTART_CLIENTS}\n");
+    }
+    if is_rotating && member.is_none() {
+        rotation += UNFINISHED_KEY;
+    }
     let (cert, key, pair) = if let Holder::Member(..) = holder {
         let root = authority.issue(&Holder::root(), &validity)?.combined();
         (ROOT_PEM, ROOT_PEM, [(MEMBER_PEM, issued.combined(), SECRET), (ROOT_PEM, root, SECRET)])
@@ -125,12 +138,32 @@ pub async fn issue(host: &Host, holder: &Holder, output: &Path, lifetime: Durati
         files::write(&record, &format!("{holder} in {}\n{}", shown(&output), issued.chain), PUBLIC, None)?;
     }
     Ok(format!(
-        "Issued a certificate for {holder} in {}: {}.\nIt expires {}. To renew it, repeat this command.\n{restart}\n{status}{}",
+        "Issued a certificate for {holder} in {}: {}.\nIt expires {}{limit}. To renew it, repeat this command.\n{rotation}\n{status}{}",
         shown(&output),
         outputs.iter().map(|(name, ..)| *name).collect::<Vec<_>>().join(", "),
         date(*validity.end()),
-        next_steps(holder, &output),
+        next_steps(holder, &output, &authority),
     ))
+}
+
+/// Fails if the other members are moving to a CA that this host lacks. Returns lines that describe the cluster.
+async fn check_cluster(host: &Host, state: &mut State, authority: &Authority) -> Result<String> {
+    let mut lines = vec![cluster::refresh(host, state).await?];
+    let (dialer, known) = (Dialer::of(host), pem(host.certificates(TRUST)?.iter().chain(authority.roots())));
+    let (ahead, survey) =
+        tokio::join!(elsewhere::ahead_of(&dialer, &state.cluster, &known), Survey::of(host, &state.cluster));
+    if let Some(name) = ahead {
+        return Err(Error::NotApplied { name });
+    }
+    // During a rotation, the cross-signed certificate leads to the old CA.
+    if let Some(names) = survey.rejecting(authority.name()).filter(|_| authority.rotation.is_none()) {
+        lines.push(format!(
+            "Warning: this host's CA is not accepted by {names}, and neither is the new certificate. A host may have missed \
+             a CA rotation; run etcdctl doctor."
+        ));
+    }
+    lines.extend(survey.gap().map(|gap| format!("{gap}.")));
+    Ok(lines.join("\n") + "\n")
 }
 
 /// Who gets the files. An application that was given the directory keeps it, but nobody can prepare one to receive a key.
@@ -174,7 +207,7 @@ fn record_path(host: &Host, holder: &Holder, output: &Path) -> Result<PathBuf> {
     Ok(host.path(ISSUED).join(format!("{name}-{id}.crt")))
 }
 
-fn next_steps(holder: &Holder, output: &Path) -> String {
+fn next_steps(holder: &Holder, output: &Path, authority: &Authority) -> String {
     let source = format!("use the certificate with:\n  . {}\n", shown(&output.join(CLIENT_ENV)));
     match holder {
         Holder::User(name) if name == "root" => format!("Next, {source}"),
@@ -193,9 +226,12 @@ fn next_steps(holder: &Holder, output: &Path) -> String {
             "The certificate has the name {}. If ETCD_PEER_CERT_ALLOWED_CN in the member's etcd.env has another,\n\
              repeat this command with --generation and the number at the end of that name.\n\
              Next, copy the directory to the member's host, and run in it:\n  \
-             sudo install -m 644 ca.crt /etc/etcd/\n  sudo install -m 600 -o etcd member.pem /etc/etcd/\n  \
-             sudo install -m 600 root.pem /etc/etcd/\n",
-            generation.member_name()
+             sudo etcdctl certs check --cert member.pem --cacert /etc/etcd/ca.crt\n\
+             If that rejects the issuer or calls it the old CA, the host has another CA than this key, so stop. Otherwise run:\n  \
+             {}sudo install -m 600 -o etcd member.pem /etc/etcd/\n  sudo install -m 600 root.pem /etc/etcd/\n",
+            generation.member_name(),
+            // Only the commands of a rotation may change which CAs a member accepts.
+            if authority.rotation.is_some() { "" } else { "sudo install -m 644 ca.crt /etc/etcd/\n  " },
         ),
     }
 }

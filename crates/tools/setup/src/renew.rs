@@ -84,6 +84,13 @@ pub(crate) fn reconcile(
     let trusted = host.certificates(TRUST)?;
     // The previous CA is not added again where the rotation is finished.
     let roots = authority.roots().take(if trusted.is_empty() { 2 } else { 1 });
+    if trusted.is_empty() && authority.rotation.is_some() {
+        crate::progress(&format!(
+            "Warning: the CA key's file is in a rotation, so the new {TRUST} has the old CA too. If the other hosts have \
+             finished that rotation, run:\n  {}",
+            host.command("certs rotate-ca finish")
+        ));
+    }
     let bundle = pem(roots.chain(trusted.iter().filter(|it| it.name() != authority.name())));
     if bundle != pem(&trusted) {
         files::write(&host.path(TRUST), &bundle, PUBLIC, None)?;

@@ -3,12 +3,17 @@
 //! Between `apply` and `finish`, a host trusts both CAs and presents a chain that leads to either. Hosts and clients
 //! can therefore move in any order. `reopen` returns a host to that state.
 
+pub(crate) mod accepted;
 pub(crate) mod elsewhere;
 pub(crate) mod missed;
 mod readiness;
+pub(crate) mod succession;
+#[cfg(test)]
+mod tests;
 
 use std::path::Path;
 
+use cli::check::Status;
 use serde::{Deserialize, Serialize};
 
 use crate::authority::{Authority, Rotation, is_generated, pem};
@@ -18,7 +23,9 @@ use crate::files::{self, PUBLIC, shown};
 use crate::host::{MEMBER_PEM, ROOT_PEM, State, TRUST};
 use crate::renew::{Renewal, reconcile};
 use crate::{Destination, Error, Host, Key, Result, Sealed, now};
+use accepted::Survey;
 pub use readiness::{DownMembers, Readiness};
+use succession::Succession;
 
 /// The cross-signed certificate and the old CA's certificate of the last rotation that this host has finished.
 const PREVIOUS_CA: &str = "private/previous-ca.crt";
@@ -53,6 +60,7 @@ pub async fn start(host: &Host, destination: &Destination) -> Result<Sealed> {
     let key = destination.seal(&NewAuthority { authority: authority.to_pem() })?;
     host.save_authority(&authority)?;
     reconcile(host, &state, &authority, Renewal::WhenDue, now())?;
+    check_not_superseded(host, &state, &authority).await?;
     let message = format!(
         "This host now uses {:?}, and still trusts the old CA.\n{}\nNext, copy {} to every other member's host, and run there:\n  {}\n\
          Then give every client new files from etcdctl certs issue.\n{RESTART_CLIENTS}\n",
@@ -64,20 +72,37 @@ pub async fn start(host: &Host, destination: &Destination) -> Result<Sealed> {
     Ok(Sealed { key, message })
 }
 
-/// Members of two different rotations could never finish.
-async fn check_no_rotation(host: &Host, state: &State) -> Result<()> {
+/// The members that are in a rotation.
+async fn rotating(host: &Host, state: &State) -> Vec<elsewhere::Rotating> {
     let dialer = Dialer::of(host);
     let cluster = dialer.cluster(state).await.unwrap_or_else(|_| state.cluster.clone());
-    let first = elsewhere::rotating(&dialer, &cluster).await.into_iter().next();
+    elsewhere::rotating(&dialer, &cluster).await
+}
+
+/// Clients that have moved to one new CA would have to move again.
+async fn check_no_rotation(host: &Host, state: &State) -> Result<()> {
+    let first = rotating(host, state).await.into_iter().next();
     first.map_or(Ok(()), |member| Err(Error::OtherRotation { name: member.name }))
+}
+
+/// Another host may have passed [`check_no_rotation`] at the same moment.
+async fn check_not_superseded(host: &Host, state: &State, authority: &Authority) -> Result<()> {
+    let previous = authority.rotation.as_ref().map(|it| it.previous.name());
+    let wins = |other: &elsewhere::Rotating| {
+        Some(&other.old_ca[..]) == previous && succession::takes_precedence(&other.new_ca, authority.name())
+    };
+    let winner = rotating(host, state).await.into_iter().find(wins);
+    winner.map_or(Ok(()), |member| Err(Error::ConcurrentRotation { name: member.name }))
 }
 
 /// Moves this host to the new CA. A host that did not have the old key does not store the new one.
 pub async fn apply(host: &Host, file: &Path, key: &Key) -> Result<String> {
     let mut authority = Authority::parse(&envelope::open::<NewAuthority>(file, key)?.authority, file)?;
     let (_lock, mut state) = host.open()?;
-    if !host.accepts(&authority)? {
-        return Err(Error::UnrelatedCa { path: shown(file) });
+    match succession::of(host, &authority)? {
+        Succession::Current | Succession::Next => {}
+        Succession::Superseded => return Err(Error::SupersededRotation { path: shown(file) }),
+        Succession::Unrelated => return Err(Error::UnrelatedCa { path: shown(file) }),
     }
     if !is_in_progress(host)? && host.certificates(TRUST)?.iter().any(|it| it.name() == authority.name()) {
         let status = cluster::refresh(host, &mut state).await?;
@@ -86,7 +111,9 @@ pub async fn apply(host: &Host, file: &Path, key: &Key) -> Result<String> {
     authority.extend(now())?;
     if files::exists(&host.ca_key)? {
         // Only this cluster's key may be replaced.
-        host.authority()?;
+        if succession::of(host, &host.read_authority()?)? == Succession::Unrelated {
+            return Err(Error::UnrelatedCa { path: shown(&host.ca_key) });
+        }
         host.save_authority(&authority)?;
     }
     reconcile(host, &state, &authority, Renewal::WhenDue, now())?;
@@ -129,8 +156,7 @@ pub async fn finish(host: &Host) -> Result<String> {
     if !is_in_progress(host)? {
         elsewhere::check_applied(host, &state).await?;
     }
-    let mut key_note =
-        "Unless you have done so on another host, repeat this with --ca-key, which updates that file.\n";
+    let mut key_note = "Unless you have done so on another host, repeat this with --ca-key. Until then, that file still has the old CA.\n";
     save_previous_ca(host)?;
     if has_key(host)? {
         let mut authority = host.authority()?;
@@ -146,14 +172,42 @@ pub async fn finish(host: &Host) -> Result<String> {
         key_note =
             "Replace your saved copy of the CA key with the new one, or a restore will reject all clients.\n";
     }
-    if !is_in_progress(host)? {
+    let (was_open, newest) = (is_in_progress(host)?, newest_ca(host)?);
+    remove_old_ca(host, &newest, was_open)?;
+    let own = accepted::check_only(host, &state.identity.client_url(), &newest).await;
+    let result = match own.status {
+        Status::Passed if was_open => {
+            "This host now rejects the certificates and invitations of the old CA. Open connections are not affected.\n"
+                .to_owned()
+        }
+        Status::Passed => String::new(),
+        Status::NotChecked => format!("{own}.\n"),
+        Status::Failed => format!("Warning: {}.\n", own.reason),
+    };
+    let status = cluster::refresh(host, &mut state).await?;
+    if !was_open {
         return Ok(format!(
-            "This host trusts only one CA. If it has missed a rotation, run etcdctl certs rotate-ca apply first.\n{}\n",
-            cluster::refresh(host, &mut state).await?
+            "This host trusts only one CA. If it has missed a rotation, run etcdctl certs rotate-ca apply first.\n{result}{status}\n"
         ));
     }
-    let (mut trusted, newest) = (host.certificates(TRUST)?, newest_ca(host)?);
+    let remaining = Survey::of(host, &state.cluster).await.unfinished(&newest);
+    Ok(format!(
+        "{result}{key_note}{status}\n{}\
+         Next, finish on the remaining hosts, and copy {} to the clients, so that they stop trusting the old CA too.\n\
+         To close open connections, restart one member at a time, once etcdctl doctor --can-stop allows it.\n\
+         If a client is locked out, give it new files and restart it, or run on each host:\n  {}\n",
+        remaining.map(|names| format!("The old CA is still accepted by {names}.\n")).unwrap_or_default(),
+        shown(&host.path(TRUST)),
+        host.command("certs rotate-ca reopen"),
+    ))
+}
+
+/// A host that has finished may have been given a cross-signed chain again, which makes it appear to be rotating.
+fn remove_old_ca(host: &Host, newest: &str, is_open: bool) -> Result<()> {
     for name in [MEMBER_PEM, ROOT_PEM] {
+        if !is_open && host.certificates(name)?.get(1).is_none_or(|it| it.name() != newest) {
+            continue;
+        }
         let (path, (issuer, text)) = (host.path(name), without_old_ca(host, name)?);
         if issuer != newest {
             return Err(files::malformed(
@@ -163,17 +217,9 @@ pub async fn finish(host: &Host) -> Result<String> {
         }
         files::write(&path, &text, files::SECRET, files::Owner::of(&path).ok())?;
     }
+    let mut trusted = host.certificates(TRUST)?;
     trusted.retain(|it| it.name() == newest || !is_generated(it.name()));
-    files::write(&host.path(TRUST), &pem(&trusted), PUBLIC, None)?;
-    Ok(format!(
-        "This host now rejects the certificates and invitations of the old CA. Open connections are not affected.\n{key_note}{}\n\
-         Next, finish on the remaining hosts, and copy {} to the clients, so that they stop trusting the old CA too.\n\
-         To close open connections, restart one member at a time, once etcdctl doctor --can-stop allows it.\n\
-         If a client is locked out, give it new files and restart it, or run on each host:\n  {}\n",
-        cluster::refresh(host, &mut state).await?,
-        shown(&host.path(TRUST)),
-        host.command("certs rotate-ca reopen"),
-    ))
+    if is_open { files::write(&host.path(TRUST), &pem(&trusted), PUBLIC, None) } else { Ok(()) }
 }
 
 /// Saves what [`reopen`] needs. A repeated `finish` no longer finds the cross-signed certificate, and keeps the file.

@@ -32,6 +32,11 @@ fn a_rotation_spares_clients_and_the_quorum() {
 }
 
 #[test]
+fn a_rotation_survives_mistakes() {
+    run_isolated(&[&script("rotation_mistakes.sh")]);
+}
+
+#[test]
 fn a_cluster_is_set_up_and_its_ca_is_rotated() {
     run_isolated(&[&script("local.sh")]);
 }

@@ -11,7 +11,8 @@ use crate::{Error, Host, Result, files, progress};
 /// A member that trusts two CAs.
 pub(super) struct Rotating {
     pub(super) name: String,
-    new_ca: String,
+    pub(super) new_ca: String,
+    pub(super) old_ca: String,
 }
 
 /// The responding members that are in a rotation.
@@ -19,13 +20,17 @@ pub(super) async fn rotating(dialer: &Dialer, cluster: &Cluster) -> Vec<Rotating
     let inspect = async |member: &Member| {
         let chain = dialer.chain(member.peer_urls.first()?).await?;
         let cross_signed = Details::all(pem_block(chain.get(1)?).as_bytes()).ok()?.pop()?;
-        Some(Rotating { name: member.name.clone(), new_ca: cross_signed.name().to_owned() })
+        Some(Rotating {
+            name: member.name.clone(),
+            new_ca: cross_signed.name().to_owned(),
+            old_ca: cross_signed.issuer(),
+        })
     };
     join_all(cluster.members.iter().map(inspect)).await.into_iter().flatten().collect()
 }
 
 /// The name of a member that is rotating to a CA which `trust`, a PEM text, lacks.
-async fn ahead_of(dialer: &Dialer, cluster: &Cluster, trust: &str) -> Option<String> {
+pub(crate) async fn ahead_of(dialer: &Dialer, cluster: &Cluster, trust: &str) -> Option<String> {
     let trusted = Details::all(trust.as_bytes()).unwrap_or_default();
     let is_ahead =
         |it: &Rotating| is_generated(&it.new_ca) && trusted.iter().all(|ca| ca.name() != it.new_ca);

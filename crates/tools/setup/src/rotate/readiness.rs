@@ -4,6 +4,7 @@ use futures_util::future::join_all;
 use usage::certificates::{ClientCertificate, ClientCertificates};
 use usage::report::{self, Report};
 
+use super::accepted::Survey;
 use super::{RESTART_CLIENTS, is_in_progress, newest_ca, without_old_ca};
 use crate::authority::{MEMBER, is_generated, pem};
 use crate::cluster::{self, Dialer, Member};
@@ -52,7 +53,8 @@ impl Readiness {
     pub async fn check(host: &Host) -> Result<Readiness> {
         let (_lock, state) = host.open()?;
         if !is_in_progress(host)? {
-            return Err(Error::NotRotating);
+            let members = Survey::of(host, &state.cluster).await.unfinished(&newest_ca(host)?);
+            return Err(members.map_or(Error::NotRotating, |members| Error::UnfinishedElsewhere { members }));
         }
         let (newest, dialer, root) = (newest_ca(host)?, new_only(host)?, Dialer::as_root(host));
         let own_url = state.identity.peer_url();
