@@ -47,11 +47,17 @@ jobs:
           cache: false
       - run: rustup default 1.95
       - uses: Swatinem/rust-cache@v2
+      - run: sudo apt-get update -q && sudo apt-get install -y -q faketime
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - name: Run 300 seeds that no earlier night has run
         run: |
           first=$((1000000 + GITHUB_RUN_NUMBER * 300))
           cargo xtask drill --seeds "$first..$((first + 300))" --jobs 12
+      - name: Run 300 new lives of two sites
+        if: ${{ !cancelled() }}
+        run: |
+          first=$((1000000 + GITHUB_RUN_NUMBER * 300))
+          cargo xtask drill --plan sites --seeds "$first..$((first + 300))" --jobs 12
       - uses: actions/upload-artifact@v4
         if: failure()
         with:

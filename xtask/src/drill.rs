@@ -19,9 +19,11 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
     build.args(programs.map(|name| format!("--bin={name}"))).run()?;
     let mut drill = Cmd::new(target_dir().join("debug/drill")).args(arguments);
     if runs_drills {
-        peers::ensure("3.7.5")?;
         let sequences =
             Cmd::new(target_dir().join("debug/drill")).args(arguments).args(["--print"]).output()?;
+        if sequences.lines().any(|sequence| !sequence.contains("+sites")) {
+            peers::ensure("3.7.5")?;
+        }
         for (setting, version) in [("+peer-3.5", "3.5.35"), ("+peer-3.6", "3.6.18")] {
             if sequences.contains(setting) {
                 peers::ensure(version)?;

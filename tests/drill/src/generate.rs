@@ -248,6 +248,7 @@ mod tests {
             .map(plan)
             .chain((0..300).map(crate::compare::generate::plan))
             .chain(crate::named::samples())
+            .chain((0..300).map(crate::sites::generate::plan))
             .collect();
         assert_eq!(plans[7], plan(7));
         for action in Action::value_variants() {

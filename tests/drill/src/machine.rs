@@ -25,7 +25,7 @@ pub(crate) enum Release {
 pub(crate) struct Releases {
     current: PathBuf,
     pub(crate) previous: Option<PathBuf>,
-    upstream: PathBuf,
+    upstream: Option<PathBuf>,
     /// Whether the user has chosen the upstream release.
     is_pinned: bool,
 }
@@ -38,11 +38,7 @@ fn upstream_dir(version: &str) -> Checked<PathBuf> {
 }
 
 impl Releases {
-    pub(crate) fn find(
-        current: Option<PathBuf>,
-        previous: Option<PathBuf>,
-        upstream: Option<&str>,
-    ) -> Checked<Releases> {
+    pub(crate) fn find(current: Option<PathBuf>, previous: Option<PathBuf>) -> Checked<Releases> {
         let checked = |dir: PathBuf| match ["etcd", "etcdctl", "etcdutl"]
             .iter()
             .find(|name| !dir.join(name).exists())
@@ -53,15 +49,21 @@ impl Releases {
         Ok(Releases {
             current: checked(current.unwrap_or_else(|| harness::ours().etcd.with_file_name("")))?,
             previous: previous.map(checked).transpose()?,
-            upstream: upstream_dir(upstream.unwrap_or("3.7"))?.canonicalize()?,
-            is_pinned: upstream.is_some(),
+            upstream: None,
+            is_pinned: false,
         })
+    }
+
+    pub(crate) fn find_upstream(&mut self, version: Option<&str>) -> Checked {
+        self.upstream = Some(upstream_dir(version.unwrap_or("3.7"))?.canonicalize()?);
+        self.is_pinned = version.is_some();
+        Ok(())
     }
 
     pub(crate) fn for_plan(&self, plan: &Plan) -> Checked<Releases> {
         match plan.settings.iter().copied().find_map(Setting::peer_version) {
             Some(version) if !self.is_pinned => {
-                Ok(Releases { upstream: upstream_dir(version)?, ..self.clone() })
+                Ok(Releases { upstream: Some(upstream_dir(version)?), ..self.clone() })
             }
             _ => Ok(self.clone()),
         }
@@ -71,7 +73,7 @@ impl Releases {
         match release {
             Release::Current => &self.current,
             Release::Previous => self.previous.as_ref().expect("the runner has checked that it is given"),
-            Release::Upstream => &self.upstream,
+            Release::Upstream => self.upstream.as_ref().expect("it is found for every plan that can use it"),
         }
     }
 

@@ -3,7 +3,7 @@
 //! Reading order: `plan.rs` and `generate.rs` (what to do), `runner.rs` and `shrink.rs` (one process per drill), and
 //! within that process `world.rs`, `machine.rs`, `volume.rs`, `load.rs`, `ledger.rs`, `steps.rs` and `checks.rs`.
 //! `compare.rs` is the mode that compares what clients experience, and `exemption.rs` lists what is not compared.
-//! `named.rs` has the plans that repeat one kind of fault, and `stress.rs` runs them.
+//! `named.rs` has the plans that repeat one kind of fault, and `stress.rs` runs them. `sites.rs` runs the plan `sites`.
 #![allow(clippy::disallowed_methods, reason = "processes are waited for")]
 
 mod checks;
@@ -18,6 +18,7 @@ mod named;
 mod plan;
 mod runner;
 mod shrink;
+mod sites;
 mod steps;
 mod stress;
 mod tools;
@@ -36,7 +37,7 @@ use clap::{ArgGroup, Parser};
 
 use crate::compare::Comparer;
 use crate::machine::Releases;
-use crate::plan::{Action, Plan};
+use crate::plan::{Action, Plan, Setting};
 use crate::runner::Runner;
 use crate::verdict::{Check, Failure};
 
@@ -85,6 +86,7 @@ struct Arguments {
         long,
         value_name = "N",
         default_value_t = 3,
+        default_value_if("plan", "sites", "3"),
         default_value_if("plan", ArgPredicate::IsPresent, "0")
     )]
     shrink: usize,
@@ -133,8 +135,12 @@ fn main() -> ExitCode {
 fn run(arguments: Arguments, drills: &[(String, Plan)]) -> Result<ExitCode, Failure> {
     let cores = std::thread::available_parallelism()?.get();
     let per_core = if arguments.compare.is_enabled { COMPARISONS_PER_CORE } else { JOBS_PER_CORE };
+    let mut releases = Releases::find(arguments.binaries, arguments.previous)?;
+    if drills.iter().any(|(_, plan)| !plan.has(Setting::Sites)) {
+        releases.find_upstream(arguments.named.release.as_deref())?;
+    }
     let runner = Runner {
-        releases: Releases::find(arguments.binaries, arguments.previous, arguments.named.release.as_deref())?,
+        releases,
         logs: std::path::absolute(arguments.logs)?,
         jobs: arguments.jobs.map_or(per_core * cores, NonZeroUsize::get),
         comparer: arguments.compare.is_enabled.then(|| Comparer::new(arguments.compare)).transpose()?,

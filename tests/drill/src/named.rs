@@ -1,4 +1,4 @@
-//! `--plan`: generates long sequences that repeat one kind of fault under `+stress`.
+//! `--plan`: generates long sequences that repeat one kind of fault under `+stress`, or the life of two sites.
 
 use clap::ValueEnum;
 use e2e::corrupt::Damage;
@@ -14,6 +14,7 @@ enum Name {
     Kills,
     Partitions,
     Corruption,
+    Sites,
 }
 
 #[derive(clap::Args)]
@@ -80,6 +81,7 @@ impl Options {
             plan: Plan { voters, settings, steps: Vec::new() },
         };
         match name {
+            Name::Sites => return Some(crate::sites::generate::plan(seed)),
             Name::Kills => generator.kills(self),
             Name::Partitions => {
                 // With an old peer, the last voter already runs upstream etcd.
@@ -192,7 +194,8 @@ pub(crate) fn samples() -> impl Iterator<Item = Plan> {
 mod tests {
     #[test]
     fn named_plans_can_be_replayed() {
-        for plan in super::samples() {
+        for plan in super::samples().chain((0..500).map(crate::sites::generate::plan)) {
+            crate::sites::check_supported(&plan).unwrap();
             crate::stress::check_supported(&plan).unwrap();
             assert_eq!(plan.to_string().parse(), Ok(plan));
         }

@@ -19,9 +19,9 @@ use crate::compare::{self, Comparer};
 use crate::exemption::Exemption;
 use crate::machine::Releases;
 use crate::plan::{MACHINES, Plan, Setting};
-use crate::stress;
 use crate::verdict::{Check, Checked, Comparison, Outcomes, STAGES, Service};
 use crate::world::World;
+use crate::{sites, stress};
 
 const TIME_LIMIT: Duration = Duration::from_secs(900);
 /// Named plans can have any length.
@@ -80,11 +80,12 @@ impl Runner {
 
     /// Runs a drill. If it passes, returns how it ended.
     pub(crate) fn judge(&self, plan: &Plan, logs: &Path) -> Checked<String> {
+        sites::check_supported(plan)?;
         if let Some(comparer) = &self.comparer {
             return comparer.judge(self, plan, logs);
         }
         stress::check_supported(plan)?;
-        if plan.has(Setting::Stress) {
+        if plan.has(Setting::Stress) || plan.has(Setting::Sites) {
             return self.spawn(plan, Subject::Mainstay, logs.join("mainstay"));
         }
         if compare::generate::is_comparison(plan) {
@@ -179,6 +180,10 @@ pub(crate) fn execute(job: &Path) {
         std::thread::sleep(limit);
         finish::<()>(&Check::Setup.fail(format!("the drill has not ended after {limit:?}")));
     });
+    if plan.has(Setting::Sites) {
+        Fabric::with(MACHINES, move |fabric| finish(&sites::run(&job, &plan, fabric)));
+        return;
+    }
     Fabric::with(MACHINES, move |fabric| match World::new(&job, &plan, fabric) {
         Ok(mut world) => match &job.clients {
             Some(program) => finish(&compare::side::run(&mut world, program)),

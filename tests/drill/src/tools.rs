@@ -56,6 +56,24 @@ impl Pki {
     }
 }
 
+pub(crate) fn decode(output: &std::process::Output) -> Output {
+    let [stdout, stderr] =
+        [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text).into_owned());
+    Output { code: output.status.code().unwrap_or(-1), stdout, stderr }
+}
+
+pub(crate) fn unless_crashed(line: &str, output: Output) -> Checked<Output> {
+    // The shell reports a signal as a code above 128.
+    if !(0..=128).contains(&output.code) || output.stderr.contains("panicked at") {
+        return Check::Crash.fail(format!(
+            "`{line}` crashed with code {}: {}",
+            output.code,
+            output.stderr.trim()
+        ));
+    }
+    Ok(output)
+}
+
 impl World<'_> {
     fn command(&self, release: Release, line: &str) -> Command {
         self.machines.iter().for_each(Machine::refresh_files);
@@ -74,19 +92,10 @@ impl World<'_> {
 
     /// Runs a command line with the tools of a release, and confirms its prompt. It may fail, but not crash.
     pub(crate) fn shell(&self, release: Release, line: &str) -> Checked<Output> {
-        let output = harness::output_with_input(&mut self.command(release, line), "yes\n", PATIENCE);
-        let [stdout, stderr] =
-            [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
-        let code = output.status.code().unwrap_or(-1);
-        self.trace(&format!(
-            "$ {line} -> {code} {}",
-            stderr.lines().last().filter(|_| code != 0).unwrap_or_default()
-        ));
-        // The shell reports a signal as a code above 128.
-        if release == Release::Current && (!(0..=128).contains(&code) || stderr.contains("panicked at")) {
-            return Check::Crash.fail(format!("`{line}` crashed with code {code}: {}", stderr.trim()));
-        }
-        Ok(Output { code, stdout, stderr })
+        let output = decode(&harness::output_with_input(&mut self.command(release, line), "yes\n", PATIENCE));
+        let error = output.stderr.lines().last().filter(|_| output.code != 0).unwrap_or_default();
+        self.trace(&format!("$ {line} -> {} {error}", output.code));
+        if release == Release::Current { unless_crashed(line, output) } else { Ok(output) }
     }
 
     /// Kills a tool after a number of milliseconds.

@@ -28,6 +28,9 @@ pub(crate) enum Check {
     Tool,
     Upstream,
     Clients,
+    Credentials,
+    Revisions,
+    Status,
     /// The drill itself could not run.
     Setup,
 }
