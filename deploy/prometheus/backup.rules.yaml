@@ -4,8 +4,9 @@ groups:
   - name: etcd-backup
     rules:
       # The recovery point also advances while the cluster is idle. Raise the limit if --flush-every exceeds 5 minutes.
+      # A time in the future comes from a wrong clock, and would otherwise silence the alert.
       - alert: EtcdBackupStale
-        expr: time() - mainstay_backup_recovery_point_timestamp_seconds > 600
+        expr: abs(time() - mainstay_backup_recovery_point_timestamp_seconds) > 600
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -41,3 +42,10 @@ groups:
         annotations:
           summary: "The backup at {{ $labels.instance }} has not saved a change of authentication, users or roles"
           description: Give the backup the credentials of a user with the root role, so that it can take a full snapshot.
+      - alert: EtcdBackupPartStopped
+        expr: mainstay_backup_part_stopped == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The backup at {{ $labels.instance }} no longer saves the {{ $labels.part }}"
+          description: Run etcdctl backup status, which gives the cause. If its password has changed, restart the backup with the new one.

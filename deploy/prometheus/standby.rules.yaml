@@ -3,9 +3,9 @@
 groups:
   - name: etcd-standby
     rules:
-      # The recovery point also advances while the source is idle.
+      # The recovery point also advances while the source is idle. A time in the future comes from a wrong clock.
       - alert: EtcdStandbyBehind
-        expr: time() - mainstay_standby_recovery_point_timestamp_seconds > 300
+        expr: abs(time() - mainstay_standby_recovery_point_timestamp_seconds) > 300
         for: 5m
         labels: { severity: critical }
         annotations:

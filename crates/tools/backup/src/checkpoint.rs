@@ -5,6 +5,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::history::Succession;
+use super::parts::Records;
+use super::sample::Sample;
 use super::{Full, Life, Store, record};
 use crate::Error;
 
@@ -48,6 +51,13 @@ pub(crate) struct Checkpoint {
     pub(crate) origin: Option<Origin>,
     /// The newest full snapshot. Only it has the current users and roles, so its loss must be noticed.
     pub(crate) snapshot: Option<Full>,
+    /// A full snapshot is due until one has this revision.
+    #[serde(default)]
+    pub(crate) snapshot_needed: i64,
+    pub(crate) succession: Option<Succession>,
+    pub(crate) sample: Option<Sample>,
+    #[serde(default)]
+    pub(crate) parts: Records,
 }
 
 /// The result of reading the file.
@@ -71,6 +81,13 @@ impl Checkpoint {
             Ok(checkpoint) => Loaded { checkpoint, is_corrupt: false },
             Err(error) => Loaded { checkpoint: None, is_corrupt: error == record::Error::Corrupt },
         })
+    }
+
+    /// Hides snapshots that a wrong clock has sorted after the newest one, whose users would then not be restored.
+    pub(crate) fn hide_misdated_snapshots(&self, life: &mut Life) {
+        if let Some(newest) = self.snapshot.as_ref().filter(|newest| life.full.contains(newest)) {
+            life.full.retain(|full| full <= newest || !newest.supersedes(full));
+        }
     }
 
     /// The newest full snapshot, if the timeline has neither it nor a later one.

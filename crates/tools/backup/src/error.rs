@@ -45,6 +45,13 @@ pub enum Error {
         /// Lists the timelines that exist.
         choices: String,
     },
+    /// Several timelines may be the one to restore.
+    Ambiguous {
+        /// Why, and a description of each timeline.
+        reason: String,
+        /// The names of those that may be meant.
+        candidates: Vec<String>,
+    },
     /// A single pass was stopped before it had saved everything.
     Interrupted,
     /// The directory or prefix holds no timeline.
@@ -160,6 +167,7 @@ impl fmt::Display for Error {
                 for_shell(repository)
             ),
             Error::UnknownTimeline { name, choices } => write!(f, "the backup has no timeline {name:?}. {choices}"),
+            Error::Ambiguous { reason, .. } => f.write_str(reason),
             Error::Interrupted => f.write_str("interrupted before the backup was complete"),
             Error::NoBackup => f.write_str("there is no backup here; check the path"),
             Error::Storage { path, cause } => write!(f, "{path}: {cause}"),

@@ -29,16 +29,18 @@ use super::changes::{Change, Fingerprint, Writer};
 use super::checkpoint::Checkpoint;
 use super::encryption::Recipients;
 use super::feed::now;
+use super::history::{Claim, History, decide};
 use super::log::{Recurring, log};
 use super::metrics::Metrics;
 use super::policy::{self, Policy, Recorded, Request};
 use super::probe::{Observation, present};
 use super::resume::{Position, Resume};
 use super::retention::prune;
+use super::sample::Sample;
 use super::schedule::Schedule;
 use super::snapshot::{Saved, Snapshot};
 use super::status::RecoveryPoint;
-use super::{Changes, Life, Store, lives};
+use super::{Changes, Life, Store, lives, parts};
 use crate::Error;
 
 /// Pause between a failure and the next attempt.
@@ -170,6 +172,8 @@ struct Backup<'a> {
     life: Life,
     checkpoint: Checkpoint,
     checkpoint_writes: Recurring,
+    /// Which parts had stopped when the checkpoint was last written.
+    stopped_parts: [bool; 3],
     recorder: Rc<Recorder<'a>>,
     /// The newest raft term that was seen.
     term: u64,
@@ -196,7 +200,8 @@ impl<'a> Backup<'a> {
             life: Life::default(),
             checkpoint: Checkpoint::default(),
             checkpoint_writes: Recurring::default(),
-            recorder: Rc::new(Recorder::new(job, &Life::default())),
+            stopped_parts: [false; 3],
+            recorder: Rc::new(Recorder::new(job, &Life::default(), &Checkpoint::default())),
             term: 0,
             snapshot: None,
             cancel: watch::Sender::new(false),
@@ -250,8 +255,10 @@ impl<'a> Backup<'a> {
         let Position { life, checkpoint, feed, changes, revision } = position;
         if life.name != self.life.name {
             self.cancel_snapshot().await;
+            self.recorder = Rc::new(Recorder::new(job, &life, &checkpoint));
             self.checkpoint = checkpoint;
-            self.recorder = Rc::new(Recorder::new(job, &life));
+        } else {
+            self.checkpoint.snapshot_needed = self.checkpoint.snapshot_needed.max(checkpoint.snapshot_needed);
         }
         self.recorder.recipients.replace(self.recipients().cloned());
         // Earlier releases did not record it.
@@ -267,7 +274,7 @@ impl<'a> Backup<'a> {
     /// Reads the repository and the cluster, and finds where to continue.
     async fn start(&mut self) -> Result<Start, Failure> {
         let Job { client, store, wanted, .. } = self.job;
-        let (recorded, mut lives) = (Recorded::load(store).await?, lives(&store.list().await?));
+        let (recorded, lives) = (Recorded::load(store).await?, lives(&store.list().await?));
         // Checked after the listing, which may lack what has just vanished.
         self.must_have_files()?;
         // A running writer outlasts the loss of the file.
@@ -278,11 +285,15 @@ impl<'a> Backup<'a> {
         let rejected =
             |conflict| Failure::Fatal(Error::Conflict { repository: store.location().into(), conflict });
         let policy = wanted.request.apply(&known, &lives).map_err(rejected)?;
-        let newest = match lives.pop() {
-            Some(life) => Some((Checkpoint::load(store, &life).await?.checkpoint.unwrap_or_default(), life)),
-            None => None,
-        };
-        if let Some((checkpoint, life)) = &newest {
+        let mut timelines = Vec::new();
+        for life in lives {
+            let checkpoint = Checkpoint::load(store, &life).await?.checkpoint.unwrap_or_default();
+            timelines.push((life, checkpoint));
+        }
+        let histories: Vec<History> =
+            timelines.iter().map(|(life, checkpoint)| History::of(life, Some(checkpoint))).collect();
+        let claim = if self.has_files() { Claim::Cluster(self.life.cluster) } else { Claim::Latest };
+        if let Some((life, checkpoint)) = decide(&histories, claim).claimed.map(|nth| &timelines[nth]) {
             // Also while the cluster is unreachable, the metrics show how old the backup is.
             publish(self.job.metrics, &recent_files(life), checkpoint);
         }
@@ -290,11 +301,12 @@ impl<'a> Backup<'a> {
         let header = present(client).await.map_err(Error::Request)?;
         self.term = header.raft_term;
         let method = Method::detect(client).await.map_err(Error::Request)?;
-        let observation = Observation { at, header: Ok(header), auth: Some(method.read(client).await) };
+        let (auth, sample) = (Some(method.read(client).await), Sample::read(client).await.ok());
+        let observation = Observation { at, header: Ok(header), auth, sample };
         let encrypted = policy.recipients.is_some();
         self.adopt(policy, &recorded).await?;
         let resume = Resume { client, store, header, encrypted };
-        let position = resume.position(newest.map(|(checkpoint, life)| (life, checkpoint))).await?;
+        let position = resume.position(timelines, &histories).await?;
         Ok(Start { position, method, observation })
     }
 
@@ -381,14 +393,23 @@ impl<'a> Backup<'a> {
 
     /// A failure is only logged, because no data depends on the checkpoint.
     async fn save_checkpoint(&mut self) {
+        self.collect_parts();
         if self.has_files() && self.must_have_files().is_ok() {
             let failure = self.checkpoint.save(self.job.store, &self.life).await.err();
+            if failure.is_none() {
+                self.stopped_parts = self.checkpoint.parts.stopped();
+            }
             self.job.metrics.update(|values| values.errors += u64::from(failure.is_some()));
             self.checkpoint_writes.report("cannot update the checkpoint", failure.as_ref());
         }
     }
 
-    fn publish(&self) {
+    fn collect_parts(&mut self) {
+        self.checkpoint.parts.clone_from(&self.recorder.parts.borrow());
+    }
+
+    fn publish(&mut self) {
+        self.collect_parts();
         publish(self.job.metrics, &self.life, &self.checkpoint);
     }
 
@@ -420,6 +441,9 @@ impl<'a> Backup<'a> {
             Err(error) if self.job.wanted.once => return Err(error),
             Err(error) => {
                 self.schedule.failed();
+                if self.checkpoint.has_unsaved_auth() {
+                    self.recorder.parts.borrow_mut().users.failed(&error);
+                }
                 self.job.report(&format!("the full snapshot failed: {error}; retrying"));
                 return Ok(());
             }
@@ -429,6 +453,7 @@ impl<'a> Backup<'a> {
             self.schedule.saved_auth_change(tokio::time::Instant::now());
         }
         (self.checkpoint.snapshot_auth, self.checkpoint.snapshot_recipients) = (saved.auth, saved.recipients);
+        self.recorder.parts.borrow_mut().users.succeeded(saved.full.at, saved.full.revision);
         // Older files no longer decide when the next snapshot is due.
         self.life.changes.retain(|changes| changes.last > saved.full.revision);
         self.checkpoint.snapshot = Some(saved.full.clone());
@@ -455,7 +480,8 @@ fn recent_files(life: &Life) -> Life {
     let full = life.full[life.full.len().saturating_sub(RECENT_SNAPSHOTS)..].to_vec();
     let first = full.first().map_or(0, |full| full.revision);
     let changes = life.changes.iter().filter(|changes| changes.last >= first).cloned().collect();
-    Life { full, changes, ..life.without_files() }
+    let hashes = life.hashes.last().copied().into_iter().collect();
+    Life { full, changes, hashes, ..life.without_files() }
 }
 
 /// Updates the metrics from a timeline. While it cannot restore anything, the previous values stay and age.
@@ -464,6 +490,7 @@ fn publish(metrics: &Metrics, life: &Life, checkpoint: &Checkpoint) {
     metrics.update(|values| {
         values.recovery_point = point.or(values.recovery_point);
         values.snapshot_ms = life.full.last().map_or(values.snapshot_ms, |full| full.at);
+        values.parts = parts::of(life, Some(checkpoint));
         values.has_unsaved_auth = checkpoint.has_unsaved_auth();
     });
 }

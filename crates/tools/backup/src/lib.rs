@@ -19,7 +19,8 @@
 //!
 //! Reading order: this file (names), `changes.rs` (content), `store.rs` and `directory.rs` (where they are), `feed.rs`
 //! (how changes arrive), `keep.rs` (the writer's loop, with `resume.rs`, `snapshot.rs` and `retention.rs`), `past.rs` (how a
-//! revision is found in the files), `restore/` (restoring and verifying).
+//! revision is found in the files), `history.rs` (which timeline is meant), `parts.rs` (what has stopped), `restore/`
+//! (restoring and verifying).
 
 #![allow(clippy::disallowed_methods, reason = "deadlines, and the times in file names")]
 
@@ -32,9 +33,11 @@ pub mod duration;
 pub mod encryption;
 mod error;
 mod feed;
+pub mod history;
 mod keep;
 pub mod log;
 pub mod metrics;
+pub mod parts;
 pub mod past;
 pub mod policy;
 mod probe;
@@ -43,6 +46,7 @@ pub mod restore;
 mod resume;
 mod retention;
 mod s3;
+mod sample;
 mod schedule;
 mod snapshot;
 mod state;
@@ -58,6 +62,8 @@ pub use keep::{Job, Keep, keep};
 pub use s3::{Setting, Settings};
 pub use state::{HashFile, StateFile};
 pub use store::Store;
+
+use crate::status::is_future;
 
 /// One history of a cluster, and the directory that holds it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -100,6 +106,11 @@ pub struct Changes {
 }
 
 impl Full {
+    /// Whether it was taken after `other`. A time in the future comes from a wrong clock, and proves nothing.
+    pub fn supersedes(&self, other: &Full) -> bool {
+        self > other || (self.revision == other.revision && is_future(other.at) && !is_future(self.at))
+    }
+
     fn name(&self) -> String {
         format!("full-{:020}-{:013}.db", self.revision, self.at)
     }
@@ -160,6 +171,12 @@ impl Life {
         let states = self.states.iter().rev().map(StateFile::name);
         let names = names.chain(states).chain(self.hashes.iter().map(HashFile::name));
         names.map(|name| self.path(&name)).collect()
+    }
+
+    /// The oldest revision in the names of its files.
+    pub(crate) fn first(&self) -> i64 {
+        let changes = self.changes.first().map(|changes| changes.first);
+        self.full.iter().map(|full| full.revision).chain(changes).min().unwrap_or(0)
     }
 
     /// The revision up to which it has followed the cluster: changes continue after it.

@@ -14,14 +14,14 @@ pub fn log(text: &str) {
 /// A step that is repeated every few seconds. Only the first of consecutive failures is logged.
 #[derive(Default)]
 pub(super) struct Recurring {
-    is_failing: bool,
+    pub(super) failure: Option<Error>,
 }
 
 impl Recurring {
     pub(super) fn report(&mut self, what: &str, failure: Option<&Error>) {
-        if let Some(error) = failure.filter(|_| !self.is_failing) {
+        if let Some(error) = failure.filter(|_| self.failure.is_none()) {
             log(&format!("{what}: {error}"));
         }
-        self.is_failing = failure.is_some();
+        self.failure = failure.cloned();
     }
 }

@@ -13,6 +13,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
+use super::parts::{self, PartStatus};
 use super::status::RecoveryPoint;
 
 /// Further connections wait in the listen queue.
@@ -29,6 +30,7 @@ pub(super) struct Values {
     /// When the newest full snapshot was taken, in Unix milliseconds; 0 if there is none.
     pub(super) snapshot_ms: i64,
     pub(super) has_unsaved_auth: bool,
+    pub(super) parts: Vec<PartStatus>,
     pub(super) written_bytes: u64,
     pub(super) deleted_files: u64,
     pub(super) errors: u64,
@@ -124,6 +126,7 @@ impl Values {
             metric("written_bytes_total", "Bytes of snapshots and changes saved.", self.written_bytes as f64),
             metric("deleted_files_total", "Files deleted by the retention.", self.deleted_files as f64),
             metric("errors_total", "Failed requests to the cluster or the repository.", self.errors as f64),
+            parts::metrics("mainstay_backup_", &self.parts),
         ]
         .concat()
     }

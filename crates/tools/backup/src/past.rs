@@ -5,6 +5,8 @@
 
 use std::ops::RangeInclusive;
 
+use super::checkpoint::Checkpoint;
+use super::status::is_future;
 use super::{Changes, Full, Life};
 
 /// A full snapshot and the change files that take it to a revision.
@@ -120,6 +122,21 @@ pub(crate) fn gaps(life: &Life) -> Vec<RangeInclusive<i64>> {
     gaps
 }
 
+/// The last time at which the cluster is known to have had nothing after `revision`, in Unix milliseconds.
+///
+/// Only the newest records count, so one file from a wrong clock does not date all later ones. The result is in the
+/// future only if all of them are.
+pub(crate) fn time_at(life: &Life, checkpoint: Option<&Checkpoint>, revision: i64) -> i64 {
+    let snapshots = life.full.iter().map(|full| (full.revision, full.at));
+    let changes = life.changes.iter().map(|file| (file.last, file.at));
+    let polled = checkpoint.map(|checkpoint| (checkpoint.revision, checkpoint.time_ms));
+    let reached =
+        || snapshots.clone().chain(changes.clone()).chain(polled).filter(|(last, _)| *last <= revision);
+    let newest = reached().map(|(last, _)| last).max();
+    let times = reached().filter(|(last, _)| Some(*last) == newest).map(|(_, time)| time);
+    times.max_by_key(|time| (!is_future(*time), *time)).unwrap_or(0)
+}
+
 /// A time in UTC, to the second.
 pub fn shown(milliseconds: i64) -> String {
     format!("{}Z", cli::text::date_and_time((milliseconds / 1000).unsigned_abs()))
@@ -172,6 +189,16 @@ pub(super) mod tests {
         let life = Life { full, ..Life::new(1, 7) };
         let taken = |time| plan(&life, RestorePoint { revision: 9, time }).unwrap().snapshot.at;
         assert_eq!([Some(50), Some(250), None].map(taken), [100, 200, 300]);
+    }
+
+    /// One file that was dated a day ahead made a stopped backup look current for that day.
+    #[test]
+    fn a_time_in_the_future_dates_only_its_own_revision() {
+        let mut life = timeline(&[10], &[(11, 20), (21, 30)]);
+        life.changes[0].at = i64::MAX;
+        assert_eq!([20, 30].map(|revision| time_at(&life, None, revision)), [i64::MAX, 300]);
+        let polled = Checkpoint { revision: 20, time_ms: 250, ..Checkpoint::default() };
+        assert_eq!(time_at(&life, Some(&polled), 20), 250);
     }
 
     #[test]

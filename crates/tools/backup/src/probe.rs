@@ -11,6 +11,7 @@ use super::auth::{self, Method};
 use super::checkpoint::AuthState;
 use super::feed::{ANSWER_WAIT, now};
 use crate::Disruption;
+use crate::sample::Sample;
 
 /// A member reads its entire database for a hash.
 const HASH_WAIT: Duration = Duration::from_secs(600);
@@ -24,18 +25,28 @@ pub(super) struct Observation {
     pub(super) header: Result<ResponseHeader, Error>,
     /// `None` if it was not requested, or the cluster is unavailable.
     pub(super) auth: Option<Result<AuthState, Error>>,
+    /// `None` if it was not requested, or could not be read. The previous sample then stays valid.
+    pub(super) sample: Option<Sample>,
 }
 
-/// Polls the revision, and the state of authentication if a method is given.
-pub(super) async fn observe(client: &Client, method: Option<Method>) -> Observation {
+/// What a poll reads besides the revision.
+#[derive(Clone, Copy)]
+pub(super) struct Extras {
+    pub(super) auth: Option<Method>,
+    pub(super) takes_sample: bool,
+}
+
+/// Polls the cluster.
+pub(super) async fn observe(client: &Client, extras: Extras) -> Observation {
     let at = now();
     let header = present(client).await;
-    let auth = match (&header, method) {
+    let auth = match (&header, extras.auth) {
         (Err(error), _) => auth::is_denial(error).then_some(Ok(auth::DENIED)),
         (Ok(_), Some(method)) => Some(method.read(client).await),
         (Ok(_), None) => None,
     };
-    Observation { at, header, auth }
+    let sample = if extras.takes_sample && header.is_ok() { Sample::read(client).await.ok() } else { None };
+    Observation { at, header, auth, sample }
 }
 
 /// The current revision, term and ids of a cluster, from a linearizable read.

@@ -1,16 +1,18 @@
-//! Decides whether the writer continues the newest timeline or starts a new one.
+//! Decides whether the writer continues the timeline of its cluster or starts a new one.
 //!
 //! Invariants:
 //! - Changes continue where the newest file ends, even if another process wrote that file, and only if the cluster
 //!   still has what is in it. A restored cluster has another history, often under the same id and address, so it gets
 //!   its own timeline.
-//! - Revisions that were compacted before they were saved leave a gap, and a full snapshot follows the gap.
+//! - Revisions that were compacted before they were saved leave a gap, and a full snapshot follows the gap. The timeline
+//!   continues only if the cluster's keys agree with its sample (`sample.rs`).
 //! - No private key is needed.
 
 use std::time::Duration;
 
 use api::ErrorCode;
 use api::etcdserverpb::{RangeRequest, ResponseHeader};
+use api::mvccpb::KeyValue;
 use client::{Client, Config, Context};
 use prost::Message;
 use snapcopy::Sha256;
@@ -18,9 +20,11 @@ use snapcopy::Sha256;
 use super::changes::{self, Change, Fingerprint};
 use super::checkpoint::{Checkpoint, Origin};
 use super::feed::{Begun, Feed, now};
+use super::history::{Claim, History, Succession, Verdict, decide};
 use super::log::log;
 use super::probe::read_at;
 use super::restore::diff::is_too_large;
+use super::sample::{Evidence, Sample};
 use super::{Life, Store, encryption, record};
 use crate::{Disruption, Error};
 
@@ -30,6 +34,8 @@ const PAGE_KEYS: usize = 500;
 /// A response of several keys that exceeds this is not received, and fewer are requested.
 const PAGE_BYTES_MAX: usize = 16 << 20;
 const PAGE_WAIT: Duration = Duration::from_secs(120);
+/// The number of keys among which those of a sample are searched.
+const SEARCHED_KEYS: usize = 50_000;
 
 /// A timeline, and a watch that continues it.
 pub(super) struct Position {
@@ -48,8 +54,10 @@ enum Standing {
     Same(Feed, Vec<Change>),
     /// The revisions to compare are compacted.
     Compacted,
-    /// Something else, or there is nothing to compare with.
+    /// Another history.
     Other,
+    /// There is nothing to compare with.
+    Unknown,
 }
 
 /// What the decision depends on.
@@ -63,23 +71,32 @@ pub(super) struct Resume<'a> {
 }
 
 impl Resume<'_> {
-    /// Continues `newest` if the cluster still has that history, and otherwise starts a timeline.
-    pub(super) async fn position(&self, newest: Option<(Life, Checkpoint)>) -> Result<Position, Error> {
-        let until = self.header.revision;
+    /// Continues the cluster's timeline if the cluster still has that history, and otherwise starts one. `histories`
+    /// describe `timelines`.
+    pub(super) async fn position(
+        &self,
+        mut timelines: Vec<(Life, Checkpoint)>,
+        histories: &[History],
+    ) -> Result<Position, Error> {
+        let (until, cluster) = (self.header.revision, self.header.cluster_id);
         // The newest timeline has the last name, even after a clock was set back.
-        let begun_at = newest.as_ref().map_or(0, |(life, _)| life.begun() + 1).max(now());
-        let previous = newest.as_ref().map(|(life, _)| (life.name.clone(), life.cluster));
-        let mut with_gap = None;
-        if let Some((mut life, checkpoint)) = newest {
+        let begun_at = timelines.last().map_or(0, |(life, _)| life.begun() + 1).max(now());
+        let decision = decide(histories, Claim::Cluster(cluster));
+        if matches!(decision.verdict, Verdict::Replaced | Verdict::Contested) {
+            log(RIVAL_WARNING);
+        }
+        let (mut with_gap, mut evidence) = (None, Evidence::None);
+        if let Some((mut life, checkpoint)) = decision.claimed.map(|nth| timelines.swap_remove(nth)) {
             match self.standing(&mut life, &checkpoint).await? {
                 Standing::Same(feed, changes) => {
                     let revision = changes.last().map_or(life.followed(), Change::revision);
                     return Ok(Position { life, checkpoint, feed, changes, revision });
                 }
-                // At least one revision must be missing, or the gap would not be visible later.
-                Standing::Compacted if life.last() + 1 < until => with_gap = Some((life, checkpoint)),
-                _ => {}
+                Standing::Compacted => evidence = self.compare_keys(&life, &checkpoint).await?,
+                Standing::Other => evidence = Evidence::Differs,
+                Standing::Unknown => {}
             }
+            with_gap = (evidence == Evidence::Continues).then_some((life, checkpoint));
         }
         // The watch starts at the current revision, not after it, so that the next run has something to compare.
         let is_compacted =
@@ -90,35 +107,54 @@ impl Resume<'_> {
             return Err(just_compacted());
         };
         let has_first_change = changes.first().is_some_and(|change| change.revision() == until);
-        if let Some((life, checkpoint)) = with_gap.filter(|_| has_first_change) {
+        let revision = changes.last().map_or(until, Change::revision);
+        if let Some((life, mut checkpoint)) = with_gap.filter(|_| has_first_change) {
             let last = life.followed();
-            log(&format!(
-                "revisions after {last} were compacted before they were saved; taking a full snapshot"
-            ));
-            return Ok(Position { life, checkpoint, feed, changes, revision: until });
+            log(&if last + 1 < until {
+                format!(
+                    "revisions after {last} were compacted before they were saved; taking a full snapshot"
+                )
+            } else {
+                format!("revision {last} is compacted, so it cannot be compared; taking a full snapshot")
+            });
+            // A sample does not cover every key, so a restore must not depend on the earlier files.
+            checkpoint.snapshot_needed = until;
+            return Ok(Position { life, checkpoint, feed, changes, revision });
         }
-        let mut checkpoint = Checkpoint::default();
+        let own = decision.claimed.map(|nth| &histories[nth]);
+        let differing = own.filter(|_| evidence == Evidence::Differs).map(|own| &own.name[..]);
+        let succession = Some(Succession::new(histories, cluster, until, differing));
+        let mut checkpoint = Checkpoint { succession, ..Checkpoint::default() };
         if until > 1 && !has_first_change {
             checkpoint.origin = Some(self.origin(until).await?.ok_or_else(just_compacted)?);
         }
         let life = Life { encrypted: self.encrypted, ..Life::new(begun_at, self.header.cluster_id) };
-        if let Some((previous, cluster)) = previous {
-            let cause = if cluster == life.cluster {
-                "it was restored or replaced, or its history is compacted".to_owned()
-            } else {
-                format!(
-                    "the cluster id differs: {:x}, not {cluster:x}; unless this cluster replaces that one, give it \
-                     its own directory or prefix",
-                    life.cluster
-                )
-            };
-            log(&format!(
-                "starting timeline {}: the cluster does not continue {previous} ({cause})",
-                life.name
-            ));
+        if let Some(previous) = own.or(histories.last()) {
+            log_new_timeline(&life, previous, evidence);
         }
-        let revision = changes.last().map_or(until, Change::revision);
         Ok(Position { life, checkpoint, feed, changes, revision })
+    }
+
+    /// Compares the cluster's keys with those that the timeline has sampled, or else changed last.
+    async fn compare_keys(&self, life: &Life, checkpoint: &Checkpoint) -> Result<Evidence, Error> {
+        let recorded = checkpoint.sample.as_ref().filter(|sample| sample.is_usable_at(life.last()));
+        let sample = match (recorded, life.changes.iter().max_by_key(|changes| changes.last)) {
+            (Some(sample), _) => sample.clone(),
+            (None, Some(newest)) if !life.encrypted => {
+                let bytes = self.store.read(&life.path(&newest.name())).await?;
+                Sample::of_changes(&changes::read(&bytes).unwrap_or_default())
+            }
+            // An empty store is the beginning of every history.
+            _ if life.last() <= 1 => return Ok(Evidence::Continues),
+            _ => return Ok(Evidence::None),
+        };
+        let (mut kvs, request) = (Vec::new(), RangeRequest { keys_only: true, ..Default::default() });
+        let collect = |page: &[KeyValue]| {
+            kvs.extend_from_slice(page);
+            kvs.len() < SEARCHED_KEYS
+        };
+        self.scan(request, collect).await.map_err(Error::Request)?;
+        Ok(sample.judge(&kvs))
     }
 
     /// Compares the end of a timeline with the same revisions in the cluster.
@@ -126,14 +162,17 @@ impl Resume<'_> {
         let header = &self.header;
         let term = life.changes.iter().map(|changes| changes.term).max().unwrap_or(0);
         let is_behind = life.last() > header.revision || term > header.raft_term;
-        if life.cluster != header.cluster_id || is_behind || life.encrypted != self.encrypted {
+        if is_behind {
             return Ok(Standing::Other);
+        }
+        if life.encrypted != self.encrypted {
+            return Ok(Standing::Unknown);
         }
         let mut saved = self.last_saved(life).await?;
         if saved.is_empty() && life.last() > 1 {
             let Some(origin) = checkpoint.origin.as_ref().filter(|origin| origin.revision == life.last())
             else {
-                return Ok(Standing::Other);
+                return Ok(Standing::Unknown);
             };
             match self.origin(origin.revision).await? {
                 Some(found) if found == *origin => {}
@@ -154,7 +193,7 @@ impl Resume<'_> {
                 Begun::Changes(..) if life.followed() < header.revision => {
                     return Err(Error::Disrupted(Disruption::WatchSilent));
                 }
-                Begun::Changes(..) => return Ok(Standing::Other),
+                Begun::Changes(..) => return Ok(Standing::Unknown),
                 Begun::Compacted(oldest) => {
                     let count = saved.len();
                     saved.retain(|saved| saved.revision >= oldest);
@@ -189,35 +228,71 @@ impl Resume<'_> {
     /// Hashes the keyspace at a revision; `None` if that is compacted. `HashKV` does not serve here, because its
     /// result changes with compaction.
     async fn origin(&self, revision: i64) -> Result<Option<Origin>, Error> {
+        let mut hash = Sha256::default();
+        let add = |page: &[KeyValue]| {
+            page.iter().for_each(|kv| hash.update(kv.encode_length_delimited_to_vec()));
+            true
+        };
+        match self.scan(RangeRequest { revision, ..Default::default() }, add).await {
+            Ok(()) => Ok(Some(Origin { revision, sha256: record::hex(hash) })),
+            Err(error) if error.is(ErrorCode::Compacted) => Ok(None),
+            Err(error) => Err(Error::Request(error)),
+        }
+    }
+
+    /// Reads the keyspace in pages with the options of `request`, for as long as `visit` returns true.
+    async fn scan(
+        &self,
+        request: RangeRequest,
+        mut visit: impl FnMut(&[KeyValue]) -> bool,
+    ) -> Result<(), client::Error> {
         let config = Config { max_answer_bytes: PAGE_BYTES_MAX, log: None, ..self.client.config().clone() };
-        let bounded = Client::connect(config).await.map_err(Error::Request)?;
-        let (mut hash, mut key, mut limit) = (Sha256::default(), vec![0], 1_usize);
+        let bounded = Client::connect(config).await?;
+        let (mut key, mut limit) = (vec![0], 1_usize);
         loop {
             let range_end = "\0".into();
-            let request = RangeRequest {
-                key: key.clone().into(),
-                range_end,
-                revision,
-                limit: limit as i64,
-                ..Default::default()
-            };
+            let request =
+                RangeRequest { key: key.clone().into(), range_end, limit: limit as i64, ..request.clone() };
             let client = if limit > 1 { &bounded } else { self.client };
             let page = match client.call(request, Context::timeout(PAGE_WAIT)).await {
                 Err(error) if limit > 1 && is_too_large(&error) => {
                     limit = limit.div_ceil(8);
                     continue;
                 }
-                Err(error) if error.is(ErrorCode::Compacted) => return Ok(None),
-                page => page.map_err(Error::Request)?,
+                page => page?,
             };
             limit = (limit * PAGE_BYTES / page.encoded_len().max(1)).clamp(1, PAGE_KEYS.min(limit * 2));
-            page.kvs.iter().for_each(|kv| hash.update(kv.encode_length_delimited_to_vec()));
-            match page.kvs.last().filter(|_| page.more) {
+            let wants_more = visit(&page.kvs);
+            match page.kvs.last().filter(|_| page.more && wants_more) {
                 Some(last) => key = [&last.key[..], &[0]].concat(),
-                None => return Ok(Some(Origin { revision, sha256: record::hex(hash) })),
+                None => return Ok(()),
             }
         }
     }
+}
+
+const RIVAL_WARNING: &str = "Warning: another cluster has also written to this repository since this cluster's backup \
+     began. If that one has replaced this cluster, stop this cluster and its backup. Otherwise give each cluster its \
+     own directory or prefix";
+
+fn log_new_timeline(life: &Life, previous: &History, evidence: Evidence) {
+    let cause = if previous.cluster != life.cluster {
+        format!(
+            "the cluster id differs: {:x}, not {:x}; unless this cluster replaces that one, give it its own \
+             directory or prefix",
+            life.cluster, previous.cluster
+        )
+    } else if evidence == Evidence::Differs {
+        "Warning: it was restored or has started empty; the old timeline is kept".to_owned()
+    } else {
+        "Warning: its history cannot be compared, so it may have been restored or have started empty; the old \
+         timeline is kept"
+            .to_owned()
+    };
+    log(&format!(
+        "starting timeline {}: the cluster does not continue {} ({cause})",
+        life.name, previous.name
+    ));
 }
 
 /// Whether changes are those that were saved, as far as both go.

@@ -58,7 +58,8 @@ impl Schedule {
         let mut due = present + due_in(life, now(), self.every);
         let is_enabled = |auth: Option<AuthState>| auth.is_some_and(|auth| auth.enabled);
         let was_enabled = is_enabled(checkpoint.auth) && !is_enabled(checkpoint.snapshot_auth);
-        let is_lost = checkpoint.lost_snapshot(life).is_some();
+        let is_lost = checkpoint.lost_snapshot(life).is_some()
+            || life.full.iter().all(|full| full.revision < checkpoint.snapshot_needed);
         if was_enabled || is_lost || recipients.map(Recipients::digest) != checkpoint.snapshot_recipients {
             due = present;
         } else if checkpoint.has_unsaved_auth() {

@@ -3,13 +3,25 @@
 
 use std::fmt;
 
+use cli::check::Check;
+
 use super::checkpoint::{Checkpoint, Loaded};
-use super::past::{RestorableRange, restorable_ranges, shown};
+use super::history::{Claim, History, decide};
+use super::parts::{self, PartStatus};
+use super::past::{RestorableRange, restorable_ranges, shown, time_at};
 use super::policy::{self, Policy, Recorded};
 use super::{Life, Store, are_of_several, lives};
 use crate::Error;
 
 pub use super::feed::now;
+
+/// The clocks of the writer and of this machine may differ by this much.
+pub const CLOCK_SKEW_MS: i64 = 60_000;
+
+/// Whether a recorded time comes from a wrong clock.
+pub fn is_future(time_ms: i64) -> bool {
+    time_ms > now() + CLOCK_SKEW_MS
+}
 
 /// The newest state that a timeline can restore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,10 +35,8 @@ pub struct RecoveryPoint {
 /// The restorable ranges of a timeline. The checkpoint extends the last one while the cluster is idle.
 fn ranges(life: &Life, checkpoint: Option<&Checkpoint>) -> Vec<RestorableRange> {
     let mut ranges = restorable_ranges(life);
-    if let Some((last, checkpoint)) = ranges.last_mut().zip(checkpoint)
-        && checkpoint.revision <= last.last
-    {
-        last.until = last.until.max(checkpoint.time_ms);
+    if let Some(last) = ranges.last_mut() {
+        last.until = time_at(life, checkpoint, last.last);
     }
     ranges
 }
@@ -84,6 +94,8 @@ pub enum Warning {
     },
     /// More than one cluster writes to the repository.
     SeveralClusters,
+    /// Several timelines may be the live one.
+    Contested,
     /// An encrypted repository has unencrypted timelines.
     PartlyPlaintext,
     /// The settings file is corrupt or from a later release.
@@ -101,6 +113,7 @@ impl Warning {
             Warning::RevisionWentBack { .. } => "revision-went-back",
             Warning::UnsavedAuth { .. } => "auth-unsaved",
             Warning::SeveralClusters => "several-clusters",
+            Warning::Contested => "contested",
             Warning::PartlyPlaintext => "partly-plaintext",
             Warning::SettingsUnreadable => "settings-unreadable",
         }
@@ -140,6 +153,10 @@ impl fmt::Display for Warning {
             Warning::SeveralClusters => formatter.write_str(
                 "several clusters write to this repository; give each its own directory or prefix",
             ),
+            Warning::Contested => formatter.write_str(
+                "several clusters have been backed up here side by side, so a restore needs --timeline. Stop the \
+                 backup of the abandoned cluster, and move the directory of its timeline out of the repository",
+            ),
             Warning::PartlyPlaintext => formatter
                 .write_str("some timelines are not encrypted; an earlier release may be writing here"),
             Warning::SettingsUnreadable => {
@@ -158,6 +175,10 @@ pub struct Status {
     pub policy: Policy,
     /// Empty if the backup can be relied on.
     pub warnings: Vec<Warning>,
+    /// The parts of the timeline that has the recovery point.
+    pub parts: Vec<PartStatus>,
+    /// The timelines that may be the live one, if there are several.
+    pub candidates: Vec<String>,
 }
 
 impl Status {
@@ -179,10 +200,11 @@ impl Status {
             ),
             (matches!(recorded, Recorded::Corrupt | Recorded::Unsupported), Warning::SettingsUnreadable),
         ];
-        let timeline = |life: Life| {
+        let timeline = |mut life: Life| {
             let checkpoint = checkpoints.iter().find(|(_, name)| *name == life.name);
             let Loaded { checkpoint, is_corrupt } =
                 checkpoint.map(|(loaded, _)| loaded.clone()).unwrap_or_default();
+            checkpoint.iter().for_each(|checkpoint| checkpoint.hide_misdated_snapshots(&mut life));
             Timeline {
                 ranges: ranges(&life, checkpoint.as_ref()),
                 life,
@@ -194,7 +216,38 @@ impl Status {
         let mut warnings = timelines.last().map(Timeline::warnings).unwrap_or_default();
         warnings.extend(conditions.into_iter().filter_map(|(holds, warning)| holds.then_some(warning)));
         warnings.extend(revision_went_back(&timelines));
-        Ok(Status { timelines, policy, warnings })
+        let history = |timeline: &Timeline| History::of(&timeline.life, timeline.checkpoint.as_ref());
+        let histories: Vec<History> = timelines.iter().map(history).collect();
+        let mut candidates: Vec<String> =
+            decide(&histories, Claim::Latest).live.iter().map(|nth| histories[*nth].name.clone()).collect();
+        if candidates.len() > 1 {
+            warnings.push(Warning::Contested);
+        } else {
+            candidates.clear();
+        }
+        let restorable = timelines.iter().rfind(|timeline| !timeline.ranges.is_empty());
+        let parts = restorable.map(|it| parts::of(&it.life, it.checkpoint.as_ref())).unwrap_or_default();
+        Ok(Status { timelines, policy, warnings, parts, candidates })
+    }
+
+    /// The result for each part, and for the choice of the timeline.
+    pub fn checks(&self) -> Vec<Check> {
+        let timeline = if self.candidates.is_empty() {
+            Check::passed("timeline")
+        } else {
+            Check::not_checked("timeline", format!("the live one may be {}", self.candidates.join(" or ")))
+        };
+        self.parts.iter().map(PartStatus::check).chain(self.recovery_point().map(|_| timeline)).collect()
+    }
+
+    /// Whether a backup has just begun its first full snapshot.
+    pub fn is_starting(&self) -> bool {
+        let has_begun = |timeline: &Timeline| {
+            let checkpoint = timeline.checkpoint.as_ref();
+            checkpoint.is_none_or(|checkpoint| checkpoint.snapshot.is_none())
+                && now() - timeline.life.written() < CLOCK_SKEW_MS
+        };
+        self.recovery_point().is_none() && self.timelines.last().is_some_and(has_begun)
     }
 
     /// The newest timeline that can restore anything, and the newest state in it.

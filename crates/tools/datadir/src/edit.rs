@@ -8,10 +8,14 @@ use std::io::Read;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use bolt::Options;
+use api::etcdserverpb::AlarmMember;
+use bolt::{Batch, Op, Options};
 use cli::{Exit, err};
+use mvcc::schema::Bucket;
+use prost::Message;
 
 use crate::database::{open, open_with};
+use crate::first_start::records;
 use crate::history::{self, Replay};
 use crate::leases::{self, Ttls};
 use crate::restore::{LOCK_WAIT, SECTOR};
@@ -76,6 +80,24 @@ impl SnapshotDb {
     /// Replaces the users, roles and authentication setting with those of `source`.
     pub fn copy_auth(&mut self, source: &SnapshotDb) -> Result<(), Exit> {
         self.db.commit(&source.auth_batch()?).map(drop).map_err(Exit::error)
+    }
+
+    /// Removes the alarms, with a warning for each. They name members that no longer exist, and may have been cleared
+    /// since the snapshot. A database that still exceeds the quota raises its alarm again.
+    pub fn drop_alarms(&mut self) -> Result<(), Exit> {
+        let alarms = records(&self.db, Bucket::Alarm)?;
+        if alarms.is_empty() {
+            return Ok(());
+        }
+        let mut batch = Batch::default();
+        for (key, _) in alarms {
+            let kind = AlarmMember::decode(&key[..]).map_or("unknown", |it| it.alarm().as_str_name());
+            err(&format!(
+                "Warning: the old cluster had the alarm {kind}, which the new one does not inherit.\n"
+            ));
+            batch.bucket(Bucket::Alarm.name()).changes.push((key, Op::Delete));
+        }
+        self.db.commit(&batch).map(drop).map_err(Exit::error)
     }
 
     /// Makes these the only leases, each with its entire TTL ahead.

@@ -4,17 +4,17 @@
 
 use std::path::Path;
 
-use api::etcdserverpb::{AlarmMember, AuthUserAddRequest, AuthUserGrantRoleRequest};
+use api::etcdserverpb::{AuthUserAddRequest, AuthUserGrantRoleRequest};
 use bolt::{Batch, Op};
 use bytes::Bytes;
 use cli::Exit;
 use etcdserver::auth::{AuthStore, ROOT};
 use etcdserver::side::SideChange;
 use mvcc::schema::Bucket;
-use prost::Message;
 
 use crate::database::open;
 use crate::restore::LOCK_WAIT;
+use crate::snapshot_db::SnapshotDb;
 
 /// How the database had authentication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,16 +60,14 @@ fn add_root(
     Ok(if has_root { FoundAuth::DisabledWithRoot } else { FoundAuth::Disabled })
 }
 
-/// Removes the alarms, which name members that no longer exist, and returns their types.
-pub fn clear_alarms(path: &Path) -> Result<Vec<&'static str>, Exit> {
-    let db = open(path, false, LOCK_WAIT)?;
-    let keys: Vec<Bytes> = records(&db, Bucket::Alarm)?.into_iter().map(|(key, _)| key).collect();
-    let kind = |key: &Bytes| AlarmMember::decode(&key[..]).map_or("unknown", |it| it.alarm().as_str_name());
-    let kinds = keys.iter().map(kind).collect();
-    commit(db, keys.into_iter().map(|key| SideChange::delete(Bucket::Alarm, key)).collect()).map(|()| kinds)
+/// Removes the alarms, as [`SnapshotDb::drop_alarms`] does.
+pub fn clear_alarms(path: &Path) -> Result<(), Exit> {
+    let mut db = SnapshotDb::edit(path)?;
+    db.drop_alarms()?;
+    db.close()
 }
 
-fn records(db: &bolt::Db, bucket: Bucket) -> Result<Vec<(Bytes, Bytes)>, Exit> {
+pub(crate) fn records(db: &bolt::Db, bucket: Bucket) -> Result<Vec<(Bytes, Bytes)>, Exit> {
     let (view, mut records) = (db.reader().view(), Vec::new());
     if let Some(bucket) = view.bucket(bucket.name()).map_err(Exit::error)? {
         let mut cursor = bucket.cursor();

@@ -7,6 +7,7 @@ use api::mvccpb::KeyValue;
 use bolt::Db;
 use bytes::Bytes;
 use cli::Exit;
+use etcdserver::membership::Member;
 use mvcc::schema::{self, Bucket};
 use mvcc::{RangeEnd, Revision, Store};
 
@@ -121,6 +122,24 @@ impl SnapshotDb {
     /// The database is corrupt.
     pub fn leases_in_use(&self) -> Result<BTreeSet<i64>, Exit> {
         leases::in_use(&self.db.reader().view())
+    }
+
+    /// The members that it lists.
+    ///
+    /// # Errors
+    /// The database is corrupt.
+    pub fn members(&self) -> Result<Vec<Member>, Exit> {
+        let records = crate::first_start::records(&self.db, Bucket::Members)?;
+        // A restore replaces the members, so an unreadable record must not prevent one.
+        Ok(records.iter().filter_map(|(_, record)| Member::from_json(record).ok()).collect())
+    }
+
+    /// The peer URLs of all members.
+    ///
+    /// # Errors
+    /// The database is corrupt.
+    pub fn peer_urls(&self) -> Result<Vec<String>, Exit> {
+        Ok(self.members()?.into_iter().flat_map(|member| member.peer_urls).collect())
     }
 
     /// Whether authentication is enabled.

@@ -74,13 +74,17 @@ errors! {
         "this host has already created a cluster, but {path} has no data. If a volume is missing, mount it. \
          If other members are running, use etcdctl setup join with a new invitation. Otherwise restore a \
          backup with --restore and --move-existing-data, or move {dir} away to create a new, empty cluster",
-    AlreadyRestored { selection: String } =>
-        "this host was already set up with {selection}, and that cluster may have newer data. If other members \
-         are running, use etcdctl setup join. To replace that cluster with a backup, stop all its members and add \
-         --restore-again",
-    JoinedRestored =>
+    SecondCluster { urls: String } =>
+        "a member with this CA is running at {urls}, so this restore would create a second cluster for the same \
+         clients. Restore on one host only. If that host is restored, or its cluster works, run etcdctl setup invite \
+         there and etcdctl setup join here. Otherwise stop that member, and repeat this command",
+    AlreadyRestored { selection: String, reason: String, command: String } =>
+        "this host was already set up with {selection}, and {reason}. Nothing was changed, because its cluster may \
+         have newer data. If other members are running, use etcdctl setup join. To replace that cluster with the \
+         backup, stop all its members and add --restore-again:\n  {command}",
+    JoinedRestored { command: String } =>
         "this host has joined a cluster that was already restored, and that may have newer data. To replace that \
-         cluster with a backup, stop all its members and add --restore-again",
+         cluster with a backup, stop all its members and add --restore-again:\n  {command}",
     OldMemberListening { cause: Box<Error> } =>
         "{cause}. But if an old member holds the port, first stop it and all the others, or two clusters will accept \
          writes",

@@ -126,6 +126,9 @@ pub(crate) struct State {
     /// The flags that selected the backup, if `init` has restored one.
     #[serde(default)]
     pub(crate) restored: Option<String>,
+    /// Identifies the data that was restored. Only the [`crate::Source`] interprets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) provenance: Option<serde_json::Value>,
     /// The cluster ID at the time of the setup. A restore changes the current one.
     pub(crate) first_cluster_id: u64,
     /// The cluster as this host has last seen it.

@@ -165,6 +165,7 @@ impl<'a> Installer<'a> {
             has_service: self.service.is_some(),
             token: None,
             restored: None,
+            provenance: None,
             first_cluster_id: cluster.id,
             cluster,
         };

@@ -9,7 +9,7 @@
 //!
 //! Reading order: `host.rs` (the files of a host), `authority.rs` (the CA), `install.rs` (what `init.rs` and `join.rs`
 //! share), `limits.rs`, `callback.rs`, `extra_addresses.rs` and `checks.rs`,
-//! `restore.rs` with `generation.rs` and `staging.rs`, `renew.rs`, `rotate.rs`, `issue.rs`, `check.rs`,
+//! `restore.rs` with `generation.rs`, `neighbors.rs` and `staging.rs`, `renew.rs`, `rotate.rs`, `issue.rs`, `check.rs`,
 //! `change_address.rs` and `leave.rs` (which share `membership.rs`). Below
 //! them are `cluster.rs` (requests to members), `service.rs` (systemd), `summary.rs`,
 //! `envelope.rs`, `address.rs`, `settings.rs`, `files.rs` and `error.rs`.
@@ -36,6 +36,7 @@ mod join;
 mod leave;
 mod limits;
 mod membership;
+mod neighbors;
 mod renew;
 mod restore;
 pub mod rotate;
@@ -57,7 +58,7 @@ pub use issue::{Holder, generation, issue};
 pub use join::{invite, join};
 pub use leave::{Execution, leave};
 pub use renew::{Renewal, renew};
-pub use restore::{Job, Restore, Source, restore};
+pub use restore::{Earlier, Job, Restore, Restored, Source, restore};
 
 type Result<T> = std::result::Result<T, Error>;
 

@@ -6,13 +6,16 @@
 //! 2. A promoted database is never deleted, and a repeated command continues with it.
 //! 3. Restored data reaches the data directory by one rename, with its owner and with authentication enabled.
 //! 4. A host that has completed a restore, or has joined a restored cluster, is restored again only on explicit request.
+//! 5. A command is a repetition only if its source has the data that was restored, whatever its path.
 
 use std::path::Path;
 
 use cli::Exit;
+use cli::check::{Check, Status};
 use datadir::first_start::{self, FoundAuth};
 use datadir::snapshot_db::SnapshotDb;
 use etcdserver::Config;
+use serde_json::Value;
 
 use crate::authority::Authority;
 use crate::files::{self, failed, shown};
@@ -20,7 +23,7 @@ use crate::host::{Stage, State, TRUST};
 use crate::init::{self, InitOptions};
 use crate::install::{self, DRY_RUN, Installer};
 use crate::staging::Staging;
-use crate::{Error, Host, Options, Result, progress};
+use crate::{Error, Host, Options, Result, neighbors, progress};
 
 /// Reads a backup. The methods block, and are called outside the async runtime.
 pub trait Source: Sync {
@@ -28,10 +31,40 @@ pub trait Source: Sync {
     fn is_consumed(&self) -> bool;
 
     /// For a source that is consumed: fails if a restore is known to fail, or its data is corrupt. Changes no data.
-    fn check(&self) -> std::result::Result<(), Exit>;
+    /// Returns the peer URLs of its members.
+    fn check(&self) -> std::result::Result<Vec<String>, Exit>;
+
+    /// Whether it has the data of an earlier restore, and otherwise only the restored cluster's own.
+    fn compare(&self, earlier: &Earlier<'_>) -> Check;
 
     /// Writes the data directory, or completes an interrupted promotion, and describes what it holds.
-    fn restore(&self, job: &Job<'_>) -> std::result::Result<String, Exit>;
+    fn restore(&self, job: &Job<'_>) -> std::result::Result<Restored, Exit>;
+}
+
+/// What a [`Source`] has written.
+#[derive(Debug, Default)]
+pub struct Restored {
+    /// A description for the user.
+    pub report: String,
+    /// Identifies the data, for [`Source::compare`].
+    pub provenance: Value,
+    /// The peer URLs of the backup's members, unless [`Source::check`] has returned them.
+    pub peer_urls: Vec<String>,
+}
+
+/// The restore that has created this host's cluster.
+#[derive(Debug)]
+pub struct Earlier<'a> {
+    /// Earlier releases recorded none.
+    pub provenance: Option<&'a Value>,
+    /// The IDs that the cluster has had.
+    pub cluster_ids: [u64; 2],
+    /// The IDs of its members.
+    pub member_ids: Vec<u64>,
+    /// The revision at which it started.
+    pub first_revision: i64,
+    /// Whether it had the same location and flags.
+    pub is_same_command: bool,
 }
 
 /// What a [`Source`] is to write.
@@ -49,8 +82,10 @@ pub struct Job<'a> {
 pub struct Restore<'a> {
     /// The backup.
     pub source: &'a dyn Source,
-    /// The flags that select the backup and its state. A command with equal ones is a repetition.
+    /// The flags that select the backup and its state. They identify a restore until it has data.
     pub selection: String,
+    /// This command with `--restore-again`.
+    pub command_again: String,
     /// Whether to replace the result of an earlier restore.
     pub is_again: bool,
 }
@@ -71,19 +106,34 @@ pub async fn restore(
         // Only a restore sets the known revision, and invitations pass it on.
         let has_joined = |it: &State| it.stage == Stage::Complete && it.policy.known_revision > 0;
         if !request.is_again && installer.previous.as_ref().is_some_and(has_joined) {
-            return Err(Error::JoinedRestored);
+            return Err(Error::JoinedRestored { command: request.command_again.clone() });
         }
         return begin(host, installer, init, request).await;
     };
-    let is_same = earlier.restored.as_ref() == Some(&request.selection) && has_same_ca(host)?;
     let is_complete = earlier.stage == Stage::Complete || earlier.identity.has_data()?;
+    let comparison = compare(&earlier, request, is_complete)?;
+    let is_same = !comparison.status.is_failure() && has_same_ca(host)?;
     let resumable = installer.resumable().filter(|it| is_same && init.agrees_with(it));
     let mut state = match resumable {
         Some(state) if state.stage == Stage::Configured => state,
         _ if request.is_again || !is_complete => return begin(host, installer, init, request).await,
         Some(state) if state.identity.has_data()? => state,
-        _ => return Err(Error::AlreadyRestored { selection: earlier.restored.unwrap_or_default() }),
+        _ => {
+            let reason = match comparison.status {
+                Status::Failed => comparison.reason,
+                _ if earlier.identity.has_data()? => "this command has other settings".into(),
+                _ => "its data is gone".into(),
+            };
+            let (selection, command) = (earlier.restored.unwrap_or_default(), request.command_again.clone());
+            return Err(Error::AlreadyRestored { selection, reason, command });
+        }
     };
+    if comparison.status == Status::NotChecked {
+        progress(&format!(
+            "Warning: it was not checked whether the backup still has the data that this host has restored: {}.",
+            comparison.reason
+        ));
+    }
     if installer.options().is_dry_run {
         return Ok(DRY_RUN.into());
     }
@@ -101,6 +151,27 @@ pub async fn restore(
         complete(host, &state, built)?
     };
     Ok(format!("{report}\n{}", installer.start(state).await?))
+}
+
+/// Whether a request repeats the earlier restore of this host.
+fn compare(state: &State, request: &Restore<'_>, is_complete: bool) -> Result<Check> {
+    let is_same_command = state.restored.as_ref() == Some(&request.selection);
+    if !is_complete {
+        let subject = "the command";
+        return Ok(if is_same_command {
+            Check::passed(subject)
+        } else {
+            Check::failed(subject, "it differs")
+        });
+    }
+    let earlier = Earlier {
+        provenance: state.provenance.as_ref(),
+        cluster_ids: [state.first_cluster_id, state.cluster.id],
+        member_ids: state.cluster.members.iter().map(|member| member.id).collect(),
+        first_revision: state.policy.known_revision,
+        is_same_command,
+    };
+    blocking(|| Ok(request.source.compare(&earlier)))
 }
 
 /// Whether `--ca-key`, if it was given and is still there, has the CA that this host uses.
@@ -127,12 +198,15 @@ async fn begin(
     state.restored = Some(request.selection.clone());
     state.policy.known_revision = known_revision(installer.previous.as_ref(), &state);
     let staging = Staging::create(&state.identity.data_dir)?;
-    let built = if request.source.is_consumed() {
-        blocking(|| request.source.check())?;
-        None
+    let (built, mut peer_urls) = if request.source.is_consumed() {
+        (None, blocking(|| request.source.check())?)
     } else {
-        Some(build(host, &mut state, request.source, &staging)?)
+        let built = build(host, &mut state, request.source, &staging)?;
+        let peer_urls = built.peer_urls.clone();
+        (Some(built), peer_urls)
     };
+    peer_urls.extend(installer.previous.iter().flat_map(|previous| previous.cluster.peer_urls()));
+    neighbors::check(&authority, &state, peer_urls).await?;
     if installer.options().is_dry_run {
         return Ok(DRY_RUN.into());
     }
@@ -184,6 +258,7 @@ fn known_revision(previous: Option<&State>, new: &State) -> i64 {
 struct Built {
     config: Config,
     report: String,
+    peer_urls: Vec<String>,
 }
 
 fn promotion_config(state: &State) -> Config {
@@ -197,23 +272,21 @@ fn build(host: &Host, state: &mut State, source: &dyn Source, staging: &Staging)
         init::config(state, staging.dir.join("data"))
     };
     let job = Job { config: &config, scratch: &staging.dir, known_revision: state.policy.known_revision };
-    let contents = blocking(|| source.restore(&job))?;
+    let Restored { report: contents, provenance, peer_urls } = blocking(|| source.restore(&job))?;
+    state.provenance = Some(provenance);
     let database = config.db_path();
-    for alarm in first_start::clear_alarms(&database)? {
-        progress(&format!(
-            "Warning: the old cluster had the alarm {alarm}, which the new one does not inherit."
-        ));
-    }
+    first_start::clear_alarms(&database)?;
     let auth = auth_note(host, first_start::enable_auth(&database)?);
     let revision = SnapshotDb::open(&database)?.revision()?;
     state.policy.known_revision = revision;
     let report = format!(
         "{contents}\nThe cluster has the new ID {:x}. It starts at revision {revision}, and earlier revisions are \
          compacted.\n{auth}Keep the old members stopped: they cannot join this cluster, but clients can still connect \
-         to them.\nTo reuse an old host, add --move-existing-data to etcdctl setup join.\n",
+         to them.\nRestore on this host only: each restore creates a separate cluster. Add the other hosts with \
+         etcdctl setup join.\nTo reuse an old host, add --move-existing-data to etcdctl setup join.\n",
         state.cluster.id
     );
-    Ok(Built { config, report })
+    Ok(Built { config, report, peer_urls })
 }
 
 fn auth_note(host: &Host, found: FoundAuth) -> String {

@@ -171,11 +171,15 @@ impl Source for EmptyBackup {
         self.is_consumed
     }
 
-    fn check(&self) -> cli::Outcome {
-        Ok(())
+    fn check(&self) -> std::result::Result<Vec<String>, cli::Exit> {
+        Ok(Vec::new())
     }
 
-    fn restore(&self, job: &Job<'_>) -> std::result::Result<String, cli::Exit> {
+    fn compare(&self, _: &Earlier<'_>) -> cli::check::Check {
+        cli::check::Check::passed("the backup")
+    }
+
+    fn restore(&self, job: &Job<'_>) -> std::result::Result<Restored, cli::Exit> {
         if !job.config.member_dir().exists() {
             self.restores.fetch_add(1, Ordering::Relaxed);
             let file = job.scratch.join("db");
@@ -192,7 +196,7 @@ impl Source for EmptyBackup {
                 bump,
             })?;
         }
-        Ok(String::new())
+        Ok(Restored::default())
     }
 }
 
@@ -204,7 +208,12 @@ async fn a_restore_on_an_old_host_can_be_repeated_after_any_file_has_failed() {
         it.init().await.unwrap();
         let (old, ca) = (it.host.state().unwrap().unwrap(), it.host.trusted_names().unwrap());
         let source = EmptyBackup { is_consumed, restores: AtomicUsize::new(0) };
-        let request = Restore { source: &source, selection: "--restore x".into(), is_again: false };
+        let request = Restore {
+            source: &source,
+            selection: "--restore x".into(),
+            command_again: String::new(),
+            is_again: false,
+        };
         let attempt = || restore(&it.host, Options { may_move_data: true, ..it.options() }, INIT, &request);
         let obstacle = files::suffixed(&it.host.path(name), ".etcdctl-tmp");
         fs::create_dir_all(&obstacle).unwrap();

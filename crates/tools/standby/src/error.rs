@@ -26,6 +26,15 @@ pub enum Error {
     Promoting(PathBuf),
     /// The standby was promoted into this data directory.
     Promoted(PathBuf),
+    /// Whether an interrupted promotion has published its data directory is unknown.
+    MarkerUnreadable {
+        /// The file that would show it.
+        marker: PathBuf,
+        /// What it should contain.
+        revision: i64,
+        /// What the system reported.
+        cause: std::io::Error,
+    },
     /// This database is also linked into a data directory.
     Shared(PathBuf),
     /// The database is corrupt or unreadable.
@@ -115,6 +124,7 @@ impl fmt::Display for Error {
                 final_place(data_dir).display()
             ),
             Error::Unusable { cause, repository } => describe_unusable(cause, repository, f),
+            Error::MarkerUnreadable { marker, revision, cause } => describe_marker(marker, *revision, cause, f),
             Error::Shared(database) => write!(
                 f,
                 "an interrupted promotion has linked the database into a data directory that has since been moved, \
@@ -170,6 +180,21 @@ fn describe_unreadable(dir: &Path, f: &mut fmt::Formatter<'_>) -> fmt::Result {
          --mark-compacted --initial-cluster-token NEW_TOKEN --data-dir NEW_DIRECTORY",
         dir.join(crate::directory::STATE).display(),
         quoted(&dir.join(crate::directory::DATABASE))
+    )
+}
+
+fn describe_marker(
+    marker: &Path,
+    revision: i64,
+    cause: &std::io::Error,
+    f: &mut fmt::Formatter<'_>,
+) -> fmt::Result {
+    write!(
+        f,
+        "cannot read {}: {}. An interrupted promotion may have completed that data directory, so nothing was changed. \
+         Make the file readable, with the content {revision}, and run the command again",
+        quoted(marker),
+        gotext::os_words(cause)
     )
 }
 

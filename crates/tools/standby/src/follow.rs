@@ -64,8 +64,7 @@ impl Follower {
         if let Some(own) = state.timeline.as_deref().filter(|own| timeline.is_some_and(|name| name != *own)) {
             return Err(Error::OtherTimeline(own.into()));
         }
-        // The others are found and logged again if they still exist.
-        state.problems.retain(|kind, _| *kind <= ProblemKind::NewTimeline);
+        state.forget_transient_problems();
         state.problems().for_each(|problem| log(&problem.message));
         // A complete listing checks the identities.
         state.cursor = Cursor::default();

@@ -11,6 +11,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use backup::parts::PartStatus;
 use backup::past::shown;
 use backup::restore::{counted, warn};
 use datadir::restore::Request;
@@ -22,7 +23,7 @@ use crate::directory::{self, Directory, absolute, remove, remove_database};
 use crate::replica::Replica;
 use crate::staging::{Staging, Transfer};
 use crate::state::{Stage, State};
-use crate::{Error, Position, ProblemKind, Status};
+use crate::{Error, Phase, Position, ProblemKind, Status};
 
 /// How long the repository may take to respond before it is taken for unreachable.
 const REPOSITORY_WAIT: Duration = Duration::from_secs(30);
@@ -53,7 +54,7 @@ pub fn check(dir: &Path, options: PromoteOptions) -> Result<Status, Error> {
     let status = Status::of(&state, is_in_use);
     if !is_in_use && !options.is_offline {
         // Nobody has retried since, and the promotion will.
-        state.problems.retain(|kind, _| *kind <= ProblemKind::NewTimeline);
+        state.forget_transient_problems();
         state.is_source_auth_enabled = false;
     }
     approve(&state, options)?;
@@ -65,18 +66,55 @@ pub fn check_request(dir: &Path, request: &Request) -> Result<(), Error> {
     founding(&directory::read_state(dir)?, request).map(drop)
 }
 
-/// Verifies the database ahead of a promotion. It stops the follower, which may be waiting for a lost repository; a dry
-/// run only pauses it.
-pub fn verify(dir: &Path, is_dry_run: bool) -> Result<(), Error> {
+/// Does everything that can reject a promotion: stops the follower, which may be waiting for a lost repository, verifies
+/// the database, and applies what remains. A promotion that follows at once can be offline. A dry run only pauses the
+/// follower, and applies nothing. Returns the peer URLs of the source's members.
+pub fn prepare(dir: &Path, options: PromoteOptions, is_dry_run: bool) -> Result<Vec<String>, Error> {
+    let is_following = check(dir, options)?.phase == Phase::Following;
     let _paused = is_dry_run.then(|| directory::pause_follower(dir)).transpose()?;
-    let _stopped = (!is_dry_run).then(|| Directory::for_promotion(dir)).transpose()?;
-    verify_database(dir, &directory::read_state(dir)?)
+    let mut stopped = (!is_dry_run || !is_following).then(|| Directory::for_promotion(dir)).transpose()?;
+    let mut state = directory::read_state(dir)?;
+    verify_database(dir, &state)?;
+    if let Some(directory) = stopped.take_if(|_| matches!(state.stage, Stage::Standby) && !options.is_offline)
+    {
+        let read = if is_dry_run { inspect } else { catch_up };
+        let (directory, current) = read(directory, state)?;
+        (stopped, state) = (Some(directory), current);
+        approve(&state, options)?;
+    }
+    let _stopped = stopped;
+    match state.stage {
+        Stage::Standby => Ok(SnapshotDb::open(&dir.join(directory::DATABASE))?.peer_urls()?),
+        Stage::Promoting(_) | Stage::Promoted(_) => Ok(Vec::new()),
+    }
+}
+
+/// Applies what the repository has, if it responds in time.
+fn catch_up(directory: Directory, state: State) -> Result<(Directory, State), Error> {
+    directory.clean()?;
+    let source = state.source.clone();
+    let mut replica = Replica::new(directory, state, source);
+    let listing = replica.list_within(REPOSITORY_WAIT);
+    replica.catch_up(listing);
+    replica.close()
+}
+
+/// The state that a listing of the repository would lead to. Nothing is saved.
+fn inspect(directory: Directory, mut state: State) -> Result<(Directory, State), Error> {
+    state.forget_transient_problems();
+    let source = state.source.clone();
+    let mut replica = Replica::new(directory, state, source);
+    let listing = replica.list_within(REPOSITORY_WAIT);
+    replica.inspect(listing);
+    // The real run may still find a snapshot with the users.
+    replica.state.is_source_auth_enabled = false;
+    Ok((replica.directory, replica.state))
 }
 
 fn verify_database(dir: &Path, state: &State) -> Result<(), Error> {
     match &state.stage {
         // The database is a member's by now.
-        Stage::Promoting(staging) if staging.is_published() => return Ok(()),
+        Stage::Promoting(staging) if staging.is_published()? => return Ok(()),
         Stage::Promoted(_) => return Ok(()),
         Stage::Standby | Stage::Promoting(_) => {}
     }
@@ -107,14 +145,8 @@ pub fn promote(dir: &Path, request: &Request, options: PromoteOptions) -> Result
     verify_database(dir, &state)?;
     match state.stage.clone() {
         Stage::Standby if options.is_offline => {}
-        Stage::Standby => {
-            let source = state.source.clone();
-            let mut replica = Replica::new(directory, state, source);
-            let listing = replica.list_within(REPOSITORY_WAIT);
-            replica.catch_up(listing);
-            (directory, state) = replica.close()?;
-        }
-        Stage::Promoting(staging) if staging.is_published() => {
+        Stage::Standby => (directory, state) = catch_up(directory, state)?,
+        Stage::Promoting(staging) if staging.is_published()? => {
             let promoted = complete(&directory, state, &staging)?;
             let is_same = absolute(&request.config.data_dir)? == staging.data_dir;
             return if is_same { Ok(promoted) } else { Err(Error::Promoted(staging.data_dir)) };
@@ -136,8 +168,10 @@ fn approve(state: &State, options: PromoteOptions) -> Result<(), Error> {
         Stage::Promoted(data_dir) => return Err(Error::Promoted(data_dir.clone())),
     }
     let position = state.position.as_ref().ok_or(Error::NoData)?;
-    // A disaster may well have taken the repository too.
-    let is_expected = |kind| matches!(kind, ProblemKind::Repository | ProblemKind::ForeignRepository);
+    // A disaster may well have taken the repository too. One that responds without the timeline may have newer data.
+    let is_lost = state.has(ProblemKind::Repository);
+    let is_expected =
+        |kind| is_lost && matches!(kind, ProblemKind::Repository | ProblemKind::ForeignRepository);
     if let Some(problem) = state.problems().find(|problem| !is_expected(problem.kind) && !options.is_forced) {
         return Err(Error::Unsafe(problem));
     }
@@ -206,7 +240,7 @@ fn stage(
             ));
             Ok(())
         }
-        Err(error) if staging.is_published() => Err(error),
+        Err(error) if !matches!(staging.is_published(), Ok(false)) => Err(error),
         Err(error) => {
             let is_unchanged = transfer != Some(Transfer::Linked);
             let undone = staging
@@ -236,6 +270,7 @@ fn complete(directory: &Directory, mut state: State, staging: &Staging) -> Resul
             shown(state.listed_ms)
         ));
     }
+    state.parts.iter().filter_map(PartStatus::problem).for_each(|problem| warn(&problem));
     if position.has_outdated_users {
         warn(&format!(
             "users and roles are as of {}, and may have changed since. Review them before clients can connect",

@@ -11,7 +11,9 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use backup::Full;
+use backup::history::{Claim, Decision, History, Verdict, decide};
 use backup::log::log;
+use backup::parts::{Condition, Part, PartStatus};
 use backup::past::shown;
 use backup::restore::data_dir::AuthPolicy;
 use backup::restore::mirror::{Created, HashCheck, HashOutcome, Mirror, Obstacle};
@@ -19,7 +21,7 @@ use backup::restore::reader::{Reader, Timeline};
 use backup::restore::revisions;
 use backup::restore::tail::Cursor;
 use backup::restore::target::{self, Wanted};
-use backup::status::now;
+use backup::status::{is_future, now};
 
 use crate::directory::{Directory, remove_database};
 use crate::state::State;
@@ -92,8 +94,8 @@ impl Replica {
         Ok(receiver.recv_timeout(limit).unwrap_or(Err(timeout))?)
     }
 
-    /// Applies a listing. Returns the newest full snapshot if a second copy must be built from it.
-    pub(crate) fn apply(&mut self, listing: Result<Vec<Timeline>, Error>) -> Option<Full> {
+    /// Records what a listing shows about the repository, without applying it.
+    pub(crate) fn inspect(&mut self, listing: Result<Vec<Timeline>, Error>) -> Option<Timeline> {
         let repository = &self.source.repository;
         let failure = listing.as_ref().err().map(|error| match error {
             Error::Backup(backup::Error::NoBackup) => format!("{repository}: {error}"),
@@ -103,8 +105,13 @@ impl Replica {
             ProblemKind::Repository,
             failure.map(|cause| format!("cannot read the repository: {cause}")),
         );
-        let timelines = listing.ok()?;
-        let timeline = self.find(&timelines)?;
+        let mut timelines = listing.ok()?;
+        self.find(&timelines).map(|own| timelines.swap_remove(own))
+    }
+
+    /// Applies a listing. Returns the newest full snapshot if a second copy must be built from it.
+    pub(crate) fn apply(&mut self, listing: Result<Vec<Timeline>, Error>) -> Option<Full> {
+        let timeline = &self.inspect(listing)?;
         if self.state.has(ProblemKind::WrongHash) {
             return None;
         }
@@ -122,36 +129,49 @@ impl Replica {
         if newest.is_none() && !has_database {
             self.note(ProblemKind::Snapshot, Some("the repository has no full snapshot yet".into()));
         }
-        let due = newest.filter(|_| newest > self.state.snapshot.as_ref());
+        let due = newest.filter(|newest| is_newer(newest, self.state.snapshot.as_ref()));
         if due.is_none() && has_database {
             self.note(ProblemKind::Snapshot, None);
         }
         due.filter(|_| !self.state.has(ProblemKind::WrongHash)).cloned()
     }
 
-    /// The standby's timeline in a listing; the newest if it has none yet.
-    fn find<'a>(&mut self, timelines: &'a [Timeline]) -> Option<&'a Timeline> {
-        let newest = timelines.last()?;
-        let name = self.state.timeline.clone().unwrap_or_else(|| newest.life.name.clone());
-        let found = timelines.iter().find(|timeline| timeline.life.name == name);
+    /// The standby's timeline in a listing; the live one if it has none yet.
+    fn find(&mut self, timelines: &[Timeline]) -> Option<usize> {
+        let histories: Vec<History> = timelines.iter().map(Timeline::history).collect();
+        let own = self.state.timeline.clone();
+        let Decision { verdict, claimed, live } =
+            decide(&histories, own.as_deref().map_or(Claim::Latest, Claim::Timeline));
+        let rivals = live.iter().filter(|nth| Some(**nth) != claimed);
+        let rivals: Vec<String> = rivals.map(|nth| histories[*nth].name.clone()).collect();
         let foreign = format!(
-            "{} does not have the standby's timeline {name}, so it is another cluster's repository, or that timeline \
-             has expired. Check the repository, or follow it into a new directory",
-            self.source.repository
+            "{} does not have the standby's timeline {}, so it is another cluster's repository, or that timeline has \
+             expired. Check the repository, or follow it into a new directory",
+            self.source.repository,
+            own.unwrap_or_default()
         );
-        self.note(ProblemKind::ForeignRepository, found.is_none().then_some(foreign));
-        let found = found?;
-        let replaced = format!(
-            "the repository has a new timeline, {}, so the source may have been restored or have started empty. The \
-             standby keeps its data. If the new timeline is the right one, follow it into a new directory",
-            newest.life.name
-        );
-        self.note(ProblemKind::NewTimeline, (newest.life.name != name).then_some(replaced));
+        self.note(ProblemKind::ForeignRepository, (verdict == Verdict::Unknown).then_some(foreign));
+        // Clients may have seen these revisions, whichever timeline has them.
+        self.state.highest_revision = self.state.highest_revision.max(target::highest_revision(timelines));
+        if verdict != Verdict::Unknown {
+            self.note(ProblemKind::NewTimeline, describe_rivals(verdict, &rivals));
+        }
+        self.state.rivals = rivals;
+        let found = &timelines[claimed?];
+        let parts = found.parts();
+        let is_new = |part: &&PartStatus| {
+            self.state.parts.iter().all(|old| old.part != part.part || !old.is_stopped())
+        };
+        parts.iter().filter(is_new).filter_map(PartStatus::problem).for_each(|problem| log(&problem));
         let state = &mut self.state;
-        state.highest_revision = state.highest_revision.max(target::highest_revision(timelines));
+        state.parts = parts;
+        // An earlier release has trusted a wrong clock.
+        if is_future(state.hashes.seen_ms) {
+            (state.hashes.seen_ms, state.hashes.matched_ms) = (now(), 0);
+        }
         (state.source, state.listed_ms) = (self.source.clone(), now());
         state.is_source_auth_enabled = found.ends_with_auth_enabled();
-        Some(found)
+        claimed
     }
 
     fn advance(&mut self, timeline: &Timeline) -> Result<(), Error> {
@@ -161,13 +181,22 @@ impl Replica {
         self.count(&progress.hashes);
         let (revision, newest) = (progress.revision, timeline.life.full.last());
         let (snapshot, before) = (self.state.snapshot.as_ref(), self.state.position.as_ref());
+        let time_at_same = |before: &Position| {
+            (before.revision == revision && !is_future(before.time_ms)).then_some(before.time_ms)
+        };
+        let is_unchecked = |status: &PartStatus| {
+            let is_behind = status.condition == Condition::Behind && timeline.ends_with_auth_enabled();
+            status.part == Part::Users && (status.is_stopped() || is_behind)
+        };
         self.state.position = Some(Position {
             timeline: timeline.life.name.clone(),
             revision,
-            time_ms: timeline.time_at(revision).max(before.map_or(0, |before| before.time_ms)),
+            time_ms: timeline.time_at(revision).max(before.and_then(time_at_same).unwrap_or(0)),
             is_auth_enabled: mirror.db().is_auth_enabled()?,
             users_time_ms: before.map_or(0, |before| before.users_time_ms),
-            has_outdated_users: timeline.has_unsaved_auth() || newest > snapshot,
+            has_outdated_users: timeline.has_unsaved_auth()
+                || self.state.parts.iter().any(is_unchecked)
+                || newest.is_some_and(|newest| is_newer(newest, snapshot)),
         });
         self.mirror = Some(mirror);
         if self.state.has(ProblemKind::WrongHash) {
@@ -178,9 +207,10 @@ impl Replica {
             && newest.is_some_and(|full| full.revision == timeline.latest_revision());
         let obstacle =
             progress.obstacle.filter(|found| !(is_snapshot_ahead && matches!(found, Obstacle::Gap(_))));
-        // Another writer may supply what is missing, in a file that begins before the cursor.
-        self.state.cursor =
-            if obstacle.is_some() { Cursor::default() } else { Cursor::after(timeline, revision) };
+        // Another writer may supply what is missing, in a file that begins before the cursor. Only a complete listing
+        // shows that a rival is gone.
+        let needs_all = obstacle.is_some() || self.state.rivals.iter().any(|name| *name < timeline.life.name);
+        self.state.cursor = if needs_all { Cursor::default() } else { Cursor::after(timeline, revision) };
         self.note(ProblemKind::Changes, obstacle.as_ref().map(describe));
         Ok(())
     }
@@ -264,7 +294,7 @@ impl Replica {
             users_time_ms: built.users_time_ms,
             has_outdated_users: false,
         });
-        self.state.hashes.seen_ms = self.state.hashes.seen_ms.max(built.snapshot.at);
+        self.state.hashes.seen_ms = self.state.hashes.seen_ms.max(built.snapshot.at.min(now()));
         self.state.snapshot = Some(built.snapshot);
         // This settles the problems of the first copy.
         self.apply(Ok(timelines));
@@ -301,6 +331,26 @@ fn list(reader: &Reader, state: &State) -> Result<Vec<Timeline>, backup::Error> 
     }
 }
 
+fn is_newer(snapshot: &Full, current: Option<&Full>) -> bool {
+    current.is_none_or(|current| snapshot.supersedes(current))
+}
+
+fn describe_rivals(verdict: Verdict, rivals: &[String]) -> Option<String> {
+    let rivals = rivals.join(" and ");
+    match verdict {
+        Verdict::Replaced => Some(format!(
+            "the repository has a new timeline, {rivals}, so the source may have been restored or have started empty. \
+             The standby keeps its data. If the new timeline is the right one, follow it into a new directory"
+        )),
+        Verdict::Contested => Some(format!(
+            "another cluster has been backed up beside the standby's source, in timeline {rivals}. If that cluster is \
+             abandoned, stop its backup, and move the directory of that timeline out of the repository. Otherwise \
+             follow that timeline into a new directory"
+        )),
+        Verdict::Live | Verdict::Unknown => None,
+    }
+}
+
 fn describe(obstacle: &Obstacle) -> String {
     let cause = match obstacle {
         Obstacle::Gap(range) => format!("the repository lacks {}", revisions(range)),
@@ -321,7 +371,7 @@ fn build(reader: &Reader, name: Option<&str>, current: Option<&Full>, path: &Pat
     let Created { mirror, snapshot, auth_time } =
         Mirror::create(reader, target, path, AuthPolicy::AllowDisabled)?.output;
     mirror.close()?;
-    if Some(&snapshot) <= current {
+    if !is_newer(&snapshot, current) {
         let text = "it is corrupt or unreadable; `etcdctl backup verify` gives the cause";
         return Err(backup::Error::Unrestorable(text.into()).into());
     }

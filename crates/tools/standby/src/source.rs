@@ -33,6 +33,12 @@ impl Source {
         Ok(Source { repository, identities, bucket })
     }
 
+    /// The flags with which another command reads the repository.
+    pub fn flags(&self) -> Vec<(&'static str, String)> {
+        let identities = self.identities.iter().map(|path| ("identity", path.to_string_lossy().into_owned()));
+        identities.chain(self.bucket.reading_flags()).collect()
+    }
+
     pub(crate) fn open(&self) -> Result<Store, backup::Error> {
         // Opening the store would create the directory.
         if !self.repository.contains("://")

@@ -5,7 +5,7 @@
 //! The marker `member/promoted` tells a second attempt that the rename has happened, and that a member may have run.
 
 use std::fs::{self, File};
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -84,8 +84,16 @@ impl Staging {
         Ok(unknown_leases)
     }
 
-    pub(crate) fn is_published(&self) -> bool {
-        fs::read_to_string(self.marker()).is_ok_and(|text| text == self.first_revision.to_string())
+    /// Fails if the marker cannot be read, because a member may then be using the database.
+    pub(crate) fn is_published(&self) -> Result<bool, Error> {
+        let marker = self.marker();
+        let revision =
+            fs::read_to_string(&marker).and_then(|text| text.parse::<i64>().map_err(io::Error::other));
+        match revision {
+            Ok(revision) => Ok(revision == self.first_revision),
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(false),
+            Err(cause) => Err(Error::MarkerUnreadable { marker, revision: self.first_revision, cause }),
+        }
     }
 
     pub(crate) fn marker(&self) -> PathBuf {

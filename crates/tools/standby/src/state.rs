@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use backup::Full;
+use backup::parts::{Condition, Part, PartStatus};
 use backup::restore::tail::Cursor;
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +32,12 @@ pub(crate) struct State {
     /// When the repository was last listed, in Unix milliseconds.
     pub(crate) listed_ms: i64,
     pub(crate) hashes: Hashes,
+    /// The parts of the backup, as of the last listing.
+    #[serde(default)]
+    pub(crate) parts: Vec<PartStatus>,
+    /// The other timelines that may be the live one.
+    #[serde(default)]
+    pub(crate) rivals: Vec<String>,
     /// Each is cleared only by the check that found it, so an unreachable repository hides none.
     pub(crate) problems: BTreeMap<ProblemKind, String>,
     pub(crate) stage: Stage,
@@ -83,7 +90,7 @@ pub struct Hashes {
 pub enum ProblemKind {
     /// The database differs from the source's. Nothing is applied any more.
     WrongHash,
-    /// The repository has a later timeline, which is not followed.
+    /// Another timeline has replaced the one that is followed, or may have.
     NewTimeline,
     /// The repository lacks the standby's timeline.
     ForeignRepository,
@@ -137,6 +144,32 @@ impl State {
         self.problems.iter().map(|(kind, message)| Problem { kind: *kind, message: message.clone() })
     }
 
+    /// The parts of the backup, as far as the database has them.
+    pub(crate) fn own_parts(&self) -> Vec<PartStatus> {
+        let Some(position) = &self.position else { return Vec::new() };
+        let own = |saved: &PartStatus| {
+            let (time_ms, doubt) = match saved.part {
+                Part::Users if position.has_outdated_users && saved.condition == Condition::Current => {
+                    (position.users_time_ms, Some("the standby lacks the newest full snapshot"))
+                }
+                Part::Keys => (position.time_ms, None),
+                Part::Users | Part::Leases => (saved.time_ms.min(position.time_ms), None),
+                Part::Hash => {
+                    let is_behind = self.hashes.matched_ms < saved.time_ms && !saved.is_stopped();
+                    (self.hashes.matched_ms, is_behind.then_some("the newest hash has not been compared"))
+                }
+            };
+            let condition = doubt.map_or(saved.condition.clone(), |it| Condition::Unconfirmed(it.into()));
+            PartStatus { part: saved.part, time_ms, condition }
+        };
+        self.parts.iter().map(own).collect()
+    }
+
+    /// Keeps only the problems that do not end by themselves. The others are found again if they still exist.
+    pub(crate) fn forget_transient_problems(&mut self) {
+        self.problems.retain(|kind, _| *kind <= ProblemKind::NewTimeline);
+    }
+
     pub(crate) fn has(&self, kind: ProblemKind) -> bool {
         self.problems.contains_key(&kind)
     }
@@ -170,6 +203,12 @@ pub struct Status {
     pub highest_revision: i64,
     /// How often it was verified.
     pub hashes: Hashes,
+    /// The age of its keys, users, leases and hash.
+    pub parts: Vec<PartStatus>,
+    /// The other timelines that may be the live one.
+    pub rivals: Vec<String>,
+    /// How the repository is reached.
+    pub source: Source,
     /// The most severe problem.
     pub problem: Option<Problem>,
 }
@@ -193,6 +232,9 @@ impl Status {
             position: state.position.clone(),
             highest_revision: state.highest_revision,
             hashes: state.hashes,
+            parts: state.own_parts(),
+            rivals: state.rivals.clone(),
+            source: state.source.clone(),
             problem: state.problems().next(),
         }
     }

@@ -27,6 +27,11 @@ fn a_cluster_is_restored_with_its_ca() {
 }
 
 #[test]
+fn a_site_fails_over_back_and_over_again() {
+    run_isolated(&[&script("failover.sh")]);
+}
+
+#[test]
 fn a_rotation_spares_clients_and_the_quorum() {
     run_isolated(&[&script("rotation.sh")]);
 }

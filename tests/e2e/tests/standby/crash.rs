@@ -81,6 +81,14 @@ fn a_killed_promotion_is_completed_by_the_same_command() {
         if is_published {
             super::on(&site, &start_promoted(&site, &ours()), "put 0 kept").ok();
         }
+        // A marker that cannot be read was taken for a promotion that had not come this far.
+        if is_published && status(&site)["state"] == "promoting" {
+            site.run("mv", "new/member/promoted marker").ok();
+            site.run("mkdir", "new/member/promoted").ok();
+            site.rejects(PROMOTE, "may have completed that data directory");
+            site.run("rmdir", "new/member/promoted").ok();
+            site.run("mv", "marker new/member/promoted").ok();
+        }
         let again = site.ctl(PROMOTE);
         assert!(again.code == 0 || again.stderr.contains("already promoted"), "{again:?}");
         assert!(!site.path("sb/db").exists() && !site.path("new/.promoting").exists());

@@ -2,6 +2,7 @@
 
 mod crash;
 mod follow;
+mod histories;
 mod problems;
 mod promote;
 

@@ -13,7 +13,8 @@ use crate::changes::Change;
 use crate::checkpoint::AuthState;
 use crate::feed::{Feed, Told, now};
 use crate::log::{Recurring, log};
-use crate::probe::{Observation, Pace, observe};
+use crate::probe::{Extras, Observation, Pace, observe};
+use crate::sample::Sample;
 use crate::status::RecoveryPoint;
 
 /// Buffered changes are written as soon as they exceed this size.
@@ -47,7 +48,8 @@ pub(super) struct Follower<'b, 'a> {
     /// When a poll last wrote the checkpoint.
     checkpointed: Option<Instant>,
     method: Method,
-    auth_polled: Instant,
+    /// When the requests that are too expensive for every poll were last sent.
+    slow_polled: Instant,
     auth_polls: Recurring,
     poll: Option<Task<'a, Observation>>,
     /// The recorder's poll.
@@ -85,7 +87,7 @@ impl<'b, 'a> Follower<'b, 'a> {
             unconfirmed: None,
             checkpointed: None,
             method,
-            auth_polled: start,
+            slow_polled: start,
             auth_polls: Recurring::default(),
             poll: None,
             state_poll: None,
@@ -121,7 +123,12 @@ impl<'b, 'a> Follower<'b, 'a> {
         if is_pass_complete {
             let rest = async { tokio::join!(recorder.finish(SINGLE_PASS_TTL_WAIT), recorder.record_hash()) };
             tokio::select! {
-                _ = rest => return end,
+                _ = rest => {
+                    if self.backup.checkpoint.parts != *recorder.parts.borrow() {
+                        self.backup.save_checkpoint().await;
+                    }
+                    return end;
+                }
                 () = job.stopped() => {}
             }
         }
@@ -229,7 +236,8 @@ impl<'b, 'a> Follower<'b, 'a> {
         self.stopped_at = Some(Instant::now());
         (self.poll, self.state_poll) = (None, None);
         self.flush().await?;
-        match timeout(LAST_POLL_WAIT, observe(self.backup.job.client, Some(self.method))).await {
+        let extras = Extras { auth: Some(self.method), takes_sample: false };
+        match timeout(LAST_POLL_WAIT, observe(self.backup.job.client, extras)).await {
             Ok(observation) => {
                 if observation.header.is_ok() {
                     self.begin_state_poll(Occasion::Exit);
@@ -245,12 +253,16 @@ impl<'b, 'a> Follower<'b, 'a> {
         // On an idle cluster no write would notice an unmounted volume.
         self.backup.must_have_files()?;
         let job = self.backup.job;
-        let is_due = self.method == Method::Status || self.auth_polled.elapsed() >= SLOW_POLL;
-        let method = (is_due && !job.wanted.once).then_some(self.method);
-        if method.is_some() {
-            self.auth_polled = Instant::now();
+        let is_slow_due = self.slow_polled.elapsed() >= SLOW_POLL;
+        if is_slow_due {
+            self.slow_polled = Instant::now();
         }
-        self.poll = Some(Box::pin(observe(job.client, method)));
+        let is_small = self.backup.checkpoint.sample.as_ref().is_none_or(Sample::is_complete);
+        let extras = Extras {
+            auth: ((is_slow_due || self.method == Method::Status) && !job.wanted.once).then_some(self.method),
+            takes_sample: (is_slow_due || is_small) && !job.wanted.once,
+        };
+        self.poll = Some(Box::pin(observe(job.client, extras)));
         if self.state_poll.is_none() && !job.wanted.once {
             self.begin_state_poll(Occasion::Periodic);
         }
@@ -279,12 +291,21 @@ impl<'b, 'a> Follower<'b, 'a> {
         let is_ours = observation.header.as_ref().ok().is_none_or(|header| {
             header.cluster_id == self.backup.life.cluster && header.revision >= self.cluster_revision
         });
+        let revision = observation.header.as_ref().map_or(self.cluster_revision, |header| header.revision);
         if let Some(auth) = observation.auth.filter(|_| is_ours) {
             let auth = auth.map_err(Error::Request);
             self.auth_polls.report("cannot check for changes of users and roles", auth.as_ref().err());
-            if let Ok(auth) = auth {
-                self.observed_auth(auth);
+            match auth {
+                Ok(auth) => self.observed_auth(auth, observation.at, revision),
+                Err(error) => self.backup.recorder.parts.borrow_mut().users.failed(&error),
             }
+        } else if let Err(error) = &observation.header {
+            self.backup.recorder.parts.borrow_mut().users.failed(&Error::Request(error.clone()));
+        }
+        let mut has_other_keys = false;
+        if let Some(sample) = observation.sample.filter(|_| is_ours) {
+            has_other_keys = before.sample.as_ref().is_none_or(|before| !before.has_same_keys(&sample));
+            self.backup.checkpoint.sample = Some(sample);
         }
         if let Some(header) = observation.header.ok().filter(|_| is_ours) {
             self.cluster_revision = header.revision;
@@ -298,25 +319,40 @@ impl<'b, 'a> Follower<'b, 'a> {
         // While changes arrive, the names of their files show the progress.
         let is_idle = checkpoint.time_ms != before.time_ms;
         let is_old = self.checkpointed.is_none_or(|at| at.elapsed() >= SLOW_POLL);
-        if is_idle || is_old || checkpoint.auth != before.auth {
+        let is_changed =
+            checkpoint.auth != before.auth || checkpoint.parts.stopped() != self.backup.stopped_parts;
+        if is_idle || is_old || is_changed || has_other_keys {
             self.checkpointed = Some(Instant::now());
             self.backup.save_checkpoint().await;
         }
     }
 
-    fn observed_auth(&mut self, auth: AuthState) {
-        let checkpoint = &mut self.backup.checkpoint;
-        // A user without the root role may follow the keys, but learns nothing new about users.
-        let is_known = auth == auth::DENIED && checkpoint.auth.is_some_and(|known| known.enabled);
-        if is_known || checkpoint.auth == Some(auth) {
+    fn observed_auth(&mut self, auth: AuthState, at: i64, revision: i64) {
+        let (checkpoint, mut parts) = (&mut self.backup.checkpoint, self.backup.recorder.parts.borrow_mut());
+        let is_denied = auth == auth::DENIED;
+        if is_denied && !parts.users.is_stopped() {
+            log(
+                "the cluster rejects the credentials, so users and roles are not saved; full snapshots need the root \
+                 role. Restart the backup with a valid --user or --cert",
+            );
+            self.backup.job.metrics.update(|values| values.errors += 1);
+        }
+        // A rejected request shows only that authentication is enabled.
+        let is_known = is_denied && checkpoint.auth.is_some_and(|known| known.enabled);
+        if !is_known && checkpoint.auth != Some(auth) {
+            if !is_denied && checkpoint.auth.is_some() {
+                log("authentication, users or roles changed; a full snapshot will save them");
+            }
+            (checkpoint.auth, checkpoint.auth_since_ms) = (Some(auth), now());
+        }
+        if is_denied {
+            parts.users.denied();
             return;
         }
-        if auth == auth::DENIED {
-            log("authentication is enabled, and full snapshots need the root role; pass --user or --cert");
-        } else if checkpoint.auth.is_some() {
-            log("authentication, users or roles changed; a full snapshot will save them");
+        parts.misses_passwords = auth.enabled && self.method == Method::Enumerate;
+        if !checkpoint.has_unsaved_auth() {
+            parts.users.succeeded(at, revision);
         }
-        (checkpoint.auth, checkpoint.auth_since_ms) = (Some(auth), now());
     }
 
     /// Moves the checkpoint to the pending poll, if its revision is restorable by now.
@@ -326,6 +362,7 @@ impl<'b, 'a> Follower<'b, 'a> {
         if let Some(point) = self.unconfirmed.take_if(|point| point.revision <= restorable && is_mounted) {
             (self.backup.checkpoint.revision, self.backup.checkpoint.time_ms) =
                 (point.revision, point.time_ms);
+            self.backup.recorder.parts.borrow_mut().keys_advanced();
             self.backup.publish();
         }
     }

@@ -17,9 +17,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Job;
 use super::ledger::{Ledger, Listing, Urgency};
 use crate::changes::Change;
+use crate::checkpoint::Checkpoint;
 use crate::encryption::Recipients;
 use crate::feed::{ANSWER_WAIT, now};
 use crate::log::{Recurring, log};
+use crate::parts::{Record, Records};
 use crate::probe;
 use crate::state::{HashFile, HashRecord};
 use crate::{Disruption, Error, Life};
@@ -58,6 +60,7 @@ pub(super) struct Recorder<'a> {
     /// It does not log failed requests, because finding the compaction revision takes some.
     client: OnceCell<Client>,
     ledger: RefCell<Ledger>,
+    pub(super) parts: RefCell<Records>,
     listed_at: Cell<Option<Instant>>,
     /// When the last hash was recorded, in Unix milliseconds.
     hashed_at: Cell<i64>,
@@ -73,13 +76,18 @@ pub(super) struct Recorder<'a> {
 }
 
 impl<'a> Recorder<'a> {
-    pub(super) fn new(job: Job<'a>, life: &Life) -> Recorder<'a> {
+    pub(super) fn new(job: Job<'a>, life: &Life, checkpoint: &Checkpoint) -> Recorder<'a> {
+        let mut parts = checkpoint.parts.clone();
+        if job.wanted.hash_every.is_none() {
+            parts.hash = Record::default();
+        }
         Recorder {
             job,
             life: life.without_files(),
             recipients: RefCell::default(),
             client: OnceCell::new(),
             ledger: RefCell::default(),
+            parts: RefCell::new(parts),
             listed_at: Cell::new(None),
             hashed_at: Cell::new(life.hashes.last().map_or(0, |file| file.at)),
             hash_retry_at: Cell::new(Instant::now()),
@@ -114,6 +122,7 @@ impl<'a> Recorder<'a> {
 
     /// Lets the TTLs follow the changes that use them.
     pub(super) fn flushed(&self) {
+        self.parts.borrow_mut().keys_advanced();
         self.should_write.notify_one();
     }
 
@@ -158,6 +167,11 @@ impl<'a> Recorder<'a> {
     pub(super) async fn poll(&self, occasion: Occasion) {
         let failure = self.try_poll(occasion).await.err();
         self.poll_log.borrow_mut().report("cannot check for leases and compaction", failure.as_ref());
+        let steps = [&self.poll_log, &self.listing_log, &self.write_log];
+        match steps.into_iter().find_map(|step| step.borrow().failure.clone()) {
+            Some(error) => self.parts.borrow_mut().leases.failed(&error),
+            None => self.parts.borrow_mut().leases.succeeded(now(), self.polled_revision()),
+        }
         self.has_requests.notify_one();
         self.should_write.notify_one();
     }
@@ -252,6 +266,7 @@ impl<'a> Recorder<'a> {
         self.hash_retry_at.set(Instant::now() + every.min(HASH_RETRY));
         if let Err(error) = self.try_record_hash().await {
             log(&format!("cannot record a hash, so a standby cannot compare its data: {error}"));
+            self.parts.borrow_mut().hash.failed(&error);
         }
     }
 
@@ -264,6 +279,7 @@ impl<'a> Recorder<'a> {
         let record = HashRecord { revision, at, compact_revision, hash: response.hash };
         self.write(&HashFile { revision, at }.name(), record.to_file()).await?;
         self.hashed_at.set(at);
+        self.parts.borrow_mut().hash.succeeded(at, revision);
         Ok(())
     }
 

@@ -40,7 +40,7 @@ pub fn restore(
         let mut contents = Contents::default();
         let apply = &mut |db: &mut SnapshotDb| {
             contents = rebuild.apply(db, changes.take(), compaction).map_err(Exit::error)?;
-            Ok(())
+            db.drop_alarms()
         };
         // The reader has verified the checksum.
         let request = Request { file: snapshot.path().to_owned(), skip_check: true, ..request.clone() };

@@ -18,6 +18,7 @@ use super::target::Target;
 use super::users::AuthPolicy;
 use crate::past::reach;
 use crate::state::{HashFile, StateFile, UNKNOWN_TTL};
+use crate::status::is_future;
 use crate::{Changes, Error, Full, Life};
 
 /// State files beyond the database's revision whose leases are granted early, because keys may already use them.
@@ -150,7 +151,10 @@ impl Mirror {
         let life = &timeline.life;
         let mut progress = Progress { revision: self.db.revision()?, ..Progress::default() };
         let end = reach(life, &Full { revision: progress.revision, at: 0 });
-        for file in life.hashes.iter().filter(|file| file.at > hashes_after_ms && file.revision <= end) {
+        // Counting a hash from the future would hide all later ones until then.
+        let is_due =
+            |file: &&HashFile| file.at > hashes_after_ms && file.revision <= end && !is_future(file.at);
+        for file in life.hashes.iter().filter(is_due) {
             let Some(outcome) = self.check_hash(reader, life, file, &mut progress)? else {
                 return Ok(progress);
             };
@@ -263,6 +267,7 @@ impl Mirror {
     /// Prepares the database for a member, and closes it. Returns the number of leases that keys use and no file has
     /// recorded. They are granted for an hour.
     pub fn finish(mut self) -> Result<usize, Error> {
+        self.db.drop_alarms()?;
         let unknown = self.db.grant_missing_leases()?;
         self.close().map(|()| unknown)
     }

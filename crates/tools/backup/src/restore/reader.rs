@@ -16,6 +16,8 @@ use tokio::sync::oneshot;
 use crate::Error;
 use crate::changes::{self, Change};
 use crate::checkpoint::{Checkpoint, Loaded};
+use crate::history::History;
+use crate::parts::{self, PartStatus};
 use crate::policy::{self, Recorded};
 use crate::state::{HashFile, HashRecord, StateFile, StateRecord};
 use crate::store::{Fetched, Local};
@@ -67,6 +69,21 @@ pub struct Timeline {
 }
 
 impl Timeline {
+    pub(super) fn new(mut life: Life, Loaded { checkpoint, is_corrupt }: Loaded) -> Timeline {
+        checkpoint.iter().for_each(|checkpoint| checkpoint.hide_misdated_snapshots(&mut life));
+        Timeline { life, checkpoint, is_checkpoint_corrupt: is_corrupt }
+    }
+
+    /// What decides whether it is the one to use.
+    pub fn history(&self) -> History {
+        History::of(&self.life, self.checkpoint.as_ref())
+    }
+
+    /// The age of its keys, users, leases and hash.
+    pub fn parts(&self) -> Vec<PartStatus> {
+        parts::of(&self.life, self.checkpoint.as_ref())
+    }
+
     /// The newest full snapshot that was saved, if its file is missing now.
     pub(super) fn lost_snapshot(&self) -> Option<&Full> {
         self.checkpoint.as_ref()?.lost_snapshot(&self.life)
@@ -168,9 +185,8 @@ impl Reader {
     pub fn timelines(&self) -> Result<Vec<Timeline>, Error> {
         let mut timelines = Vec::new();
         for life in self.list()? {
-            let Loaded { checkpoint, is_corrupt } =
-                self.runtime.block_on(Checkpoint::load(&self.store, &life))?;
-            timelines.push(Timeline { life, checkpoint, is_checkpoint_corrupt: is_corrupt });
+            let loaded = self.runtime.block_on(Checkpoint::load(&self.store, &life))?;
+            timelines.push(Timeline::new(life, loaded));
         }
         if timelines.is_empty() {
             return Err(Error::NoBackup);

@@ -13,6 +13,7 @@ use super::time::precise;
 use super::users::{AuthPolicy, AuthSource};
 use super::{counted, warn};
 use crate::Error;
+use crate::parts::{Part, PartStatus};
 
 /// How much history the restored database keeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,6 +40,8 @@ pub struct Contents {
     pub lease_time: i64,
     /// The revision up to which the history is compacted, or 0.
     pub compact_revision: i64,
+    /// The peer URLs of the source's members.
+    pub peer_urls: Vec<String>,
     /// Selects the same data again.
     pub point: Point,
 }
@@ -119,6 +122,7 @@ impl<'a> Rebuild<'a> {
             auth_time: pins.auth,
             lease_time: state.filter(|state| state.supersedes(full)).map_or(full.at, |state| state.file.at),
             compact_revision: summary.compact_revision,
+            peer_urls: db.peer_urls()?,
             point: Point { timeline: life.name.clone(), pins },
         })
     }
@@ -133,6 +137,11 @@ impl<'a> Rebuild<'a> {
                  may have written it. Leases revoked since then are back, and later leases without keys are missing",
                 precise(full.at)
             ));
+        }
+        // A stop of the users is reported with their source.
+        let parts = self.target.timeline.parts();
+        for problem in parts.iter().filter(|it| it.part != Part::Users).filter_map(PartStatus::problem) {
+            warn(&problem);
         }
         if unknown_ttls > 0 {
             let leases = counted(unknown_ttls, "lease");

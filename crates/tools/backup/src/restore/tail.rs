@@ -1,12 +1,17 @@
 //! Lists only the end of a repository, for a reader that polls it. A week of change files takes more than a hundred
 //! requests to list.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::reader::{Reader, Timeline};
 use crate::checkpoint::{Checkpoint, Loaded};
 use crate::store::NameRange;
-use crate::{Error, Life, lives};
+use crate::{Error, Life, StateFile, cluster_of, lives, past};
+
+/// The number of replaced timelines whose checkpoints are polled, in case their clusters come back.
+const PREDECESSORS_POLLED: usize = 2;
 
 /// The revisions in the names of the first files that a reader still needs. The default lists everything.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,10 +27,11 @@ impl Cursor {
         let changes = life.changes.iter().filter(|file| file.first <= revision);
         let changes = changes.max_by_key(|file| file.last).map_or(0, |file| file.first);
         // State files build on a base. The previous base serves if the newest is corrupt.
-        let reached = || life.states.iter().filter(|file| file.revision <= revision);
-        let newest = reached().map(|file| file.base).max();
-        let oldest = reached().map(|file| file.base).filter(|base| Some(*base) < newest).max().or(newest);
-        let states = reached().filter(|file| Some(file.base) >= oldest).map(|file| file.revision).min();
+        let mut chains = needed_chains(&life.states, changes);
+        let oldest = chains.first().copied();
+        chains.extend(life.states.iter().map(|file| file.base).filter(|base| Some(*base) < oldest).max());
+        let states =
+            life.states.iter().filter(|file| chains.contains(&file.base)).map(|file| file.revision).min();
         Cursor { changes, states: states.unwrap_or(0) }
     }
 
@@ -42,34 +48,51 @@ impl Cursor {
     }
 }
 
+/// The chains from which a database at or after `revision` may take its state. Each writer has its own.
+fn needed_chains(files: &[StateFile], revision: i64) -> BTreeSet<i64> {
+    let first = files.partition_point(|file| file.revision <= revision).saturating_sub(1);
+    files[first..].iter().map(|file| file.base).collect()
+}
+
 impl Reader {
-    /// The timeline `name` without the files before `cursor`, and all later timelines. If that timeline is missing, all
-    /// timelines.
+    /// The timeline `name` without the files before `cursor`, and all later timelines. The last ones that it has
+    /// replaced are included with only their checkpoints. If that timeline is missing, all timelines.
     pub fn timelines_since(&self, name: &str, cursor: Cursor) -> Result<Vec<Timeline>, Error> {
         if cursor == Cursor::default() {
             return self.timelines();
         }
-        let (store, own) = (&self.store, Life { name: name.into(), ..Life::default() });
+        let load = |name: &str| {
+            let life = Life { name: name.into(), cluster: cluster_of(name).unwrap_or(0), ..Life::default() };
+            self.runtime
+                .block_on(Checkpoint::load(&self.store, &life))
+                .map(|loaded| Timeline::new(life, loaded))
+        };
         // Before the listing: a newer checkpoint would make files seem missing.
-        let Loaded { checkpoint, is_corrupt } = self.runtime.block_on(Checkpoint::load(store, &own))?;
-        let mut lives = lives(&self.runtime.block_on(store.list_ranges(&cursor.ranges(name)))?).into_iter();
+        let Timeline { checkpoint, is_checkpoint_corrupt: is_corrupt, .. } = load(name)?;
+        let mut lives =
+            lives(&self.runtime.block_on(self.store.list_ranges(&cursor.ranges(name)))?).into_iter();
         let Some(life) = lives.next().filter(|life| life.name == name) else { return self.timelines() };
-        let later = lives.map(|life| Timeline { life, checkpoint: None, is_checkpoint_corrupt: false });
-        Ok([Timeline { life, checkpoint, is_checkpoint_corrupt: is_corrupt }]
-            .into_iter()
-            .chain(later)
-            .collect())
+        // Another writer may continue a chain that began before the cursor.
+        let has_base = |base: &i64| life.states.iter().any(|file| (file.base, file.sequence) == (*base, 0));
+        if cursor.states > 0 && !needed_chains(&life.states, cursor.changes).iter().all(has_base) {
+            return self.timelines_since(name, Cursor { states: 0, ..cursor });
+        }
+        let succession = checkpoint.as_ref().and_then(|checkpoint| checkpoint.succession.as_ref());
+        let replaced = succession.iter().flat_map(|it| &it.predecessors).filter(|mark| mark.differs);
+        let mut timelines = Vec::new();
+        for mark in replaced.rev().take(PREDECESSORS_POLLED) {
+            timelines.splice(..0, Some(load(&mark.timeline)?).filter(|earlier| earlier.checkpoint.is_some()));
+        }
+        timelines.push(Timeline::new(life, Loaded { checkpoint, is_corrupt }));
+        timelines.extend(lives.map(|life| Timeline::new(life, Loaded::default())));
+        Ok(timelines)
     }
 }
 
 impl Timeline {
     /// The last time at which the cluster is known to have had nothing after `revision`, in Unix milliseconds.
     pub fn time_at(&self, revision: i64) -> i64 {
-        let snapshots = self.life.full.iter().map(|full| (full.revision, full.at));
-        let changes = self.life.changes.iter().map(|file| (file.last, file.at));
-        let polled = self.checkpoint.iter().map(|checkpoint| (checkpoint.revision, checkpoint.time_ms));
-        let reached = snapshots.chain(changes).chain(polled).filter(|(last, _)| *last <= revision);
-        reached.map(|(_, time)| time).max().unwrap_or(0)
+        past::time_at(&self.life, self.checkpoint.as_ref(), revision)
     }
 
     /// Whether authentication, users or roles changed after the newest full snapshot.
@@ -82,6 +105,24 @@ impl Timeline {
 mod tests {
     use super::super::reader::tests::{Fixture, change};
     use super::*;
+
+    /// After a forced snapshot, the beginning of the service's chain of state files seemed to be missing.
+    #[test]
+    fn a_chain_that_continues_after_those_of_other_writers_is_listed_from_its_base() {
+        let mut backup = Fixture::new();
+        (2..=9).for_each(|revision| backup.write(revision * 10, [change(revision, 0, 1)]));
+        let write = |revision, base, sequence| {
+            let path = backup.life.path(&StateFile { revision, at: revision, base, sequence }.name());
+            backup.reader.runtime.block_on(backup.reader.store.write(&path, vec![1])).unwrap();
+        };
+        [2, 5, 6].into_iter().for_each(|revision| write(revision, revision, 0));
+        let cursor = Cursor::after(&backup.reader.timelines().unwrap()[0], 7);
+        let listed =
+            || backup.reader.timelines_since(&backup.life.name, cursor).unwrap()[0].life.states.len();
+        assert_eq!(listed(), 2);
+        write(8, 2, 1);
+        assert_eq!(listed(), 4);
+    }
 
     #[test]
     fn a_listing_skips_applied_changes_and_finds_later_timelines() {

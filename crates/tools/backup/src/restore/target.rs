@@ -14,11 +14,10 @@ use super::{counted, replay, revisions, warn};
 use crate::Error;
 use crate::changes::Change;
 use crate::feed::now;
+use crate::history::{Claim, History, decide};
 use crate::past::{RestorePoint, reach, restorable_ranges};
+use crate::status::CLOCK_SKEW_MS;
 use crate::{Full, Life, are_of_several};
-
-/// How far `--time` may be ahead of this machine's clock.
-const CLOCK_SKEW_MS: i64 = 60_000;
 
 /// The state that the user requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,7 +94,7 @@ pub(super) fn choices(timelines: &[Timeline]) -> String {
     let mut text = "Select a timeline with one of these flags:".to_owned();
     for timeline in timelines {
         let life = &timeline.life;
-        let range = revisions(&(first_revision(life)..=timeline.latest_revision()));
+        let range = revisions(&(life.first()..=timeline.latest_revision()));
         let (from, to) = (precise(start_time(life)), precise(end_time(timeline)));
         let _ = write!(text, "\n  --timeline {}   ({range}, {from} to {to})", life.name);
     }
@@ -104,6 +103,7 @@ pub(super) fn choices(timelines: &[Timeline]) -> String {
 
 /// Selects the target among `timelines`, which must not be empty.
 pub fn select<'a>(reader: &Reader, timelines: &'a [Timeline], wanted: Wanted) -> Result<Target<'a>, Error> {
+    reject_contested(timelines, wanted)?;
     let target = match wanted {
         Wanted::Latest => Target::latest(timelines.last().expect("there is a timeline")),
         Wanted::Revision(revision) => {
@@ -131,17 +131,37 @@ pub fn select<'a>(reader: &Reader, timelines: &'a [Timeline], wanted: Wanted) ->
     Ok(target)
 }
 
-/// Warns if a restore without `--timeline` would reject the newest of several timelines.
-pub fn warn_of_emptied_cluster(reader: &Reader, timelines: &[Timeline]) {
-    let Some(newest) = timelines.last() else { return };
-    if let Err(error) = reject_emptied_cluster(reader, timelines, Target::latest(newest), Wanted::Latest) {
-        warn(&format!("a restore needs --timeline, because {error}"));
+/// Fails if several timelines have the wanted state, and nothing has replaced any of them.
+fn reject_contested(timelines: &[Timeline], wanted: Wanted) -> Result<(), Error> {
+    let histories: Vec<History> = timelines.iter().map(Timeline::history).collect();
+    let has_state = |timeline: &&Timeline| match wanted {
+        Wanted::Revision(revision) => {
+            (timeline.life.first()..=timeline.latest_revision()).contains(&revision)
+        }
+        Wanted::Time(time) => start_time(&timeline.life) <= time,
+        Wanted::Latest | Wanted::Point(_) => true,
+    };
+    let live = decide(&histories, Claim::Latest).live.into_iter().map(|nth| &timelines[nth]);
+    let candidates: Vec<String> = live.filter(has_state).map(|timeline| timeline.life.name.clone()).collect();
+    if candidates.len() < 2 {
+        return Ok(());
     }
+    let reason = format!(
+        "timelines {} belong to clusters that were backed up side by side, as when an old site starts again after a \
+         failover. The backup cannot tell which one the clients used. {}",
+        candidates.join(" and "),
+        choices(timelines)
+    );
+    Err(Error::Ambiguous { reason, candidates })
 }
 
-fn first_revision(life: &Life) -> i64 {
-    let changes = life.changes.first().map(|changes| changes.first);
-    life.full.iter().map(|full| full.revision).chain(changes).min().unwrap_or(0)
+/// Warns if a restore without `--timeline` would reject the newest of several timelines.
+pub fn warn_of_doubt(reader: &Reader, timelines: &[Timeline]) {
+    let Some(newest) = timelines.last() else { return };
+    let emptied = || reject_emptied_cluster(reader, timelines, Target::latest(newest), Wanted::Latest);
+    if let Err(error) = reject_contested(timelines, Wanted::Latest).and_then(|()| emptied()) {
+        warn(&format!("a restore needs --timeline, because {error}"));
+    }
 }
 
 /// The earliest time that `--time` accepts for a timeline: when its first file was written.
@@ -169,7 +189,7 @@ fn with_revision<'a>(
         timelines.iter().rev().filter(|timeline| timeline.latest_revision() >= revision).peekable();
     while let Some(timeline) = candidates.next() {
         let life = &timeline.life;
-        if revision >= first_revision(life) || candidates.peek().is_none() {
+        if revision >= life.first() || candidates.peek().is_none() {
             return Ok(timeline);
         }
         // The revision precedes this timeline, but its first snapshot may still hold it.
@@ -293,7 +313,12 @@ fn reject_emptied_cluster(
 ) -> Result<(), Error> {
     let life = &target.timeline.life;
     let earlier = timelines.iter().take_while(|timeline| timeline.life.name != life.name);
-    let went_further = earlier.filter(|timeline| timeline.latest_revision() >= first_revision(life));
+    // A cluster that has started empty keeps its id, and may have passed its old revision.
+    let went_further = earlier.filter(|timeline| {
+        timeline.latest_revision() >= life.first()
+            || (timeline.life.cluster == life.cluster
+                && is_unrelated_to(target.timeline, &timeline.life.name))
+    });
     let alternatives = went_further.filter_map(|timeline| {
         let last = restorable_ranges(&timeline.life).last()?.last;
         match wanted {
@@ -317,7 +342,7 @@ fn reject_emptied_cluster(
     if keys * 2 >= other_keys {
         return Ok(());
     }
-    Err(Error::Target(format!(
+    let reason = format!(
         "timeline {} has {} at revision {}, but the earlier timeline {other} has {other_keys} at revision {}. The \
          cluster may have lost its data and started empty. {}",
         life.name,
@@ -325,7 +350,15 @@ fn reject_emptied_cluster(
         target.point.revision,
         alternative.point.revision,
         choices(timelines)
-    )))
+    );
+    Err(Error::Ambiguous { reason, candidates: vec![other.clone(), life.name.clone()] })
+}
+
+/// Whether the writer began a timeline directly after `earlier`, and without the mark of a bumped restore.
+fn is_unrelated_to(timeline: &Timeline, earlier: &str) -> bool {
+    let checkpoint = timeline.checkpoint.as_ref().filter(|checkpoint| checkpoint.origin.is_none());
+    let succession = checkpoint.and_then(|checkpoint| checkpoint.succession.as_ref());
+    succession.and_then(|it| it.predecessors.last()).is_some_and(|mark| mark.timeline == earlier)
 }
 
 #[cfg(test)]

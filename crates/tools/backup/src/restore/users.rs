@@ -9,6 +9,7 @@ use super::time::precise;
 use super::warn;
 use crate::Error;
 use crate::checkpoint::{AuthState, Checkpoint};
+use crate::parts::{Condition, Part};
 
 /// What to do if the snapshot has authentication disabled although the cluster had it enabled later.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,18 +31,51 @@ fn warn_of_outdated_users(target: Target<'_>, source: &Snapshot) {
     });
     let cause = match skipped {
         Some(full) => format!("the full snapshot of {} is missing or corrupt", precise(full.at)),
-        None if target.is_latest
-            && timeline.checkpoint.as_ref().is_some_and(Checkpoint::has_unsaved_auth) =>
-        {
-            "no full snapshot holds their last change".to_owned()
-        }
-        None => return,
+        None => match stale_users(target).or_else(|| within_outage(target, source)) {
+            Some(cause) => cause,
+            None => return,
+        },
     };
     warn(&format!(
         "users and roles are as of {}, because {cause}. Deleted users, old passwords and revoked permissions may be \
          back; review them before clients can connect",
         precise(source.full.at)
     ));
+}
+
+/// Why the backup may have missed a change of users and roles before the target.
+fn stale_users(target: Target<'_>) -> Option<String> {
+    let (timeline, point) = (target.timeline, target.point);
+    let checkpoint = timeline.checkpoint.as_ref()?;
+    let users = timeline.parts().into_iter().find(|status| status.part == Part::Users)?;
+    let is_later = match point.time {
+        Some(time) => time > users.time_ms,
+        None => {
+            target.is_latest
+                || point.revision >= checkpoint.parts.users.revision.max(timeline.life.full.last()?.revision)
+        }
+    };
+    match users.condition {
+        _ if !is_later => None,
+        _ if checkpoint.has_unsaved_auth() => Some("no full snapshot holds their last change".into()),
+        Condition::Stopped(_) => {
+            Some(format!("the backup could not check them after {}", precise(users.time_ms)))
+        }
+        Condition::Behind if timeline.ends_with_auth_enabled() => {
+            Some(format!("the backup last checked them at {}", precise(users.time_ms)))
+        }
+        Condition::Behind | Condition::Unconfirmed(_) | Condition::Current => None,
+    }
+}
+
+/// Like [`stale_users`], for a stop that has ended, and whose changes only a later snapshot has.
+fn within_outage(target: Target<'_>, source: &Snapshot) -> Option<String> {
+    let (timeline, point) = (target.timeline, target.point);
+    let outage = timeline.checkpoint.as_ref()?.parts.users.outage?;
+    let is_later = point.time.map_or(point.revision > outage.since_revision, |time| time > outage.since_ms);
+    let is_outdated = source.full.at < outage.until_ms && timeline.life.full.last() != Some(&source.full);
+    let (since, until) = (precise(outage.since_ms), precise(outage.until_ms));
+    (is_later && is_outdated).then(|| format!("the backup could not check them between {since} and {until}"))
 }
 
 /// Where users, roles and the authentication setting come from.

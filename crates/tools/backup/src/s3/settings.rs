@@ -37,3 +37,18 @@ pub struct Settings {
     /// Whether credentials may come from the EC2 instance metadata service.
     pub allows_instance_metadata: bool,
 }
+
+impl Settings {
+    /// The names and values of the flags that a reading command needs for these settings.
+    pub fn reading_flags(&self) -> Vec<(&'static str, String)> {
+        let value = |setting: &Option<Setting>| setting.as_ref().map(|setting| setting.value.clone());
+        let flags = [
+            ("s3-endpoint", value(&self.endpoint)),
+            ("s3-region", value(&self.region)),
+            ("s3-addressing-style", value(&self.addressing_style)),
+            ("s3-cacert", self.ca.as_ref().map(|path| path.to_string_lossy().into_owned())),
+            ("instance-credentials", self.allows_instance_metadata.then(|| "true".to_owned())),
+        ];
+        flags.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+    }
+}

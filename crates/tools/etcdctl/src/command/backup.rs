@@ -1,10 +1,11 @@
 //! `backup` and the commands below it.
 
+pub(super) mod choices;
 pub(super) mod flags;
 pub(super) mod restore;
 mod restore_keys;
 pub(super) mod s3;
-mod status;
+pub(super) mod status;
 mod verify;
 pub(super) mod write;
 

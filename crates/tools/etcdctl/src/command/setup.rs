@@ -72,9 +72,10 @@ starts etcd.service, and a timer that renews the certificates. The CA key stays 
 another place for it. If that file exists, its CA is used. Save a copy of the key away from the members and the backups.
 
 With --restore, the cluster gets the data of a backup repository, a snapshot file or a standby. Stop all old members
-first. The backup is checked before anything is stopped or moved. The cluster gets a new ID, its revision is bumped and
-compacted, and authentication is enabled. With the saved CA in --ca-key, or still on this host, applications keep their
-certificates. Repeating the command never replaces the restored data, unless you add --restore-again.
+first, and restore on one host only; the others join it. The backup is checked before anything is stopped or moved.
+The cluster gets a new ID, its revision is bumped and compacted, and authentication is enabled. With the saved CA in
+--ca-key, or still on this host, applications keep their certificates. Repeating the command never replaces the restored
+data, unless you add --restore-again. Without that flag, it fails if the backup now has other data.
 
 With --dir DIR --no-start, it needs neither root nor systemd. A shell can source DIR/etcd.env to run the member, and
 DIR/root.env to use etcdctl.",
@@ -104,7 +105,7 @@ DIR/root.env to use etcdctl.",
         Flag::switch("skip-hash-check", "with a snapshot file: accept a copy of a member's database, which has no checksum"),
         Flag::switch("store-ca-key", "also keep the key of --ca-key on this host, which then renews its certificates itself"),
         Flag::text("time", "", "with a repository: the time to restore, such as 2026-01-31T12:00:00Z or \"10m ago\""),
-        Flag::text("timeline", "", "with a repository: the timeline to restore from (default the newest that has the state)")
+        Flag::text("timeline", "", "with a repository: the timeline to restore from (default the live one)")
     ],
     required: &["address"],
     run: Some(init),

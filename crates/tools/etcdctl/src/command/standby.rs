@@ -4,10 +4,12 @@ mod follow;
 mod promote;
 mod status;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use ::standby::Error;
+use ::standby::{Error, Status};
 use cli::{Command, Exit, Flag, Invocation};
+
+use super::backup::choices::CommandLine;
 
 pub(super) static COMMAND: Command = Command {
     name: "standby",
@@ -63,4 +65,18 @@ fn exit(error: Error) -> Exit {
         | Error::Bump(_) => Exit::arguments(error),
         _ => Exit::error(error),
     }
+}
+
+/// Like [`exit`]. If the operator has to decide, adds the command for each choice. `restore` makes the command that
+/// restores the standby's repository.
+pub(super) fn explain(
+    error: Error,
+    dir: &Path,
+    promote: &CommandLine,
+    restore: impl FnOnce(&Status) -> CommandLine,
+) -> Exit {
+    let (Error::Unsafe(_), Ok(status)) = (&error, Status::read(dir)) else { return exit(error) };
+    let others = restore(&status).without(&["force", "offline"]).with(&status.source.flags());
+    let forced = promote.clone().with_switch("force");
+    Exit::error(format!("{error}:\n  {forced}{}", others.for_timelines(&status.rivals)))
 }

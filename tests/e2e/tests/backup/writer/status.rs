@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use harness::{PATIENCE, free_port, output, output_with_input};
+use harness::{PATIENCE, Process, free_port, ours, output, output_with_input, run_with_input};
 
 use super::{Site, eventually, in_project, is_installed};
 
@@ -68,6 +68,55 @@ fn status_ends_where_the_chain_of_files_ends() {
     assert_eq!(summary(), (false, None, Some("no-snapshot".into())));
 }
 
+/// Keys kept arriving on the open watch, and a restore brought back a deleted administrator without a word.
+#[test]
+fn a_backup_whose_password_has_changed_reports_that_users_have_stopped() {
+    let (site, port) = (Site::new(), free_port());
+    for command in ["user add root:old", "user add eve:pw", "auth enable", "--user=root:old put a 1"] {
+        site.log_of(command);
+    }
+    let service =
+        site.service(&format!("--user=root:old --flush-every=100ms --metrics-addr=127.0.0.1:{port}"));
+    assert_eq!(site.status()["parts"]["users"]["status"], "passed");
+    let endpoint = site.member.endpoint();
+    let change =
+        ["--endpoints", &endpoint, "--user=root:old", "user", "passwd", "root", "--interactive=false"];
+    run_with_input(&ours().etcdctl, &change, "new\n").ok();
+    site.log_of("--user=root:new user delete eve");
+    site.log_of("--user=root:new put a 2");
+    eventually("the keys continue, and the users do not", || {
+        let status = site.status();
+        status["recovery_point"]["revision"] == 3 && status["parts"]["users"]["status"] == "failed"
+    });
+    assert_eq!(metric(&scrape(&site, port), r#"part_stopped{part="users"}"#), 1.0);
+    drop(service);
+    site.rejects("backup status bk", "rejects the backup's credentials");
+    site.log_of("standby follow bk --dir=sb --once");
+    site.rejects("standby status --dir=sb", "the backup of the users has stopped");
+    for command in [
+        "backup restore bk --data-dir=latest",
+        "backup restore bk --data-dir=pinned --revision=3",
+        "standby promote --dir=sb --data-dir=promoted --yes",
+    ] {
+        assert!(site.log_of(command).contains("Warning: users and roles are as of"), "{command}");
+    }
+    site.log_of("--user=root:new put a 3");
+    site.log_of("--user=root:new backup bk --once");
+    assert!(site.log_of("backup restore bk --data-dir=during --revision=3").contains("could not check them"));
+    assert_eq!(site.status()["result"], "passed");
+    assert!(!site.log_of("backup restore bk --data-dir=repaired").contains("Warning"));
+}
+
+/// `systemctl enable --now` returns before the first snapshot exists.
+#[test]
+fn status_waits_for_a_backup_that_is_starting() {
+    let site = Site::new();
+    let arguments = ["backup", "status", "bk"].map(str::to_owned);
+    let mut status = Process::start(&ours().etcdctl, &arguments, &site.path("status.log"));
+    site.log_of("backup bk --once");
+    assert_eq!(status.wait(PATIENCE), 0, "{}", status.log());
+}
+
 #[test]
 fn promtool_accepts_the_metrics_and_each_alert_fires() {
     if !is_installed("promtool") {
@@ -83,7 +132,9 @@ fn promtool_accepts_the_metrics_and_each_alert_fires() {
     let rules = std::fs::read_to_string(directory.join("backup.rules.yaml")).expect("the rules exist");
     let words = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let used: Vec<&str> = words.filter_map(|word| word.strip_prefix("mainstay_backup_")).collect();
-    assert!(used.len() > 4 && used.iter().all(|name| metric(&page, name) >= 0.0));
+    assert!(
+        used.len() > 4 && used.iter().all(|name| page.contains(&format!("# TYPE mainstay_backup_{name} ")))
+    );
     let mut test = Command::new("promtool");
     let tested =
         output(test.args(["test", "rules", "backup.rules.test.yaml"]).current_dir(directory), PATIENCE);

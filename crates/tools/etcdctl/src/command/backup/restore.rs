@@ -12,6 +12,7 @@ use backup::restore::time::{self, precise};
 use cli::{Command, Exit, Flag, Invocation, Outcome, err, out};
 use etcdutl::command::{RESTORE as RESTORE_SNAPSHOT, restore_request};
 
+use super::choices::CommandLine;
 use super::{existing, exit, restore_keys};
 
 pub(super) static COMMAND: Command = Command {
@@ -52,7 +53,7 @@ keys whose lease has expired, and never deletes a key.",
         Flag::int("revision", "the revision to restore"),
         Flag::switch("show-values", "with --prefix: include the beginning of each value in the differences"),
         Flag::text("time", "", "the time to restore: 2026-01-31T12:00:00Z, 2026-01-31T13:00:00+01:00 or \"10m ago\""),
-        Flag::text("timeline", "", "the timeline to restore from (default: the newest that has the revision or time)"),
+        Flag::text("timeline", "", "the timeline to restore from (default: the live one, or the newest that has the revision or time)"),
         Flag::switch("yes", "with --prefix: do not wait for confirmation"),
     ],
     run: Some(run),
@@ -152,9 +153,16 @@ impl Selection {
         &self,
         reader: &Reader,
         timelines: &'a [Timeline],
-    ) -> Result<Target<'a>, Exit> {
-        let candidates = target::filter(timelines, self.timeline.as_deref()).map_err(exit)?;
-        target::select(reader, candidates, self.wanted).map_err(exit)
+    ) -> Result<Target<'a>, backup::Error> {
+        target::select(reader, self.candidates(timelines)?, self.wanted)
+    }
+
+    /// The timelines that it can select.
+    pub(in crate::command) fn candidates<'a>(
+        &self,
+        timelines: &'a [Timeline],
+    ) -> Result<&'a [Timeline], backup::Error> {
+        target::filter(timelines, self.timeline.as_deref())
     }
 }
 
@@ -171,7 +179,8 @@ fn restore_data_dir(invocation: &Invocation) -> Outcome {
     let mut reader = Reader::new(store, parent.unwrap_or(&std::env::temp_dir())).map_err(exit)?;
     reader.skips_snapshot_checksums = request.skip_check;
     let timelines = reader.timelines().map_err(exit)?;
-    let target = selection.target(&reader, &timelines)?;
+    let target =
+        selection.target(&reader, &timelines).map_err(|error| CommandLine::of(invocation).explain(error))?;
     let restored = data_dir::restore(&reader, target, &request, options).map_err(exit)?;
     let highest = target::highest_revision(&timelines);
     if let Some(warning) = bump_warning(restored.revision, request.bump, highest) {

@@ -14,17 +14,14 @@ use backup::restore::{counted, replay, revisions, warn};
 use cli::table;
 use cli::{BAD_FEATURE, Exit, Invocation, Outcome, out};
 use datadir::snapshot_db::SnapshotDb;
-use gotext::for_shell;
 use gotext::quantity;
 use gotext::quote;
 
+use super::choices::CommandLine;
 use super::restore::{timeline_flag, wanted};
 use super::{existing, exit};
 use crate::global::{Session, block_on};
 use crate::print::Format;
-
-/// Flags that a printed command does not repeat: secrets, and those that would make it act without confirmation.
-const NOT_REPEATED: [&str; 4] = ["auth-jwt-token", "list-deletions", "password", "yes"];
 
 /// Where the keys come from.
 struct Source {
@@ -69,7 +66,7 @@ fn load(invocation: &Invocation, prefix: &[u8], wanted: Wanted) -> Result<Source
     let timelines = reader.timelines().map_err(exit)?;
     let target =
         target::select(&reader, target::filter(&timelines, timeline_flag(invocation)).map_err(exit)?, wanted)
-            .map_err(exit)?;
+            .map_err(|error| CommandLine::of(invocation).explain(error))?;
     let replayed = replay::into_scratch(&reader, target).map_err(exit)?;
     let description = format!("revision {} ({})", replayed.revision, replayed.origin);
     let keys = replayed.output.keys(prefix)?;
@@ -284,19 +281,8 @@ fn has_keys(
 
 /// The current command line with a revision added.
 fn restore_command(invocation: &Invocation, timeline: Option<&Timeline>, revision: i64) -> String {
-    let mut words: Vec<String> = invocation.path.iter().map(|command| command.name.to_owned()).collect();
-    words.extend(invocation.argument(0));
-    for flag in invocation.path.iter().flat_map(|command| command.persistent) {
-        if !invocation.is_given(flag.name) || NOT_REPEATED.contains(&flag.name) {
-            continue;
-        }
-        let value = invocation.text(flag.name);
-        // etcdctl prompts for the password that is left out here.
-        let value = if flag.name == "user" { value.split(':').next().unwrap_or(value) } else { value };
-        let is_switch = flag.kind == cli::Kind::Bool && value == "true";
-        words.push(if is_switch { format!("--{}", flag.name) } else { format!("--{}={value}", flag.name) });
-    }
-    words.extend(timeline.map(|timeline| format!("--timeline={}", timeline.life.name)));
-    words.push(format!("--revision={revision}"));
-    words.iter().map(|word| for_shell(word)).collect::<Vec<_>>().join(" ")
+    let timeline = timeline.map(|timeline| ("timeline", timeline.life.name.clone()));
+    let flags: Vec<_> = timeline.into_iter().chain([("revision", revision.to_string())]).collect();
+    // The user has to see the differences before anything is written.
+    CommandLine::of(invocation).without(&["list-deletions", "yes"]).with(&flags).to_string()
 }

@@ -1,13 +1,15 @@
 //! `backup status`: what a repository can restore, and how old that is.
 
 use std::fmt;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use backup::encryption::Recipients;
+use backup::parts::{Part, PartStatus};
 use backup::past::{RestorableRange, shown};
-use backup::status::{RecoveryPoint, Status, Timeline, now};
+use backup::status::{CLOCK_SKEW_MS, RecoveryPoint, Status, Timeline, now};
 use backup::{Error, duration};
-use cli::{Command, Exit, Flag, Invocation, Outcome, out};
+use cli::check::{self, Check};
+use cli::{Command, Exit, Flag, Invocation, Outcome, err, out};
 use serde_json::{Value, json};
 
 use super::flags::positive_duration;
@@ -20,7 +22,10 @@ pub(super) static COMMAND: Command = Command {
     long: "Shows the revisions and times that a backup can restore, its retention and its recipients. It needs neither the
 cluster nor a private key, and does not read the data; `etcdctl backup verify` checks for corruption.
 
-The exit code is 1 if nothing can be restored or the backup is older than --max-age. Use -w json for scripts.",
+It shows the age of the keys, users, leases and hash, and waits briefly for a backup that has just been started.
+
+The exit code is 1 if nothing can be restored, one of those parts has stopped, or the backup is older than --max-age.
+Use -w json for scripts.",
     examples: "  # Fail if the last 10 minutes cannot be restored
   etcdctl backup status /backups --max-age 10m",
     flags: &[Flag::text("max-age", "", "exit with 1 if the backup is older than this, such as 10m or 2d")],
@@ -28,8 +33,10 @@ The exit code is 1 if nothing can be restored or the backup is older than --max-
     ..Command::EMPTY
 };
 
-/// The clocks of the writer and of this machine may differ by this much.
-const CLOCK_SKEW_MS: i64 = 60_000;
+/// How long a service that has just been started may take to write its first file, and then its first full snapshot.
+const FIRST_FILE_WAIT: Duration = Duration::from_secs(3);
+const FIRST_SNAPSHOT_WAIT: Duration = Duration::from_secs(30);
+const START_POLL: Duration = Duration::from_millis(250);
 
 /// Why the exit code is 1.
 enum Failure {
@@ -37,6 +44,8 @@ enum Failure {
     NothingRestorable,
     Stale { age: Duration, max_age: Duration },
     InTheFuture,
+    Starting,
+    Stopped(String),
 }
 
 impl fmt::Display for Failure {
@@ -52,6 +61,10 @@ impl fmt::Display for Failure {
                 duration::format(*age),
                 duration::format(*max_age)
             ),
+            Failure::Starting => formatter.write_str(
+                "the backup has not completed its first full snapshot; try again later, or read its log",
+            ),
+            Failure::Stopped(problem) => formatter.write_str(problem),
             Failure::InTheFuture => formatter
                 .write_str("the backup is dated in the future, so its age is unknown; check the clocks"),
         }
@@ -71,6 +84,17 @@ fn judge(point: Option<RecoveryPoint>, max_age: Option<Duration>, now: i64) -> R
     }
 }
 
+fn verdict(status: &Status, max_age: Option<Duration>, now: i64) -> Result<(), Failure> {
+    if status.timelines.is_empty() {
+        return Err(Failure::NoBackup);
+    }
+    if status.is_starting() {
+        return Err(Failure::Starting);
+    }
+    judge(status.recovery_point().map(|(_, point)| point), max_age, now)?;
+    status.parts.iter().find_map(PartStatus::problem).map_or(Ok(()), |problem| Err(Failure::Stopped(problem)))
+}
+
 fn run(invocation: &Invocation) -> Outcome {
     super::flags::reject_unused_s3_flags(invocation)?;
     let mut invocation = invocation.clone();
@@ -79,23 +103,89 @@ fn run(invocation: &Invocation) -> Outcome {
     let max_age =
         invocation.is_given("max-age").then(|| positive_duration(&invocation, "max-age")).transpose()?;
     block_on(async {
-        let status = read(&invocation).await;
+        let status = read_once_started(&invocation).await;
         let now = now();
         if is_json && let Err(failure) = &status {
             out(format!("{}\n", as_json(&Status::default(), failure.message.as_deref(), now)))?;
         }
         let status = status?;
-        let point = status.recovery_point().map(|(_, point)| point);
-        let verdict =
-            if status.timelines.is_empty() { Err(Failure::NoBackup) } else { judge(point, max_age, now) };
+        let verdict = verdict(&status, max_age, now);
+        let failure = verdict.as_ref().err().map(Failure::to_string);
         if is_json {
-            let failure = verdict.as_ref().err().map(Failure::to_string);
             out(format!("{}\n", as_json(&status, failure.as_deref(), now)))?;
         } else if !status.timelines.is_empty() {
-            out(as_text(&status, now))?;
+            out(as_text(&status, failure.as_deref(), now))?;
         }
         verdict.map_err(Exit::error)
     })
+}
+
+/// `systemctl start` returns before the backup has created its directory.
+async fn read_once_started(invocation: &Invocation) -> Result<Status, Exit> {
+    let (start, place) = (Instant::now(), super::flags::location(invocation)?);
+    let mut is_announced = false;
+    loop {
+        let is_missing = !place.contains("://") && !std::path::Path::new(place).exists();
+        let status = read(invocation).await;
+        let wait = match &status {
+            Err(_) if is_missing => FIRST_FILE_WAIT,
+            Ok(status) if status.timelines.is_empty() => FIRST_FILE_WAIT,
+            Ok(status) if status.is_starting() => FIRST_SNAPSHOT_WAIT,
+            _ => Duration::ZERO,
+        };
+        if start.elapsed() >= wait {
+            return status;
+        }
+        if start.elapsed() > FIRST_FILE_WAIT && !std::mem::replace(&mut is_announced, true) {
+            err("Waiting for the first full snapshot...\n");
+        }
+        tokio::time::sleep(START_POLL).await;
+    }
+}
+
+/// A time, and how long ago it was.
+pub(in crate::command) fn ago(time_ms: i64) -> String {
+    match now().saturating_sub(time_ms) {
+        _ if time_ms == 0 => "never".to_owned(),
+        age if age < -CLOCK_SKEW_MS => format!("{} (in the future)", shown(time_ms)),
+        age => {
+            let age = duration::format(Duration::from_secs(age.max(0).unsigned_abs() / 1000));
+            format!("{} ({age} ago)", shown(time_ms))
+        }
+    }
+}
+
+/// The age of each part, and the summary of the checks.
+pub(in crate::command) fn parts_as_text(parts: &[PartStatus], checks: &[Check]) -> String {
+    let ages: String =
+        parts.iter().map(|status| format!("  {:<7} {}\n", status.part.id(), ago(status.time_ms))).collect();
+    format!("\nLast known to be current:\n{ages}{}", check::summary(checks))
+}
+
+/// Adds the fields `parts`, `checks` and `result` to a status.
+pub(in crate::command) fn add_parts(mut status: Value, parts: &[PartStatus], checks: &[Check]) -> Value {
+    let part = |status: &PartStatus| {
+        let time_ms = Some(status.time_ms).filter(|time_ms| *time_ms > 0);
+        let age = time_ms.map(|time_ms| now().saturating_sub(time_ms).max(0) as f64 / 1000.0);
+        let result = status.check().status.name();
+        (
+            status.part.id().to_owned(),
+            json!({"time": time_ms.map(shown), "age_seconds": age, "status": result}),
+        )
+    };
+    status["parts"] = Value::Object(parts.iter().map(part).collect());
+    status["checks"] = serde_json::from_str(&check::json(checks)).expect("the list of checks is JSON");
+    status["result"] = check::status(checks).name().into();
+    status
+}
+
+/// The checks of a status, with the reason for its exit code if none of them gives one.
+pub(in crate::command) fn with_failure(mut checks: Vec<Check>, failure: Option<&str>) -> Vec<Check> {
+    if let Some(failure) = failure.filter(|_| !check::status(&checks).is_failure()) {
+        checks.retain(|check| check.subject != Part::Keys.id());
+        checks.insert(0, Check::failed(Part::Keys.id(), failure));
+    }
+    checks
 }
 
 async fn read(invocation: &Invocation) -> Result<Status, Exit> {
@@ -110,7 +200,7 @@ fn is_encrypted(status: &Status) -> bool {
     status.timelines.iter().any(|timeline| timeline.life.encrypted)
 }
 
-fn as_text(status: &Status, now: i64) -> String {
+fn as_text(status: &Status, failure: Option<&str>, now: i64) -> String {
     let newest = status.recovery_point().map_or("nothing".to_owned(), |(timeline, point)| {
         let age = duration::format(Duration::from_secs(age(point, now).as_secs()));
         format!(
@@ -142,6 +232,7 @@ fn as_text(status: &Status, now: i64) -> String {
                 &format!("  at least revisions {first} to {last}, {} to {}\n", shown(*since), shown(*until));
         }
     }
+    text += &parts_as_text(&status.parts, &with_failure(status.checks(), failure));
     for warning in &status.warnings {
         text += &format!("\nWarning: {warning}.\n");
     }
@@ -176,7 +267,7 @@ fn as_json(status: &Status, failure: Option<&str>, now: i64) -> Value {
     });
     let warnings =
         status.warnings.iter().map(|warning| json!({"id": warning.id(), "message": warning.to_string()}));
-    json!({
+    let fields = json!({
         "ok": failure.is_none(),
         "error": failure,
         "recovery_point": recovery_point,
@@ -185,7 +276,8 @@ fn as_json(status: &Status, failure: Option<&str>, now: i64) -> Value {
         "recipients": recipients(status),
         "timelines": status.timelines.iter().map(timeline).collect::<Value>(),
         "warnings": warnings.collect::<Value>(),
-    })
+    });
+    add_parts(fields, &status.parts, &with_failure(status.checks(), failure))
 }
 
 #[cfg(test)]

@@ -3,9 +3,10 @@
 use std::fmt::Write;
 
 use backup::Error;
-use backup::restore::reader::Reader;
+use backup::parts::PartStatus;
+use backup::restore::reader::{Reader, Timeline};
 use backup::restore::verify::{Report, verify};
-use backup::restore::{counted, revisions, target};
+use backup::restore::{counted, revisions, target, warn};
 use cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Outcome, err, out};
 
 use super::restore::timeline_flag;
@@ -48,7 +49,9 @@ fn run(invocation: &Invocation) -> Outcome {
         out(format!("repository\n  problem: {problem}\n"))?;
         problems += 1;
     }
-    target::warn_of_emptied_cluster(&reader, timelines);
+    target::warn_of_doubt(&reader, timelines);
+    let parts = timelines.last().map(Timeline::parts).unwrap_or_default();
+    parts.iter().filter_map(PartStatus::problem).for_each(|problem| warn(&problem));
     match (files, problems) {
         (0, _) => Err(exit(Error::NoBackup)),
         (1, 0) => out("1 file is intact\n"),

@@ -1,18 +1,25 @@
 //! The backups that `setup init --restore` reads: a repository, a snapshot file or a standby.
 
+use std::fs::File;
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use backup::history::{Claim, History, Provenance, Repetition, Verdict, decide};
 use backup::restore::data_dir::{self, Options};
-use backup::restore::reader::Reader;
+use backup::restore::reader::{Reader, Timeline};
 use backup::restore::time::precise;
 use backup::restore::{counted, target};
+use cli::check::Check;
 use cli::{Exit, Invocation};
 use datadir::restore::Request;
 use datadir::snapshot_db::SnapshotDb;
 use gotext::for_shell;
-use setup::{Job, Restore, Source};
-use standby::{Phase, PromoteOptions, Status};
+use setup::{Earlier, Job, Restore, Restored, Source};
+use snapcopy::Sha256;
+use standby::{Phase, Position, PromoteOptions, Status};
 
+use crate::command::backup::choices::CommandLine;
 use crate::command::backup::restore::{Selection, auth_policy};
 use crate::command::backup::{existing, exit, s3};
 
@@ -53,10 +60,13 @@ impl Kind {
 pub(super) struct Backup {
     /// The command line, with the location as its argument, as the commands of `backup` have it.
     invocation: Invocation,
+    line: CommandLine,
     path: PathBuf,
     kind: Kind,
     selection: Selection,
     bump: i64,
+    /// Whether a standby has just read its repository. A second attempt could fail after the host was changed.
+    is_prepared: AtomicBool,
 }
 
 impl Backup {
@@ -87,9 +97,17 @@ impl Backup {
         let bump = i64::try_from(invocation.uint("bump-revision")).ok().filter(|bump| *bump > 0);
         let bump = bump
             .ok_or_else(|| Exit::arguments(format!("--bump-revision must be between 1 and {}", i64::MAX)))?;
-        let mut invocation = invocation.clone();
+        let (line, mut invocation) = (CommandLine::of(invocation), invocation.clone());
         invocation.arguments = vec![invocation.text("restore").into()];
-        Ok(Some(Backup { selection: Selection::parse(&invocation)?, invocation, path, kind, bump }))
+        Ok(Some(Backup {
+            selection: Selection::parse(&invocation)?,
+            invocation,
+            line,
+            path,
+            kind,
+            bump,
+            is_prepared: AtomicBool::new(false),
+        }))
     }
 
     pub(super) fn request(&self) -> Result<Restore<'_>, Exit> {
@@ -100,16 +118,54 @@ impl Backup {
                 absolute.components().collect::<PathBuf>().display().to_string()
             }
         };
-        let selectors = SELECTORS.into_iter().filter(|flag| self.invocation.is_given(flag));
-        let flags = [("restore", &location[..])]
-            .into_iter()
-            .chain(selectors.map(|flag| (flag, self.invocation.text(flag))));
-        let words: Vec<String> =
-            flags.map(|(flag, value)| format!("--{flag} {}", for_shell(value))).collect();
         Ok(Restore {
             source: self,
-            selection: words.join(" "),
+            selection: format!("--restore {}{}", for_shell(&location), self.selector_flags()),
+            command_again: self.line.clone().with_switch("restore-again").to_string(),
             is_again: self.invocation.switch("restore-again"),
+        })
+    }
+
+    fn selector_flags(&self) -> String {
+        let given = SELECTORS.into_iter().filter(|flag| self.invocation.is_given(flag));
+        given.map(|flag| format!(" --{flag} {}", for_shell(self.invocation.text(flag)))).collect()
+    }
+
+    /// The request without the location.
+    fn selectors(&self) -> String {
+        format!("{}{}", self.kind.name(), self.selector_flags())
+    }
+
+    fn provenance(&self, histories: &[History]) -> serde_json::Value {
+        let histories = histories.iter().map(History::mark).collect();
+        serde_json::to_value(Provenance { selectors: self.selectors(), histories })
+            .expect("it has only numbers and strings")
+    }
+
+    /// What the source has now.
+    fn histories(&self, earlier: &Earlier<'_>) -> Result<Vec<History>, Exit> {
+        Ok(match self.kind {
+            Kind::Repository => {
+                let reader = Reader::new(existing(&self.invocation)?, &std::env::temp_dir()).map_err(exit)?;
+                let timelines = reader.timelines().map_err(exit)?;
+                // The retention may have deleted a timeline that was selected.
+                self.selection
+                    .candidates(&timelines)
+                    .unwrap_or_default()
+                    .iter()
+                    .map(Timeline::history)
+                    .collect()
+            }
+            Kind::Snapshot => {
+                let db = SnapshotDb::open(&self.path)?;
+                // A database does not have the ID of its cluster.
+                let is_own = db.members()?.iter().any(|member| earlier.member_ids.contains(&member.id));
+                let cluster = if is_own { earlier.cluster_ids[0] } else { 0 };
+                vec![History::single(digest(&self.path)?, cluster, db.revision()?)]
+            }
+            Kind::Standby => {
+                Status::read(&self.path).map_err(Exit::error)?.position.iter().map(history_at).collect()
+            }
         })
     }
 
@@ -131,62 +187,95 @@ impl Backup {
         })
     }
 
-    fn restore_snapshot(&self, job: &Job<'_>) -> Result<String, Exit> {
+    fn restore_snapshot(&self, job: &Job<'_>) -> Result<Restored, Exit> {
         datadir::locate::reject_encrypted(&self.path)?;
-        let revision = SnapshotDb::open(&self.path)?.revision()?;
+        let (revision, peer_urls) =
+            SnapshotDb::open(&self.path).and_then(|db| Ok((db.revision()?, db.peer_urls()?)))?;
         datadir::restore::restore(&self.bumping(job, revision)?)
             .map_err(|exit| explain_checksum(&self.path, exit))?;
         let keys = counted(SnapshotDb::open(&job.config.db_path())?.keys(b"")?.len(), "key");
-        Ok(format!("Restored revision {revision} from {}; {keys}.", self.path.display()))
+        Ok(Restored {
+            report: format!("Restored revision {revision} from {}; {keys}.", self.path.display()),
+            provenance: self.provenance(&[History::single(digest(&self.path)?, 0, revision)]),
+            peer_urls,
+        })
     }
 
-    fn restore_repository(&self, job: &Job<'_>) -> Result<String, Exit> {
+    fn restore_repository(&self, job: &Job<'_>) -> Result<Restored, Exit> {
         if !self.invocation.text("restore").contains("://") {
             reject_other_paths(&self.path)?;
         }
         let reader = Reader::new(existing(&self.invocation)?, job.scratch).map_err(exit)?;
         let timelines = reader.timelines().map_err(|error| explain_timeline(&self.path, error))?;
-        let target = self.selection.target(&reader, &timelines)?;
+        let target = self.selection.target(&reader, &timelines).map_err(|error| self.line.explain(error))?;
         let highest = target::highest_revision(&timelines);
         let first_revision = Some(self.first_revision(job, highest)?);
         let options = Options { auth: auth_policy(&self.invocation), first_revision, ..Options::default() };
         let restored =
             data_dir::restore(&reader, target, &self.bumping(job, highest)?, options).map_err(exit)?;
-        Ok(format!(
+        let report = format!(
             "Restored revision {}; {}, {}.\nUsers and roles are as of {}, leases as of {}.",
             restored.revision,
             restored.origin,
             counted(restored.output.keys, "key"),
             precise(restored.output.auth_time),
             precise(restored.output.lease_time)
-        ))
+        );
+        let histories: Vec<History> = timelines.iter().map(Timeline::history).collect();
+        Ok(Restored { report, provenance: self.provenance(&histories), peer_urls: restored.output.peer_urls })
     }
 
     fn promote_options(&self) -> PromoteOptions {
         PromoteOptions {
-            is_offline: self.invocation.switch("offline"),
+            is_offline: self.invocation.switch("offline") || self.is_prepared.load(Ordering::Relaxed),
             is_forced: self.invocation.switch("force"),
             allows_auth_disabled: self.invocation.switch("allow-auth-disabled"),
         }
     }
 
-    fn promote(&self, job: &Job<'_>) -> Result<String, Exit> {
+    fn explain(&self, error: standby::Error) -> Exit {
+        let restore = |status: &Status| self.line.clone().with(&[("restore", status.repository.clone())]);
+        crate::command::standby::explain(error, &self.path, &self.line, restore)
+    }
+
+    fn promote(&self, job: &Job<'_>) -> Result<Restored, Exit> {
         let status = Status::read(&self.path).map_err(Exit::error)?;
         let position = match status.position {
             // An interrupted command has come this far.
             Some(position) if status.phase == Phase::Promoted && job.config.member_dir().exists() => position,
             _ => {
                 let request = self.bumping(job, status.highest_revision)?;
-                standby::promote(&self.path, &request, self.promote_options()).map_err(Exit::error)?.position
+                standby::promote(&self.path, &request, self.promote_options())
+                    .map_err(|error| self.explain(error))?
+                    .position
             }
         };
-        Ok(format!(
+        let report = format!(
             "Promoted the standby at revision {}, recorded at {}.\nUsers and roles are as of {}.",
             position.revision,
             precise(position.time_ms),
             precise(position.users_time_ms)
-        ))
+        );
+        Ok(Restored { report, provenance: self.provenance(&[history_at(&position)]), peer_urls: Vec::new() })
     }
+}
+
+fn history_at(position: &Position) -> History {
+    let cluster = backup::cluster_of(&position.timeline).unwrap_or(0);
+    History::single(position.timeline.clone(), cluster, position.revision)
+}
+
+/// The SHA-256 of a file.
+fn digest(path: &Path) -> Result<String, Exit> {
+    let failed = |error| datadir::target::failed("read", path, &error);
+    let (mut file, mut hash) =
+        (BufReader::with_capacity(1 << 20, File::open(path).map_err(failed)?), Sha256::default());
+    while let piece @ [_, ..] = file.fill_buf().map_err(failed)? {
+        hash.update(piece);
+        let length = piece.len();
+        file.consume(length);
+    }
+    Ok(hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
 impl Source for Backup {
@@ -194,12 +283,43 @@ impl Source for Backup {
         self.kind == Kind::Standby
     }
 
-    fn check(&self) -> Result<(), Exit> {
-        standby::check(&self.path, self.promote_options()).map_err(Exit::error)?;
-        standby::verify(&self.path, self.invocation.switch("dry-run")).map_err(Exit::error)
+    fn compare(&self, earlier: &Earlier<'_>) -> Check {
+        const SUBJECT: &str = "the backup";
+        let differs = || Check::failed(SUBJECT, "this command selects other data than was restored then");
+        let histories = match self.histories(earlier) {
+            Ok(histories) => histories,
+            Err(exit) if earlier.is_same_command => {
+                return Check::not_checked(SUBJECT, exit.message.unwrap_or_default());
+            }
+            Err(_) => return differs(),
+        };
+        let provenance = earlier.provenance.and_then(|value| serde_json::from_value(value.clone()).ok());
+        let is_given = |flag| self.invocation.is_given(flag);
+        let is_fixed_time = is_given("time") && !self.invocation.text("time").trim_end().ends_with("ago");
+        let request = Repetition {
+            provenance: provenance.as_ref(),
+            clusters: &earlier.cluster_ids,
+            first_revision: earlier.first_revision,
+            selectors: &self.selectors(),
+            is_pinned: is_given("restore-point") || is_given("revision") || is_fixed_time,
+            is_same_command: earlier.is_same_command,
+            is_unused_standby: Status::read(&self.path).is_ok_and(|status| status.phase != Phase::Promoted),
+        };
+        match decide(&histories, Claim::Restored(request)).verdict {
+            Verdict::Live => Check::passed(SUBJECT),
+            Verdict::Unknown => Check::not_checked(SUBJECT, "the records of that restore do not show it"),
+            Verdict::Replaced | Verdict::Contested => differs(),
+        }
     }
 
-    fn restore(&self, job: &Job<'_>) -> Result<String, Exit> {
+    fn check(&self) -> Result<Vec<String>, Exit> {
+        let prepared =
+            standby::prepare(&self.path, self.promote_options(), self.invocation.switch("dry-run"));
+        self.is_prepared.store(prepared.is_ok(), Ordering::Relaxed);
+        prepared.map_err(|error| self.explain(error))
+    }
+
+    fn restore(&self, job: &Job<'_>) -> Result<Restored, Exit> {
         match self.kind {
             Kind::Repository => self.restore_repository(job),
             Kind::Snapshot => self.restore_snapshot(job),

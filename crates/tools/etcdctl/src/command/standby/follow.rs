@@ -34,7 +34,7 @@ problem. The directory is not encrypted, even if the repository is.",
         s3::REGION,
         s3::SSE,
         s3::SSE_KMS_KEY_ID,
-        Flag::text("timeline", "", "the timeline that a new standby follows (default: the newest)"),
+        Flag::text("timeline", "", "the timeline that a new standby follows (default: the live one)"),
     ],
     run: Some(run),
     ..Command::EMPTY

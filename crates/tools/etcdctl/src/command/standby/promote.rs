@@ -9,8 +9,9 @@ use etcdutl::command::restore_config;
 use standby::{Phase, PromoteOptions, Promoted, Status};
 
 use super::exit;
-use super::status::ago;
+use crate::command::backup::choices::CommandLine;
 use crate::command::backup::keep_private;
+use crate::command::backup::status::ago;
 
 pub(super) static COMMAND: Command = Command {
     name: "promote",
@@ -49,7 +50,10 @@ fn run(invocation: &Invocation) -> Outcome {
         is_forced: invocation.switch("force"),
         allows_auth_disabled: invocation.switch("allow-auth-disabled"),
     };
-    let status = standby::check(&dir, options).map_err(exit)?;
+    let line = CommandLine::of(invocation);
+    let explain =
+        |error| super::explain(error, &dir, &line, |status| restore_command(&line, &request, status));
+    let status = standby::check(&dir, options).map_err(explain)?;
     standby::check_request(&dir, &request).map_err(exit)?;
     if !invocation.switch("yes") {
         confirm(&status)?;
@@ -62,7 +66,7 @@ fn run(invocation: &Invocation) -> Outcome {
             {
                 err("The follower was stopped. Start it again unless you promote the standby.\n");
             }
-            exit(error)
+            explain(error)
         })?;
     out(format!(
         "The data is as of {}. Authentication is {}, and users and roles are as of {}.\n\
@@ -74,6 +78,20 @@ fn run(invocation: &Invocation) -> Outcome {
         position.revision,
         request.config.data_dir.display()
     ))
+}
+
+/// The restore from the repository that creates the same member, above the same revisions.
+fn restore_command(promote: &CommandLine, request: &Request, status: &Status) -> CommandLine {
+    let config = &request.config;
+    let members: Vec<String> =
+        config.advertise_peer_urls.iter().map(|url| format!("{}={url}", config.name)).collect();
+    let flags = [
+        ("initial-cluster", members.join(",")),
+        ("initial-cluster-token", config.initial_cluster_token.clone()),
+        ("bump-revision", request.bump.saturating_add_signed(status.highest_revision).to_string()),
+    ];
+    let restore = promote.clone().for_command(&["backup", "restore", &status.repository]);
+    restore.without(&["dir", "yes"]).with(&flags).with_switch("mark-compacted")
 }
 
 fn request(invocation: &Invocation) -> Result<Request, Exit> {

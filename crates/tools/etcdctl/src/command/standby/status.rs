@@ -3,13 +3,16 @@
 use std::time::Duration;
 
 use backup::duration;
+use backup::parts::PartStatus;
 use backup::past::shown;
-use backup::status::now;
+use backup::status::{is_future, now};
+use cli::check::Check;
 use cli::{Command, Exit, Flag, Invocation, Outcome, out};
 use serde_json::{Value, json};
 use standby::{Error, Phase, Status};
 
 use crate::command::backup::flags::{is_json, positive_duration};
+use crate::command::backup::status::{add_parts, ago, parts_as_text, with_failure};
 use crate::global::take_environment;
 
 pub(super) static COMMAND: Command = Command {
@@ -18,8 +21,8 @@ pub(super) static COMMAND: Command = Command {
     short: "Shows how current a standby is, and whether it has a problem",
     long: "Shows what the follower last recorded. It needs neither the repository nor the cluster.
 
-The exit code is 1 if the standby has no data, has a problem, is promoted, or lags by more than --max-lag. Use -w json
-for scripts.",
+The exit code is 1 if the standby has no data, has a problem, is promoted, or lags by more than --max-lag, and if the
+backup has stopped saving users, leases or hashes. Use -w json for scripts.",
     flags: &[super::DIR, Flag::text("max-lag", "", "exit with 1 if the data is older than this, such as 1m")],
     run: Some(run),
     ..Command::EMPTY
@@ -34,7 +37,12 @@ fn run(invocation: &Invocation) -> Outcome {
         invocation.is_given("max-lag").then(|| positive_duration(invocation, "max-lag")).transpose()?;
     let status = Status::read(&super::dir(invocation)?).map_err(super::exit)?;
     let failure = failure(&status, max_lag);
-    out(if is_json { format!("{}\n", as_json(&status, failure.as_deref())) } else { as_text(&status) })?;
+    let checks = checks(&status, failure.as_deref());
+    if is_json {
+        out(format!("{}\n", add_parts(as_json(&status, failure.as_deref()), &status.parts, &checks)))?;
+    } else {
+        out(as_text(&status) + &parts_as_text(&status.parts, &checks))?;
+    }
     failure.map_or(Ok(()), |failure| Err(Exit::error(failure)))
 }
 
@@ -42,12 +50,12 @@ fn age(time_ms: i64) -> Duration {
     Duration::from_millis(u64::try_from(now().saturating_sub(time_ms)).unwrap_or(0))
 }
 
-/// A time, and how long ago it was.
-pub(super) fn ago(time_ms: i64) -> String {
-    if time_ms == 0 {
-        return "never".to_owned();
+fn checks(status: &Status, failure: Option<&str>) -> Vec<Check> {
+    let mut checks: Vec<Check> = status.parts.iter().map(PartStatus::check).collect();
+    if status.phase == Phase::Stopped {
+        checks.push(Check::not_checked("repository", "no follower is running"));
     }
-    format!("{} ({} ago)", shown(time_ms), duration::format(Duration::from_secs(age(time_ms).as_secs())))
+    with_failure(checks, failure)
 }
 
 /// Why the exit code is 1.
@@ -59,14 +67,24 @@ fn failure(status: &Status, max_lag: Option<Duration>) -> Option<String> {
         (Phase::Promoted, ..) => Some("the standby was promoted, and follows nothing any more".into()),
         (_, Some(problem), _) => Some(problem.message.clone()),
         (_, None, None) => Some(Error::NoData.to_string()),
-        (_, None, Some(position)) => max_lag.filter(|max| age(position.time_ms) > *max).map(|max| {
-            format!(
-                "the standby lags by more than --max-lag {}; check that its follower and the backup are running, and \
-                 read their logs",
-                duration::format(max)
-            )
-        }),
+        (_, None, Some(position)) => (max_lag.and_then(|max| lag(position.time_ms, max)))
+            .or_else(|| status.parts.iter().find_map(PartStatus::problem)),
     }
+}
+
+fn lag(time_ms: i64, max: Duration) -> Option<String> {
+    if is_future(time_ms) {
+        return Some(
+            "the standby's data is dated in the future, so its lag is unknown; check the clocks".into(),
+        );
+    }
+    (age(time_ms) > max).then(|| {
+        format!(
+            "the standby lags by more than --max-lag {}; check that its follower and the backup are running, and read \
+             their logs",
+            duration::format(max)
+        )
+    })
 }
 
 fn phase(status: &Status) -> &'static str {

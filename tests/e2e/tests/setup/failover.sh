@@ -1,0 +1,71 @@
+# A failover, a failback and a second failover between the sites a and b, and a restore that is run on each host.
+# shellcheck shell=bash source=/dev/null
+. "$(dirname "$0")/lib.sh"
+
+init() { etcdctl setup init --no-start --dir "$1" --address "127.0.0.$2" --ca-key saved.key --store-ca-key "${@:3}"; }
+root() { with "$1/root.env" --command-timeout 30s "${@:2}"; }
+start() { serve "$1"; eventually root "$1" endpoint health; }
+has_color() { [ "$(root "$1" get color --print-value-only)" = "$2" ]; }
+has_two_voters() { etcdctl certs renew --dir b | grep 'has 2 voters and'; }
+save() { root "$1" put color "$2"; root "$1" backup backups --once; }
+follow() { etcdctl standby follow backups --dir "$1" --once; }
+follow_advice() { grep -e "^  etcdctl .*$1" failure | bash -e; }
+
+init a 1
+start a
+save a first
+follow b-standby
+kill_member a
+init b 2 --restore b-standby
+start b
+
+save b second
+follow a-standby
+kill_member b
+init a 1 --restore a-standby --move-existing-data
+start a
+check has_color a second
+
+# The new standby has the path of the first one, but other data.
+save a third
+mv b-standby b-standby.old
+follow b-standby
+kill_member a
+init b 2 --restore b-standby.old | grep 'Nothing was restored'
+fails 'other data' init b 2 --restore b-standby --move-existing-data
+follow_advice restore-again
+start b
+check has_color b third
+
+# The old site comes back. A standby that has not noticed is rejected before the host is changed.
+etcdctl setup invite --dir b --output invitation --key-file invitation.key
+etcdctl setup join invitation --key-file invitation.key --no-start --dir c --address 127.0.0.3
+serve c
+eventually has_two_voters
+save b fourth
+root b backup backups --once --full-every 1ms
+follow late
+kill_member b
+kill_member c
+start a
+save a abandoned
+kill_member a
+fails 'backed up beside' init new2 2 --restore late --dry-run
+fails 'backed up beside' init new2 2 --restore late
+fails 'side by side' init new2 2 --restore backups
+check test ! -e new2
+timelines=(backups/*-*)
+live=$(basename "${timelines[3]}")
+follow_advice "$live"
+start new2
+check has_color new2 fourth
+
+# A source that has gained only the restored cluster's history is a repetition.
+save new2 fifth
+init new2 2 --restore backups --timeline "$live" | grep 'Nothing was restored'
+
+# A restore on the second host would split the cluster. A rehearsal at another address is possible.
+fails 'second cluster' init new3 3 --restore backups --timeline "$live"
+fails 'second cluster' init c 3 --restore backups --timeline "$live" --restore-again
+check test ! -e new3
+init rehearsal 9 --restore backups 2>&1 | grep 'Warning: a server is running at https://127.0.0.2:2380'
