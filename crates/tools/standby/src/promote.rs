@@ -55,6 +55,8 @@ pub fn check(dir: &Path, options: PromoteOptions) -> Result<Status, Error> {
     if !is_in_use && !options.is_offline {
         // Nobody has retried since, and the promotion will.
         state.forget_transient_problems();
+        // The other timeline may have been moved away. If the repository cannot show that, the promotion fails later.
+        state.problems.remove(&ProblemKind::NewTimeline);
         state.is_source_auth_enabled = false;
     }
     approve(&state, options)?;
