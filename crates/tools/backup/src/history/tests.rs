@@ -59,6 +59,10 @@ impl World {
             history.written_ms = time;
         }
         (history.last_revision, history.polled_ms) = (site.revision, time);
+        // A timeline that the live cluster begins above an old site's revisions counts as a failback, and replaces it.
+        if !is_abandoned && claimed.is_none() {
+            self.sites.iter_mut().for_each(|site| site.has_diverged = false);
+        }
     }
 
     fn provenance(&self) -> Provenance {
