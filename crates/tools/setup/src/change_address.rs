@@ -200,7 +200,7 @@ async fn check_move(
     taken(&membership.cluster, new, |it| it.id == id).map_or(Ok(()), Err)?;
     // A smaller cluster cannot keep its quorum through any restart.
     if is_running && membership.cluster.voters().count() > 2 {
-        membership.check(id, Departure::Stop).await?;
+        membership.check(id, Departure::Stop, checks).await?;
     }
     // Voters connect back only to a member whose name is free.
     let mut probe = State { cluster: membership.cluster.clone(), ..new.clone() };

@@ -4,7 +4,8 @@ use std::cell::RefCell;
 
 use cli::check::{self, Check, Status};
 
-use crate::install::DRY_RUN;
+const PASSED: &str =
+    "All checks have passed, and nothing was changed. Next, repeat the command without --dry-run.\n";
 
 /// The results of one command.
 #[derive(Default)]
@@ -27,7 +28,7 @@ impl Checks {
             Some(gaps) => {
                 format!("{gaps}Nothing was changed. To continue, repeat the command without --dry-run.\n")
             }
-            None => DRY_RUN.into(),
+            None => PASSED.into(),
         }
     }
 

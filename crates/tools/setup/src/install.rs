@@ -22,8 +22,6 @@ use crate::service::{self, Service};
 use crate::summary::{Outcome, summary};
 use crate::{Address, Error, Host, Identity, Policy, Result, extra_addresses, now, progress, settings};
 
-pub(crate) const DRY_RUN: &str =
-    "All checks have passed, and nothing was changed. Next, repeat the command without --dry-run.\n";
 const ASIDE: &str = ".before-setup-";
 /// The files that stay when a host gets a new setup with the same CA.
 const CA_FILES: [&str; 2] = [CA_KEY, ISSUED];

@@ -9,10 +9,11 @@ use std::time::Duration;
 use doctor::Departure;
 use futures_util::future::join_all;
 
+use crate::checks::Checks;
 use crate::cluster::Dialer;
 use crate::files::{self, shown};
 use crate::host::{CA_KEY, MEMBER_PEM, ROOT_PEM, Stage, State};
-use crate::install::{DRY_RUN, check_unused};
+use crate::install::check_unused;
 use crate::membership::{Membership, serving_id};
 use crate::rotate::elsewhere;
 use crate::{Error, Host, Result, progress, service};
@@ -29,11 +30,12 @@ pub struct Execution {
 /// Removes this host's member and disables its services, or completes an earlier attempt. Returns what remains.
 pub async fn leave(host: &Host, execution: Execution) -> Result<String> {
     let (_lock, mut state) = host.open_at(&[Stage::Complete, Stage::Left])?;
+    let checks = Checks::default();
     if state.stage != Stage::Left {
-        remove_member(host, &mut state, execution).await?;
+        remove_member(host, &mut state, execution, &checks).await?;
     }
     if execution.is_dry_run {
-        return Ok(DRY_RUN.into());
+        return Ok(checks.dry_run());
     }
     host.set_join_urls(&[])?;
     state.stage = Stage::Left;
@@ -67,7 +69,7 @@ pub async fn leave(host: &Host, execution: Execution) -> Result<String> {
     ))
 }
 
-async fn remove_member(host: &Host, state: &mut State, execution: Execution) -> Result<()> {
+async fn remove_member(host: &Host, state: &mut State, execution: Execution, checks: &Checks) -> Result<()> {
     let (dialer, identity) = (Dialer::of(host), &state.identity);
     let membership = Membership::read(host, &dialer, state)
         .await
@@ -85,11 +87,12 @@ async fn remove_member(host: &Host, state: &mut State, execution: Execution) -> 
     if membership.cluster.voters().all(|voter| voter.id == own.id) {
         return Err(Error::LastVoter);
     }
-    let verdict = membership.check(own.id, Departure::Removal).await?;
+    let verdict = membership.check(own.id, Departure::Removal, checks).await?;
     let (successor, endpoint) = verdict.successors.first().ok_or(Error::LastVoter)?;
     if execution.is_dry_run {
         return Ok(());
     }
+    checks.report();
     if verdict.is_leader {
         membership.move_leader(identity, *successor).await?;
         progress(&format!("Handed the leadership over to member {successor}."));

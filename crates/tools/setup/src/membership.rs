@@ -9,6 +9,7 @@ use doctor::{Departure, GlobalFlags, MemberId, Monitor, Verdict};
 use futures_util::FutureExt;
 use futures_util::future::select_ok;
 
+use crate::checks::Checks;
 use crate::cluster::{Cluster, Dialer, Member, root_config};
 use crate::host::State;
 use crate::{Error, Host, Identity, Result};
@@ -89,7 +90,7 @@ impl Membership {
     }
 
     /// Requires that the other members can do without this one.
-    pub(crate) async fn check(&self, id: u64, departure: Departure) -> Result<Verdict> {
+    pub(crate) async fn check(&self, id: u64, departure: Departure, checks: &Checks) -> Result<Verdict> {
         let config = Config { endpoints: self.cluster.endpoints(), ..self.client.config().clone() };
         let flags = &GlobalFlags::default();
         let monitor = Monitor::new(doctor::Options {
@@ -102,7 +103,10 @@ impl Membership {
         let mut reasons = String::new();
         for _ in 0..CHECKS {
             match monitor.judge(&MemberId(id).to_string(), departure).await {
-                Ok(verdict) if verdict.obstacles.is_empty() => return Ok(verdict),
+                Ok(verdict) if verdict.obstacles.is_empty() => {
+                    verdict.unchecked.iter().for_each(|check| checks.add(check.clone()));
+                    return Ok(verdict);
+                }
                 Ok(verdict) => reasons = verdict.obstacles.join("; "),
                 Err(error) => reasons = error.to_string(),
             }

@@ -21,7 +21,7 @@ use crate::authority::Authority;
 use crate::files::{self, failed, shown};
 use crate::host::{Stage, State, TRUST};
 use crate::init::{self, InitOptions};
-use crate::install::{self, DRY_RUN, Installer};
+use crate::install::{self, Installer};
 use crate::staging::Staging;
 use crate::{Error, Host, Options, Result, neighbors, progress};
 
@@ -135,7 +135,7 @@ pub async fn restore(
         ));
     }
     if installer.options().is_dry_run {
-        return Ok(DRY_RUN.into());
+        return installer.check_resumable(&state, None).map(|()| installer.checks.dry_run());
     }
     init::resume(host, &installer, &mut state, init)?;
     let report = if is_complete {
@@ -208,7 +208,7 @@ async fn begin(
     peer_urls.extend(installer.previous.iter().flat_map(|previous| previous.cluster.peer_urls()));
     neighbors::check(&authority, &state, peer_urls).await?;
     if installer.options().is_dry_run {
-        return Ok(DRY_RUN.into());
+        return Ok(installer.checks.dry_run());
     }
     let promoted = promotion_config(&state).data_dir;
     if files::exists(&promoted)? {
