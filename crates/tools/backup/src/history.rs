@@ -43,6 +43,9 @@ pub(crate) struct Succession {
     first_revision: i64,
     /// Oldest first. It includes timelines that have expired since.
     pub(crate) predecessors: Vec<Mark>,
+    /// Whether the cluster had none of the keys that the last predecessor had sampled.
+    #[serde(default)]
+    pub(crate) is_unrelated: bool,
 }
 
 /// How far a timeline had come at some moment.
@@ -173,7 +176,12 @@ impl Succession {
         }
         predecessors.sort_by(|one, other| one.timeline.cmp(&other.timeline));
         predecessors.drain(..predecessors.len().saturating_sub(PREDECESSORS_MAX));
-        Succession { first_revision: revision, predecessors }
+        Succession { first_revision: revision, predecessors, is_unrelated: false }
+    }
+
+    /// Whether this timeline began directly after `earlier`, and with other data.
+    pub(crate) fn is_unrelated_to(&self, earlier: &str) -> bool {
+        self.is_unrelated && self.predecessors.last().is_some_and(|mark| mark.timeline == earlier)
     }
 }
 

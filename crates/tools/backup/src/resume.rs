@@ -81,6 +81,7 @@ impl Resume<'_> {
         let (until, cluster) = (self.header.revision, self.header.cluster_id);
         // The newest timeline has the last name, even after a clock was set back.
         let begun_at = timelines.last().map_or(0, |(life, _)| life.begun() + 1).max(now());
+        let newest_sample = timelines.last().and_then(|(_, checkpoint)| checkpoint.sample.clone());
         let decision = decide(histories, Claim::Cluster(cluster));
         if matches!(decision.verdict, Verdict::Replaced | Verdict::Contested) {
             log(RIVAL_WARNING);
@@ -123,8 +124,11 @@ impl Resume<'_> {
         }
         let own = decision.claimed.map(|nth| &histories[nth]);
         let differing = own.filter(|_| evidence == Evidence::Differs).map(|own| &own.name[..]);
-        let succession = Some(Succession::new(histories, cluster, until, differing));
-        let mut checkpoint = Checkpoint { succession, ..Checkpoint::default() };
+        let mut succession = Succession::new(histories, cluster, until, differing);
+        if let Some(sample) = newest_sample {
+            succession.is_unrelated = sample.is_unrelated_to(&self.first_keys().await?);
+        }
+        let mut checkpoint = Checkpoint { succession: Some(succession), ..Checkpoint::default() };
         if until > 1 && !has_first_change {
             checkpoint.origin = Some(self.origin(until).await?.ok_or_else(just_compacted)?);
         }
@@ -148,13 +152,18 @@ impl Resume<'_> {
             _ if life.last() <= 1 => return Ok(Evidence::Continues),
             _ => return Ok(Evidence::None),
         };
+        Ok(sample.judge(&self.first_keys().await?))
+    }
+
+    /// The keys among which those of a sample are searched.
+    async fn first_keys(&self) -> Result<Vec<KeyValue>, Error> {
         let (mut kvs, request) = (Vec::new(), RangeRequest { keys_only: true, ..Default::default() });
         let collect = |page: &[KeyValue]| {
             kvs.extend_from_slice(page);
             kvs.len() < SEARCHED_KEYS
         };
         self.scan(request, collect).await.map_err(Error::Request)?;
-        Ok(sample.judge(&kvs))
+        Ok(kvs)
     }
 
     /// Compares the end of a timeline with the same revisions in the cluster.

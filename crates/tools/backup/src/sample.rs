@@ -88,6 +88,13 @@ impl Sample {
         self.keys.keys().eq(other.keys.keys())
     }
 
+    /// Whether a cluster has none of these keys, although it has others from the same revisions. A cluster that was
+    /// restored from any state of the sampled history normally keeps some, and one that started empty does not.
+    pub(crate) fn is_unrelated_to(&self, kvs: &[KeyValue]) -> bool {
+        let mut old = kvs.iter().filter(|kv| kv.create_revision <= self.revision).peekable();
+        !self.keys.is_empty() && old.peek().is_some() && old.all(|kv| !self.keys.contains_key(&id(kv)))
+    }
+
     /// Compares it with the first keys of a cluster, in key order.
     pub(crate) fn judge(&self, kvs: &[KeyValue]) -> Evidence {
         let (mut survivors, mut has_stranger) = (0, false);
@@ -167,6 +174,7 @@ mod tests {
             let (continued, emptied) =
                 (saved.clone().run(rng, after), Store::default().run(rng, before + after));
             assert_eq!(saved.sample().judge(&continued.kvs()), Evidence::Continues, "seed {seed}");
+            assert!(!saved.sample().is_unrelated_to(&continued.kvs()), "seed {seed}");
             assert_ne!(saved.sample().judge(&emptied.kvs()), Evidence::Continues, "seed {seed}");
         }
     }

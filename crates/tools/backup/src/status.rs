@@ -87,6 +87,8 @@ pub enum Warning {
         /// The highest revision of an earlier one.
         earlier: i64,
     },
+    /// The newest timeline began with none of the keys that the previous one had sampled.
+    Unrelated,
     /// No full snapshot has the current users and roles.
     UnsavedAuth {
         /// When the change was noticed, in Unix milliseconds.
@@ -111,6 +113,7 @@ impl Warning {
             Warning::MissingSnapshot { .. } => "missing-snapshot",
             Warning::CheckpointCorrupt => "checkpoint-corrupt",
             Warning::RevisionWentBack { .. } => "revision-went-back",
+            Warning::Unrelated => "unrelated",
             Warning::UnsavedAuth { .. } => "auth-unsaved",
             Warning::SeveralClusters => "several-clusters",
             Warning::Contested => "contested",
@@ -143,6 +146,10 @@ impl fmt::Display for Warning {
                 formatter,
                 "the newest timeline ends at revision {newest}, but an earlier one reached {earlier}. If the cluster \
                  lost its data and started empty, a restore needs --timeline; `etcdctl backup verify` checks that"
+            ),
+            Warning::Unrelated => formatter.write_str(
+                "the newest timeline began with other keys than the previous one had. If the cluster lost its data and \
+                 started empty, a restore needs --timeline; `etcdctl backup verify` checks that",
             ),
             Warning::UnsavedAuth { since_ms } => write!(
                 formatter,
@@ -215,7 +222,7 @@ impl Status {
         let timelines: Vec<Timeline> = lives.into_iter().map(timeline).collect();
         let mut warnings = timelines.last().map(Timeline::warnings).unwrap_or_default();
         warnings.extend(conditions.into_iter().filter_map(|(holds, warning)| holds.then_some(warning)));
-        warnings.extend(revision_went_back(&timelines));
+        warnings.extend(revision_went_back(&timelines).or_else(|| unrelated(&timelines)));
         let history = |timeline: &Timeline| History::of(&timeline.life, timeline.checkpoint.as_ref());
         let histories: Vec<History> = timelines.iter().map(history).collect();
         let mut candidates: Vec<String> =
@@ -232,10 +239,14 @@ impl Status {
 
     /// The result for each part, and for the choice of the timeline.
     pub fn checks(&self) -> Vec<Check> {
-        let timeline = if self.candidates.is_empty() {
-            Check::passed("timeline")
-        } else {
+        let is_doubt =
+            |warning: &Warning| matches!(warning, Warning::RevisionWentBack { .. } | Warning::Unrelated);
+        let timeline = if !self.candidates.is_empty() {
             Check::not_checked("timeline", format!("the live one may be {}", self.candidates.join(" or ")))
+        } else if self.warnings.iter().any(is_doubt) {
+            Check::not_checked("timeline", "the newest one may belong to a cluster that started empty")
+        } else {
+            Check::passed("timeline")
         };
         self.parts.iter().map(PartStatus::check).chain(self.recovery_point().map(|_| timeline)).collect()
     }
@@ -262,6 +273,12 @@ fn revision_went_back(timelines: &[Timeline]) -> Option<Warning> {
     let (newest, earlier) = timelines.split_last()?;
     let (newest, earlier) = (newest.life.last(), earlier.iter().map(|timeline| timeline.life.last()).max()?);
     (newest < earlier).then_some(Warning::RevisionWentBack { newest, earlier })
+}
+
+fn unrelated(timelines: &[Timeline]) -> Option<Warning> {
+    let [.., previous, newest] = timelines else { return None };
+    let succession = newest.checkpoint.as_ref()?.succession.as_ref()?;
+    succession.is_unrelated_to(&previous.life.name).then_some(Warning::Unrelated)
 }
 
 impl Timeline {

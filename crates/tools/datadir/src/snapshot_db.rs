@@ -39,6 +39,8 @@ pub struct Summary {
 pub struct StoredKey {
     /// The key.
     pub key: Bytes,
+    /// The revision at which it was created.
+    pub create_revision: i64,
     /// Id of the attached lease, or 0.
     pub lease: i64,
     /// Length of the value in bytes.
@@ -169,8 +171,13 @@ impl SnapshotDb {
                 keys.remove(&kv.key);
             // A revision bump leaves a record without a key.
             } else if !kv.key.is_empty() && kv.key.starts_with(prefix) {
-                let stored =
-                    StoredKey { key: kv.key.clone(), lease: kv.lease, value_size: kv.value.len(), revision };
+                let stored = StoredKey {
+                    key: kv.key.clone(),
+                    create_revision: kv.create_revision,
+                    lease: kv.lease,
+                    value_size: kv.value.len(),
+                    revision,
+                };
                 keys.insert(kv.key, stored);
             }
         }

@@ -37,6 +37,23 @@ fn an_emptied_source_is_recognized_after_it_has_compacted() {
     assert!(follow_advice(&site, &site.ctl(PROMOTE).stderr, "--force").contains("Promoted revision 4 "));
 }
 
+/// A cluster that was set up again without its data was restored, because it had as many keys and a higher revision.
+#[test]
+fn a_new_cluster_with_other_keys_makes_the_operator_choose() {
+    let mut site = with_standby();
+    site.member.kill();
+    site.run("rm", "-r m").ok();
+    site.member.set_flags(vec!["--initial-cluster-token=another".into()]);
+    site.member.start_again();
+    (0..6).for_each(|key| drop(site.log_of(&format!("put other{key} 1"))));
+    site.log_of("backup bk --once");
+    let status = site.ctl("backup status bk");
+    let status = status.stdout + &status.stderr;
+    assert!(status.contains("began with other keys"), "{status}");
+    site.rejects("backup restore bk --data-dir=restored", "No key was created at the same revision in both");
+    assert!(!site.path("restored").exists());
+}
+
 #[test]
 fn an_old_site_that_comes_back_makes_the_operator_choose() {
     let site = with_standby();

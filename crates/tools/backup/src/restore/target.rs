@@ -5,6 +5,7 @@
 
 use std::fmt::Write;
 
+use datadir::snapshot_db::StoredKey;
 use gotext::quantity;
 
 use super::point::Pins;
@@ -304,7 +305,7 @@ fn position_at(reader: &Reader, timeline: &Timeline, time: i64) -> Result<Positi
 
 /// A cluster that has lost its data starts again at revision 1, and a running backup then begins a timeline of the
 /// empty cluster. That timeline is the newest, but hardly the one to restore. File names cannot distinguish it from
-/// the timeline of a cluster that was restored on purpose, so the numbers of keys are compared.
+/// the timeline of a cluster that was restored on purpose, so the keys are compared.
 fn reject_emptied_cluster(
     reader: &Reader,
     timelines: &[Timeline],
@@ -313,11 +314,9 @@ fn reject_emptied_cluster(
 ) -> Result<(), Error> {
     let life = &target.timeline.life;
     let earlier = timelines.iter().take_while(|timeline| timeline.life.name != life.name);
-    // A cluster that has started empty keeps its id, and may have passed its old revision.
+    // A cluster that has started empty may have passed its old revision.
     let went_further = earlier.filter(|timeline| {
-        timeline.latest_revision() >= life.first()
-            || (timeline.life.cluster == life.cluster
-                && is_unrelated_to(target.timeline, &timeline.life.name))
+        timeline.latest_revision() >= life.first() || may_be_unrelated(target.timeline, &timeline.life)
     });
     let alternatives = went_further.filter_map(|timeline| {
         let last = restorable_ranges(&timeline.life).last()?.last;
@@ -329,36 +328,52 @@ fn reject_emptied_cluster(
     let Some(alternative) = alternatives.max_by_key(|target| target.timeline.latest_revision()) else {
         return Ok(());
     };
-    let count = |target| Ok::<_, Error>(replay::into_scratch(reader, target)?.output.keys(b"")?.len());
+    let keys_of = |target| Ok::<_, Error>(replay::into_scratch(reader, target)?.output.keys(b"")?);
     let other = &alternative.timeline.life.name;
-    let (keys, other_keys) = match count(target).and_then(|keys| Ok((keys, count(alternative)?))) {
-        Ok(counts) => counts,
+    let (keys, other_keys) = match keys_of(target).and_then(|keys| Ok((keys, keys_of(alternative)?))) {
+        Ok(keys) => keys,
         // The comparison is a safeguard. It must not prevent a restore that is possible.
         Err(error) => {
             warn(&format!("cannot compare with timeline {other}: {error}"));
             return Ok(());
         }
     };
-    if keys * 2 >= other_keys {
+    // A restore keeps the revision at which each key was created. Both lists are in key order.
+    let is_shared = |key: &StoredKey| {
+        let found = other_keys.binary_search_by(|other| other.key.cmp(&key.key));
+        found.is_ok_and(|at| other_keys[at].create_revision == key.create_revision)
+    };
+    let is_unrelated = !other_keys.is_empty() && !keys.iter().any(is_shared);
+    if !is_unrelated && keys.len() * 2 >= other_keys.len() {
         return Ok(());
     }
     let reason = format!(
-        "timeline {} has {} at revision {}, but the earlier timeline {other} has {other_keys} at revision {}. The \
+        "timeline {} has {} at revision {}, but the earlier timeline {other} has {} at revision {}. {}The \
          cluster may have lost its data and started empty. {}",
         life.name,
-        counted(keys, "key"),
+        counted(keys.len(), "key"),
         target.point.revision,
+        other_keys.len(),
         alternative.point.revision,
+        if is_unrelated && !keys.is_empty() {
+            "No key was created at the same revision in both. "
+        } else {
+            ""
+        },
         choices(timelines)
     );
     Err(Error::Ambiguous { reason, candidates: vec![other.clone(), life.name.clone()] })
 }
 
-/// Whether the writer began a timeline directly after `earlier`, and without the mark of a bumped restore.
-fn is_unrelated_to(timeline: &Timeline, earlier: &str) -> bool {
-    let checkpoint = timeline.checkpoint.as_ref().filter(|checkpoint| checkpoint.origin.is_none());
-    let succession = checkpoint.and_then(|checkpoint| checkpoint.succession.as_ref());
-    succession.and_then(|it| it.predecessors.last()).is_some_and(|mark| mark.timeline == earlier)
+/// Whether the writer began a timeline directly after `earlier`, either with other keys, or under the same cluster ID
+/// and without the mark of a bumped restore.
+fn may_be_unrelated(timeline: &Timeline, earlier: &Life) -> bool {
+    let Some(checkpoint) = &timeline.checkpoint else { return false };
+    let Some(succession) = &checkpoint.succession else { return false };
+    let is_restarted = timeline.life.cluster == earlier.cluster
+        && checkpoint.origin.is_none()
+        && succession.predecessors.last().is_some_and(|mark| mark.timeline == earlier.name);
+    is_restarted || succession.is_unrelated_to(&earlier.name)
 }
 
 #[cfg(test)]
