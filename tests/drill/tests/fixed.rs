@@ -107,3 +107,27 @@ fn advice_goes_to_a_member_and_not_to_its_copy() {
     let Some((code, text)) = drill(&[plan, "--shrink=0"]) else { return };
     assert_eq!(code, 0, "{text}");
 }
+
+/// These have found a second failover that served old data, a restore on each host that split the cluster, a standby
+/// that trusted a future time, and joins that blocked all writes.
+#[test]
+fn lives_of_two_sites_are_clean() {
+    if run(Path::new("sh"), &["-c", "command -v faketime"]).code != 0 {
+        skip("drills of two sites need faketime");
+        return;
+    }
+    let Some((code, text)) = drill(&["--plan=sites", "--seed=87,10,50,22,66", "--shrink=0"]) else { return };
+    assert_eq!(code, 0, "{text}");
+}
+
+#[test]
+fn a_restore_that_lacks_saved_writes_is_caught() {
+    let script = r#"case "$*" in *--restore*) set -- "$@" --revision=3;; esac; exec "$real" "$@""#;
+    let dir = binaries_with("etcdctl", script);
+    let plan = "--replay=voters=1 +sites backup-once write backup-once lose-site restore:3";
+    let Some((code, text)) = drill(&[plan, "--shrink=0", "--binaries", dir.path().to_str().unwrap()]) else {
+        return;
+    };
+    assert_eq!(code, 1, "{text}");
+    assert!(text.contains("FAILED [data]") && text.contains("of revision 4"), "{text}");
+}

@@ -37,22 +37,25 @@ fn same_source(one: &str, other: &str) -> bool {
 }
 
 impl Sites<'_> {
-    /// The timeline with the newest state of the right history.
-    fn right_timeline(&self, choice: &Choice) -> Checked<String> {
-        let path = &self.repositories[choice.repository].path;
+    /// The timeline with the newest state of a history.
+    pub(super) fn right_timeline(&self, repository: usize, history: HistoryId) -> Checked<String> {
+        let path = &self.repositories[repository].path;
         let status = json(&self.run(None, &format!("etcdctl backup status {path} -w json"))?)?;
         let timelines = status["timelines"].as_array().into_iter().flatten().filter_map(|timeline| {
             let last = timeline["ranges"].as_array()?.last()?["last_revision"].as_i64()?;
             Some((last, timeline["name"].as_str()?))
         });
-        let own = timelines.filter(|(_, name)| self.histories[choice.history].has_timeline(name));
+        let own = timelines.filter(|(_, name)| self.histories[history].has_timeline(name));
         Ok(own.max_by_key(|(last, _)| *last).map(|(_, name)| name.to_owned()).unwrap_or_default())
     }
 
     /// A printed command for the right history, or else the rejected one with a flag that the message names.
     fn next_command(&self, line: &str, message: &str, choice: &Choice) -> Checked<Option<String>> {
-        let timeline =
-            if message.contains("--timeline") { self.right_timeline(choice)? } else { String::new() };
+        let timeline = if message.contains("--timeline") {
+            self.right_timeline(choice.repository, choice.history)?
+        } else {
+            String::new()
+        };
         let is_justified = |command: &str| {
             let is_new = |flag: &str| command.contains(flag) && !line.contains(flag);
             CONFIRMATIONS.iter().all(|flag| !is_new(flag) || choice.flags.contains(flag))

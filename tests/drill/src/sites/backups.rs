@@ -116,7 +116,7 @@ impl Sites<'_> {
         Ok(())
     }
 
-    /// The cluster gets a write meanwhile, and with an odd number of milliseconds also a compaction.
+    /// The cluster gets a write during the pause, and with an odd number of milliseconds also a compaction.
     pub(super) fn pause_backup(&mut self, live: HistoryId, millis: u64) -> Checked {
         let Some(pid) = self.service.as_ref().map(|service| service.process.0.id()) else { return Ok(()) };
         self.must(None, &format!("kill -STOP {pid}"))?;
@@ -126,7 +126,9 @@ impl Sites<'_> {
         }
         std::thread::sleep(Duration::from_millis(millis));
         self.check_statuses()?;
-        self.must(None, &format!("kill -CONT {pid}")).map(drop)
+        self.must(None, &format!("kill -CONT {pid}"))?;
+        // A change is dated when it is received, so the age is too low until the backlog has been saved.
+        self.await_backup()
     }
 
     pub(super) fn change_password(&mut self, live: HistoryId) -> Checked {

@@ -18,7 +18,7 @@ use crate::world::SCRATCH;
 /// What `timeout` returns after SIGKILL.
 const KILLED: i32 = 137;
 const TUNING: &str = "ETCD_AUTOPILOT_PROMOTE_AFTER=1s ETCD_BCRYPT_COST=4 ETCD_NETWORK_THREADS=1";
-/// With `+quota`, this stands in for the default of 2 GiB, which the database has outgrown.
+/// With `+quota`, this replaces the default of 2 GiB, which the database has outgrown.
 pub(super) const SMALL_QUOTA: usize = 1 << 20;
 
 pub(super) struct Host {

@@ -126,6 +126,7 @@ impl Sites<'_> {
         self.hosts[i].address = new;
         self.forbid_repetitions();
         self.start_member(i)?;
+        self.served(i)?;
         for command in printed_commands(&said(&output), "setup change-address") {
             self.must(Some(i), &command)?;
         }

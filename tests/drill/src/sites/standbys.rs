@@ -4,7 +4,6 @@ use std::time::Instant;
 
 use harness::Killed;
 
-use super::advice::Choice;
 use super::backups::{MAX_AGE, is_clean};
 use super::hosts::{json, said};
 use super::model::HistoryId;
@@ -50,15 +49,17 @@ impl Sites<'_> {
         let Some(history) = self.repository().meant() else { return Ok(()) };
         self.discard_standby(site)?;
         let line = format!("{} --once", self.follow_command(site, repository));
-        let is_doubtful = self.repository().is_doubtful;
-        let flags = if is_doubtful { vec!["--timeline"] } else { Vec::new() };
-        let (_, output) = self.follow_advice(None, line, step, &Choice { repository, history, flags })?;
+        let output = self.run_step(None, &line, step)?;
+        if self.repository().is_doubtful && (output.code != 0 || said(&output).contains("Warning")) {
+            self.discard_standby(site)?;
+            // It may keep reporting the other timeline as a problem.
+            self.run(None, &format!("{line} --timeline {}", self.right_timeline(repository, history)?))?;
+        } else if output.code != 0 && !self.is_backup_locked_out() {
+            return Check::Status.fail(format!("a new standby rejects an intact history: {}", said(&output)));
+        }
         let status =
             json(&self.run(None, &format!("etcdctl standby status --dir {} -w json", directory(site)))?)?;
         if !self.histories[history].has_timeline(status["timeline"].as_str().unwrap_or_default()) {
-            if is_doubtful && said(&output).to_lowercase().contains("warning") {
-                return self.discard_standby(site);
-            }
             return Check::Data.fail(format!("a new standby follows another history: {status}"));
         }
         self.standbys[site] =
