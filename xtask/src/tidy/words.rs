@@ -87,7 +87,8 @@ fn unseeded_properties(source: &Source) -> Vec<Finding> {
 /// File, module and type names that say nothing about their content.
 fn names(source: &Source) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let folders = source.path.trim_end_matches(".rs").split('/');
+    // That directory groups crates by who may use them; see `graph.rs`.
+    let folders = source.path.trim_start_matches("crates/common/").trim_end_matches(".rs").split('/');
     for part in folders.filter(|part| EMPTY_NAMES.contains(part)) {
         findings
             .push(Finding::new(&source.path, format!("`{part}` says nothing: name it after what it does")));
