@@ -123,7 +123,7 @@ fn cause(failure: &Failure) -> String {
         Failure::ClientCertificateExpired => "Pass a renewed one with --cert and --key",
         Failure::ClientCertificateRejected(text) => {
             return format!(
-                "the server rejects the client certificate ({text}). Pass one from the cluster's CA with --cert and --key"
+                "the server rejects the client certificate ({text}). Check that this is a client port, and that --cert is from the cluster's CA"
             );
         }
         Failure::Handshake(text) => {

@@ -135,6 +135,7 @@ pub async fn restore(
         ));
     }
     if installer.options().is_dry_run {
+        installer.checks.add(comparison);
         return installer.check_resumable(&state, None).map(|()| installer.checks.dry_run());
     }
     init::resume(host, &installer, &mut state, init)?;

@@ -11,8 +11,10 @@
 use std::path::Path;
 use std::time::Duration;
 
+use backup::history::History;
 use backup::parts::PartStatus;
 use backup::past::shown;
+use backup::restore::reader::{Reader, Timeline};
 use backup::restore::{counted, warn};
 use datadir::restore::Request;
 use datadir::snapshot_db::SnapshotDb;
@@ -61,6 +63,14 @@ pub fn check(dir: &Path, options: PromoteOptions) -> Result<Status, Error> {
     }
     approve(&state, options)?;
     Ok(status)
+}
+
+/// The histories that began in a standby's repository after the one that it holds. Changes nothing.
+pub fn later_histories(dir: &Path) -> Result<Vec<History>, Error> {
+    let state = directory::read_state(dir)?;
+    let timelines = state.source.list_within(REPOSITORY_WAIT, std::env::temp_dir(), Reader::timelines)?;
+    let is_later = |timeline: &&Timeline| state.timeline.as_ref().is_none_or(|own| timeline.life.name > *own);
+    Ok(timelines.iter().filter(is_later).map(Timeline::history).collect())
 }
 
 /// Checks the new cluster's configuration and directories before the follower is stopped.

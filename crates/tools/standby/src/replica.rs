@@ -7,7 +7,7 @@
 //! - After a wrong hash, the database is not changed any more.
 
 use std::path::Path;
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 use std::time::Duration;
 
 use backup::Full;
@@ -83,15 +83,8 @@ impl Replica {
 
     /// Like `list`, but gives up after `limit`, because a network file system can block forever.
     pub(crate) fn list_within(&mut self, limit: Duration) -> Result<Vec<Timeline>, Error> {
-        let (source, state, scratch) = (self.source.clone(), self.state.clone(), self.directory.scratch());
-        let (sender, receiver) = mpsc::channel();
-        // Nobody receives the result after the limit.
-        std::thread::spawn(move || {
-            drop(sender.send(source.open().and_then(|store| list(&Reader::new(store, &scratch)?, &state))));
-        });
-        let cause = format!("no response within {}", backup::duration::format(limit));
-        let timeout = backup::Error::Storage { path: self.source.repository.clone(), cause };
-        Ok(receiver.recv_timeout(limit).unwrap_or(Err(timeout))?)
+        let state = self.state.clone();
+        self.source.list_within(limit, self.directory.scratch(), move |reader| list(reader, &state))
     }
 
     /// Records what a listing shows about the repository, without applying it.

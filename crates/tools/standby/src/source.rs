@@ -1,8 +1,11 @@
 //! How the repository is reached. It is recorded for the promotion, so it holds the names of key files, and no secret.
 
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::time::Duration;
 
 use backup::encryption::Identities;
+use backup::restore::reader::{Reader, Timeline};
 use backup::{Settings, Store};
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +40,23 @@ impl Source {
     pub fn flags(&self) -> Vec<(&'static str, String)> {
         let identities = self.identities.iter().map(|path| ("identity", path.to_string_lossy().into_owned()));
         identities.chain(self.bucket.reading_flags()).collect()
+    }
+
+    /// Calls `list` on another thread, because a lost repository may never respond.
+    pub(crate) fn list_within(
+        &self,
+        limit: Duration,
+        scratch: PathBuf,
+        list: impl FnOnce(&Reader) -> Result<Vec<Timeline>, backup::Error> + Send + 'static,
+    ) -> Result<Vec<Timeline>, Error> {
+        let (source, (sender, receiver)) = (self.clone(), mpsc::channel());
+        // Nobody receives the result after the limit.
+        std::thread::spawn(move || {
+            drop(sender.send(source.open().and_then(|store| list(&Reader::new(store, &scratch)?))));
+        });
+        let cause = format!("no response within {}", backup::duration::format(limit));
+        let timeout = backup::Error::Storage { path: self.repository.clone(), cause };
+        Ok(receiver.recv_timeout(limit).unwrap_or(Err(timeout))?)
     }
 
     pub(crate) fn open(&self) -> Result<Store, backup::Error> {

@@ -20,6 +20,7 @@ init b 2 --restore b-standby
 start b
 
 save b second
+init b 2 --restore b-standby | grep 'Nothing was restored'
 follow a-standby
 kill_member b
 init a 1 --restore a-standby --move-existing-data
@@ -31,7 +32,8 @@ save a third
 mv b-standby b-standby.old
 follow b-standby
 kill_member a
-init b 2 --restore b-standby.old | grep 'Nothing was restored'
+# The first standby is unchanged, but its repository has the history of the failback.
+fails 'other data' init b 2 --restore b-standby.old
 fails 'other data' init b 2 --restore b-standby --move-existing-data
 follow_advice restore-again
 start b

@@ -286,13 +286,20 @@ impl Source for Backup {
     fn compare(&self, earlier: &Earlier<'_>) -> Check {
         const SUBJECT: &str = "the backup";
         let differs = || Check::failed(SUBJECT, "this command selects other data than was restored then");
-        let histories = match self.histories(earlier) {
+        let mut histories = match self.histories(earlier) {
             Ok(histories) => histories,
             Err(exit) if earlier.is_same_command => {
                 return Check::not_checked(SUBJECT, exit.message.unwrap_or_default());
             }
             Err(_) => return differs(),
         };
+        // A standby keeps its copy when another cluster takes over, so only its repository shows that.
+        let later = match self.kind {
+            Kind::Standby if self.invocation.switch("offline") => Err("--offline is set".to_owned()),
+            Kind::Standby => standby::later_histories(&self.path).map_err(|error| error.to_string()),
+            Kind::Repository | Kind::Snapshot => Ok(Vec::new()),
+        };
+        histories.extend(later.iter().flatten().cloned());
         let provenance = earlier.provenance.and_then(|value| serde_json::from_value(value.clone()).ok());
         let is_given = |flag| self.invocation.is_given(flag);
         let is_fixed_time = is_given("time") && !self.invocation.text("time").trim_end().ends_with("ago");
@@ -306,7 +313,12 @@ impl Source for Backup {
             is_unused_standby: Status::read(&self.path).is_ok_and(|status| status.phase != Phase::Promoted),
         };
         match decide(&histories, Claim::Restored(request)).verdict {
-            Verdict::Live => Check::passed(SUBJECT),
+            Verdict::Live => match later {
+                Ok(_) => Check::passed(SUBJECT),
+                Err(cause) => {
+                    Check::not_checked(SUBJECT, format!("the standby's repository was not read: {cause}"))
+                }
+            },
             Verdict::Unknown => Check::not_checked(SUBJECT, "the records of that restore do not show it"),
             Verdict::Replaced | Verdict::Contested => differs(),
         }
