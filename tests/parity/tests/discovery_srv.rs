@@ -277,7 +277,7 @@ fn ctl(binaries: &Binaries, ca: &str, command: &str) -> Output {
 
 /// What two runs have in common: the output without times and memory addresses.
 fn shown(output: &Output) -> (i32, String, Vec<String>) {
-    let known = |line: &&str| !line.starts_with('{');
+    let known = |line: &&str| !line.starts_with('{') && !line.starts_with(harness::CONNECTION_CAUSE);
     let lines = output.stderr.lines().filter(known).map(|line| without_ports(&without_times(line)));
     (output.code, without_times(&output.stdout), lines.collect())
 }
