@@ -86,6 +86,6 @@ pub(crate) fn unfinished_rotation() {
     let mut fixture = start_with_tls(fixture);
     let finding = fixture.assert_tools_agree("ca-rotation", 1).about("m0").says("rotate-ca finish");
     fixture.resolve_with(&finding, 0, |fixture| {
-        drop(fixture.shell("cp Mainstay*new.pem next && mv next ca.pem").ok())
+        drop(fixture.shell("cp Mainstay*new.pem next && mv next ca.pem").ok());
     });
 }
