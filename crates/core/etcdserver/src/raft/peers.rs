@@ -201,7 +201,7 @@ impl Node {
     }
 
     /// The largest quota of this member and the voters that have reported theirs, also if they are down now. The leader
-    /// collects them. `None` while reports may still be on their way.
+    /// collects them. `None` without a leader, and while reports may still be on their way.
     pub(crate) fn largest_quota(&self) -> Option<u64> {
         let last_status = |id: u64| Some(self.peers.known.get(&id)?.status?.1);
         let unreported = (!self.is_recent(self.leader_since_ns)).then_some(0);
@@ -212,6 +212,9 @@ impl Node {
                 .other_voters()
                 .into_iter()
                 .try_fold(own, |largest, id| Some(largest.max(quota_of(id)?)));
+        }
+        if self.role.leader == 0 {
+            return None;
         }
         let largest = match last_status(self.role.leader) {
             Some(PeerStatus { largest_quota: Some(largest), .. }) => largest,

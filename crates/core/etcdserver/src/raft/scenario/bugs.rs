@@ -281,6 +281,18 @@ fn a_heartbeat_beyond_the_log_is_fatal() {
     assert!(error.to_string().contains("Was the raft log corrupted, truncated, or lost?"));
 }
 
+/// During an election, a member took its own small quota for the largest, and compacted the history of all members.
+#[test]
+fn the_largest_quota_is_unknown_without_a_leader() {
+    let (mut sim, leader) = three(1);
+    sim.tick(&[1, 2, 3], 30);
+    let follower = sim.ids().into_iter().find(|id| *id != leader).unwrap();
+    assert!(sim.node(follower).unwrap().largest_quota().is_some());
+    sim.cut.extend(sim.ids().into_iter().flat_map(|id| [(id, follower), (follower, id)]));
+    sim.tick(&[follower], 30);
+    assert_eq!(sim.node(follower).unwrap().largest_quota(), None);
+}
+
 /// Databases and logs that do not fit together are refused, with etcd's words.
 #[test]
 fn a_database_and_a_log_that_do_not_fit_together_are_refused() {
