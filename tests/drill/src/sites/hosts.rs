@@ -136,7 +136,8 @@ impl Sites<'_> {
     /// Kills the command after the step's number of milliseconds. Returns its output if it has ended before that.
     pub(super) fn interrupt(&self, host: Option<usize>, line: &str, step: &Step) -> Checked<Option<Output>> {
         let seconds = step.seed.max(1) as f64 / 1000.0;
-        let output = self.execute(host, &format!("timeout --foreground -s KILL {seconds} {line}"));
+        let output =
+            self.execute(host, &format!("timeout --foreground --preserve-status -s KILL {seconds} {line}"));
         (output.code != KILLED).then(|| tools::unless_crashed(line, output)).transpose()
     }
 
