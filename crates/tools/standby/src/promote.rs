@@ -22,7 +22,7 @@ use datadir::target::Target;
 use etcdserver::bootstrap::{Founding, check_founding};
 
 use crate::directory::{self, Directory, absolute, remove, remove_database};
-use crate::replica::Replica;
+use crate::replica::{Replica, is_newer};
 use crate::staging::{Staging, Transfer};
 use crate::state::{Stage, State};
 use crate::{Error, Phase, Position, ProblemKind, Status};
@@ -60,17 +60,31 @@ pub fn check(dir: &Path, options: PromoteOptions) -> Result<Status, Error> {
         // The other timeline may have been moved away. If the repository cannot show that, the promotion fails later.
         state.problems.remove(&ProblemKind::NewTimeline);
         state.is_source_auth_enabled = false;
+    } else if !options.is_offline && state.has(ProblemKind::Changes) && has_newer_snapshot(&state) {
+        // The follower has not restored it yet. The promotion does, and fails if the gap remains.
+        state.problems.remove(&ProblemKind::Changes);
     }
     approve(&state, options)?;
     Ok(status)
 }
 
+fn list_timelines(state: &State) -> Result<Vec<Timeline>, Error> {
+    state.source.list_within(REPOSITORY_WAIT, std::env::temp_dir(), Reader::timelines)
+}
+
+/// Whether the repository is known to have a later full snapshot than the one that the database was built from.
+fn has_newer_snapshot(state: &State) -> bool {
+    let timelines = list_timelines(state).unwrap_or_default();
+    let own = timelines.iter().find(|timeline| Some(&timeline.life.name) == state.timeline.as_ref());
+    own.and_then(|own| own.life.full.last()).is_some_and(|newest| is_newer(newest, state.snapshot.as_ref()))
+}
+
 /// The histories that began in a standby's repository after the one that it holds. Changes nothing.
 pub fn later_histories(dir: &Path) -> Result<Vec<History>, Error> {
     let state = directory::read_state(dir)?;
-    let timelines = state.source.list_within(REPOSITORY_WAIT, std::env::temp_dir(), Reader::timelines)?;
-    let is_later = |timeline: &&Timeline| state.timeline.as_ref().is_none_or(|own| timeline.life.name > *own);
-    Ok(timelines.iter().filter(is_later).map(Timeline::history).collect())
+    let mut histories: Vec<History> = list_timelines(&state)?.iter().map(Timeline::history).collect();
+    histories.retain(|history| state.precedes(history));
+    Ok(histories)
 }
 
 /// Checks the new cluster's configuration and directories before the follower is stopped.

@@ -150,6 +150,7 @@ impl Replica {
             self.note(ProblemKind::NewTimeline, describe_rivals(verdict, &rivals));
         }
         self.state.rivals = rivals;
+        self.state.later = histories.iter().filter(|it| self.state.precedes(it)).map(History::mark).collect();
         let found = &timelines[claimed?];
         let parts = found.parts();
         let is_new = |part: &&PartStatus| {
@@ -324,7 +325,7 @@ fn list(reader: &Reader, state: &State) -> Result<Vec<Timeline>, backup::Error> 
     }
 }
 
-fn is_newer(snapshot: &Full, current: Option<&Full>) -> bool {
+pub(crate) fn is_newer(snapshot: &Full, current: Option<&Full>) -> bool {
     current.is_none_or(|current| snapshot.supersedes(current))
 }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use backup::Full;
+use backup::history::{History, Mark};
 use backup::parts::{Condition, Part, PartStatus};
 use backup::restore::tail::Cursor;
 use serde::{Deserialize, Serialize};
@@ -38,6 +39,9 @@ pub(crate) struct State {
     /// The other timelines that may be the live one.
     #[serde(default)]
     pub(crate) rivals: Vec<String>,
+    /// The timelines that began after its own, as of the last listing.
+    #[serde(default)]
+    pub(crate) later: Vec<Mark>,
     /// Each is cleared only by the check that found it, so an unreachable repository hides none.
     pub(crate) problems: BTreeMap<ProblemKind, String>,
     pub(crate) stage: Stage,
@@ -170,6 +174,11 @@ impl State {
         self.problems.retain(|kind, _| *kind <= ProblemKind::NewTimeline);
     }
 
+    /// Whether a history began after the standby's own.
+    pub(crate) fn precedes(&self, history: &History) -> bool {
+        self.timeline.as_ref().is_some_and(|own| *own < history.name)
+    }
+
     pub(crate) fn has(&self, kind: ProblemKind) -> bool {
         self.problems.contains_key(&kind)
     }
@@ -207,6 +216,8 @@ pub struct Status {
     pub parts: Vec<PartStatus>,
     /// The other timelines that may be the live one.
     pub rivals: Vec<String>,
+    /// The timelines that began after its own, as of the last listing.
+    pub later: Vec<Mark>,
     /// How the repository is reached.
     pub source: Source,
     /// The most severe problem.
@@ -234,6 +245,7 @@ impl Status {
             hashes: state.hashes,
             parts: state.own_parts(),
             rivals: state.rivals.clone(),
+            later: state.later.clone(),
             source: state.source.clone(),
             problem: state.problems().next(),
         }

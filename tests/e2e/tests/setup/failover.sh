@@ -71,3 +71,7 @@ fails 'second cluster' init new3 3 --restore backups --timeline "$live"
 fails 'second cluster' init c 3 --restore backups --timeline "$live" --restore-again
 check test ! -e new3
 init rehearsal 9 --restore backups 2>&1 | grep 'Warning: a server is running at https://127.0.0.2:2380'
+
+# The timelines that a forced promotion has left aside do not make its repetition another restore.
+init forced 8 --restore late --force
+init forced 8 --restore late --force | grep 'Nothing was restored'

@@ -79,6 +79,31 @@ fn a_gap_is_crossed_with_the_next_snapshot() {
     assert!(!site.path("sb/tmp").exists());
 }
 
+/// The follower had seen the gap but not the snapshot after it, and the promotion offered only `--force`.
+#[test]
+fn a_promotion_crosses_a_gap_that_the_follower_still_reports() {
+    let site = with_standby();
+    for command in ["put a 2", "put a 3", "compact 4"] {
+        site.log_of(command);
+    }
+    let timeline =
+        std::fs::read_dir(site.path("bk")).unwrap().flatten().find(|it| it.path().is_dir()).unwrap().path();
+    let files = || std::fs::read_dir(&timeline).unwrap().map(|file| file.unwrap().path());
+    let before: Vec<_> = files().collect();
+    site.log_of("backup bk --once");
+    save(&site, "put a 4");
+    let is_snapshot =
+        |path: &std::path::PathBuf| path.file_name().unwrap().to_str().unwrap().starts_with("full");
+    let snapshot = files().find(|path| is_snapshot(path) && !before.contains(path)).unwrap();
+    std::fs::rename(&snapshot, site.path("hidden")).unwrap();
+    let _follower = start_follower(&site, "bk --poll-every=1h");
+    super::await_problem(&site, "changes");
+    site.rejects(PROMOTE, "the repository lacks");
+    std::fs::rename(site.path("hidden"), snapshot).unwrap();
+    site.log_of(PROMOTE);
+    assert_eq!(on(&site, &start_promoted(&site, &ours()), "get a").stdout, "a\n4\n");
+}
+
 #[test]
 fn an_encrypted_backup_is_followed_in_a_real_bucket() {
     let Some(server) = is_installed("age").then(Seaweed::start).flatten() else { return };

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use backup::history::{Claim, History, Provenance, Repetition, Verdict, decide};
+use backup::history::{Claim, History, Mark, Provenance, Repetition, Verdict, decide};
 use backup::restore::data_dir::{self, Options};
 use backup::restore::reader::{Reader, Timeline};
 use backup::restore::time::precise;
@@ -136,8 +136,7 @@ impl Backup {
         format!("{}{}", self.kind.name(), self.selector_flags())
     }
 
-    fn provenance(&self, histories: &[History]) -> serde_json::Value {
-        let histories = histories.iter().map(History::mark).collect();
+    fn provenance(&self, histories: Vec<Mark>) -> serde_json::Value {
         serde_json::to_value(Provenance { selectors: self.selectors(), histories })
             .expect("it has only numbers and strings")
     }
@@ -196,7 +195,7 @@ impl Backup {
         let keys = counted(SnapshotDb::open(&job.config.db_path())?.keys(b"")?.len(), "key");
         Ok(Restored {
             report: format!("Restored revision {revision} from {}; {keys}.", self.path.display()),
-            provenance: self.provenance(&[History::single(digest(&self.path)?, 0, revision)]),
+            provenance: self.provenance(vec![History::single(digest(&self.path)?, 0, revision).mark()]),
             peer_urls,
         })
     }
@@ -221,8 +220,8 @@ impl Backup {
             precise(restored.output.auth_time),
             precise(restored.output.lease_time)
         );
-        let histories: Vec<History> = timelines.iter().map(Timeline::history).collect();
-        Ok(Restored { report, provenance: self.provenance(&histories), peer_urls: restored.output.peer_urls })
+        let marks = timelines.iter().map(|timeline| timeline.history().mark()).collect();
+        Ok(Restored { report, provenance: self.provenance(marks), peer_urls: restored.output.peer_urls })
     }
 
     fn promote_options(&self) -> PromoteOptions {
@@ -256,7 +255,10 @@ impl Backup {
             precise(position.time_ms),
             precise(position.users_time_ms)
         );
-        Ok(Restored { report, provenance: self.provenance(&[history_at(&position)]), peer_urls: Vec::new() })
+        // The operator has chosen this standby over those timelines, so they make no repetition another restore.
+        let mut marks = Status::read(&self.path).map_err(Exit::error)?.later;
+        marks.insert(0, history_at(&position).mark());
+        Ok(Restored { report, provenance: self.provenance(marks), peer_urls: Vec::new() })
     }
 }
 
