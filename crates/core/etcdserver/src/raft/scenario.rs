@@ -16,6 +16,7 @@ mod harness;
 mod install;
 mod interruptions;
 mod late;
+mod later_fixes;
 mod older;
 mod participation;
 mod random;
