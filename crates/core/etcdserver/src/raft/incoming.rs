@@ -169,6 +169,7 @@ impl Node {
             eraftpb::MessageType::MsgAppend if !message.entries.is_empty() && self.must_catch_up() => {
                 return Ok(());
             }
+            eraftpb::MessageType::MsgAppendResponse if self.is_late_rejection(&message) => return Ok(()),
             eraftpb::MessageType::MsgReadIndex if raft.state == StateRole::Leader => {
                 if !raft.commit_to_current_term() {
                     if let Some(leading) = &mut self.leading
@@ -211,6 +212,16 @@ impl Node {
             self.raft.raft.msgs.pop_if(|answer| self.acknowledged == Acknowledged::by(answer));
         }
         self.report_slow_wal();
+    }
+
+    /// Whether a follower rejects an index that it has acknowledged since. While it probes, the crate would go back below
+    /// the match index, and send a snapshot if those entries are compacted (fixed in raft-rs 2fbeee5).
+    fn is_late_rejection(&self, response: &eraftpb::Message) -> bool {
+        let raft = &self.raft.raft;
+        response.reject
+            && raft.state == StateRole::Leader
+            && response.term == raft.term
+            && raft.prs().get(response.from).is_some_and(|progress| response.index <= progress.matched)
     }
 
     /// Whether this leader and one other member are a majority.

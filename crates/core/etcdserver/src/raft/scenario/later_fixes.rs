@@ -85,6 +85,27 @@ impl Cluster {
     }
 }
 
+/// raft-rs 2fbeee5, etcd 6439482: a rejection that arrived after the acknowledgement of the same index moved the next
+/// index below the match index. If those entries were compacted, a follower that lacked nothing got the whole database.
+#[test]
+fn a_late_rejection_causes_no_snapshot() {
+    let mut c = Cluster::new();
+    c.partition_follower();
+    c.write(COMPACTING_WRITES);
+    let appends = c.sent(MessageType::MsgApp);
+    // The last append overtakes the others, and their acknowledgements overtake its rejection.
+    c.deliver(appends.last().unwrap().clone());
+    let rejection = c.sent(MessageType::MsgAppResp).pop().unwrap();
+    assert!(rejection.reject());
+    c.sim.cut.clear();
+    appends.into_iter().for_each(|append| c.deliver(append));
+    assert_eq!(c.status(c.follower).last_index, rejection.index());
+    c.sim.step(c.leader, RaftInput::Unreachable(c.follower));
+    c.deliver(rejection);
+    assert_eq!(c.snapshots(), 0);
+    c.assert_replicates();
+}
+
 /// raft-rs f60fb9e, etcd d980ecd: before a campaign, the crate copies all unapplied entries at once. The limit of the log
 /// bounds their number, and the copies share their data with the log.
 #[test]
