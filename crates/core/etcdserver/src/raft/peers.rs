@@ -292,6 +292,9 @@ impl Node {
             let rtt_ns = status.and_then(|status| now_ns.checked_sub(status.pong_ns?));
             peer.rtt_ns = rtt_ns.map(|rtt_ns| (now_ns, rtt_ns)).or(peer.rtt_ns);
         }
+        if is_response {
+            self.end_probe_if_caught_up(&message);
+        }
         let Some(status) = status else { return self.raft_step(message) };
         if let Some(received) = status.received.filter(|_| term == self.raft.raft.term) {
             self.resume_appends(from, received);
@@ -308,6 +311,21 @@ impl Node {
         }
         if let Some(silence) = status.silence.filter(|_| term == self.role.term) {
             self.take_silence_status(from, silence);
+        }
+    }
+
+    /// Resumes replication to a follower that responds and has the whole log. The crate probes it until it acknowledges
+    /// a new entry, so in an idle cluster it would never be fit to lead (fixed in etcd-io/raft 49bac48).
+    fn end_probe_if_caught_up(&mut self, response: &Message) {
+        let raft = &mut self.raft.raft;
+        let last_index = raft.raft_log.last_index();
+        if raft.state == StateRole::Leader
+            && response.term == raft.term
+            && let Some(progress) = raft.mut_prs().get_mut(response.from)
+            && progress.state == ProgressState::Probe
+            && progress.matched == last_index
+        {
+            progress.become_replicate();
         }
     }
 

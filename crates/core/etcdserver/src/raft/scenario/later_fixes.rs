@@ -106,6 +106,37 @@ fn a_late_rejection_causes_no_snapshot() {
     c.assert_replicates();
 }
 
+/// etcd 49bac48: a follower that was reported unreachable stayed in the probe state until the next write. It was no
+/// successor during that time, so an idle leader did not hand over although its data differed from the majority's.
+#[test]
+fn an_idle_follower_can_take_over_after_it_was_unreachable() {
+    for is_upstream in [false, true] {
+        let mut c = Cluster::new();
+        for id in [c.follower, c.other] {
+            c.sim.upstream.extend(is_upstream.then_some(id));
+            c.sim.step(c.leader, RaftInput::Unreachable(id));
+        }
+        c.sim.step(c.leader, RaftInput::Isolated(true));
+        c.sim.tick(&ALL, 5);
+        assert!(c.sim.leader().is_some_and(|id| id != c.leader), "upstream followers: {is_upstream}");
+    }
+}
+
+/// A heartbeat response does not show where the log of a follower ends, so one that is behind gets one append at a time.
+#[test]
+fn a_follower_that_is_behind_is_still_probed_after_a_heartbeat() {
+    let mut c = Cluster::new();
+    c.partition_follower();
+    c.write(1);
+    c.sim.step(c.leader, RaftInput::Unreachable(c.follower));
+    c.sim.cut.clear();
+    c.sim.lost.insert(MessageType::MsgApp as i32);
+    c.sim.tick(&ALL, 1);
+    c.sim.sent.clear();
+    c.write(3);
+    assert_eq!(c.sent(MessageType::MsgApp), []);
+}
+
 /// raft-rs f60fb9e, etcd d980ecd: before a campaign, the crate copies all unapplied entries at once. The limit of the log
 /// bounds their number, and the copies share their data with the log.
 #[test]
