@@ -235,7 +235,21 @@ fn replaces(histories: &[History], old: usize, new: usize) -> bool {
     let has_returned = histories.iter().any(|history| was_here(&history.name))
         || first.predecessors().iter().any(|mark| was_here(&mark.timeline));
     let start = first.succession.as_ref().map_or(first.first_revision, |it| it.first_revision);
-    has_ended && (!has_returned || start >= earlier.last_revision)
+    has_ended && (!has_returned || start >= earlier.last_revision) && !predates(first, &histories[..=old])
+}
+
+/// Whether a cluster has keys of the earlier timelines, but a revision from before all of them. It was then not restored
+/// from this repository, and may be the cluster that they have replaced.
+fn predates(later: &History, earlier: &[History]) -> bool {
+    let Some(own) = later.succession.as_ref().filter(|own| !own.is_unrelated) else { return false };
+    let is_present = |mark: &Mark| earlier.iter().any(|history| history.name == mark.timeline);
+    let began_after = |history: &History| {
+        let succession = history.succession.as_ref();
+        succession.is_some_and(|it| {
+            it.first_revision > own.first_revision && it.predecessors.iter().all(is_present)
+        })
+    };
+    earlier.iter().all(began_after)
 }
 
 /// A source is the one that was restored if it has gained nothing but the restored cluster's own history.

@@ -206,3 +206,16 @@ fn a_restore_is_identified_by_its_data() {
     world.fail_over(0);
     assert_eq!(verdict(&world, legacy), Verdict::Replaced);
 }
+
+/// The repository was created after the failover, so it did not know the old site, and took it for a restored cluster.
+#[test]
+fn an_old_site_that_the_repository_has_never_seen_replaces_nothing() {
+    for (revision, verdict) in [(10, Verdict::Contested), (BUMP, Verdict::Live), (BUMP + 3, Verdict::Live)] {
+        let mut world = World::new();
+        world.fail_over(0);
+        world.back_up(0, 5, true);
+        world.sites.push(Site { id: 9, revision, clock_error: 0, is_back: false, has_diverged: false });
+        world.back_up(1, 0, true);
+        assert_eq!(decide(&world.histories, Claim::Latest).verdict, verdict, "at revision {revision}");
+    }
+}
