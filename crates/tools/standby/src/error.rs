@@ -20,8 +20,8 @@ pub enum Error {
     StateUnreadable(PathBuf),
     /// `--timeline` is not the timeline that the standby follows, which is this one.
     OtherTimeline(String),
-    /// The first copy of the database is not complete.
-    NoData,
+    /// The first copy of the database is not complete, possibly because of this problem.
+    NoData(Option<Problem>),
     /// A promotion into this data directory has begun.
     Promoting(PathBuf),
     /// The standby was promoted into this data directory.
@@ -109,7 +109,8 @@ impl fmt::Display for Error {
                 f,
                 "this standby follows timeline {name}; omit --timeline, or follow the other one into a new directory"
             ),
-            Error::NoData => f.write_str(
+            Error::NoData(Some(problem)) => write!(f, "the standby has no data yet: {}", problem.message),
+            Error::NoData(None) => f.write_str(
                 "the standby has no data yet; wait for `etcdctl standby follow` to restore the first full snapshot",
             ),
             Error::Promoting(data_dir) => write!(
@@ -120,7 +121,8 @@ impl fmt::Display for Error {
             ),
             Error::Promoted(data_dir) => write!(
                 f,
-                "this standby was already promoted, and its data is in {}. A new standby needs a new directory",
+                "this standby was already promoted, and its data is in {}. Start the member there if it is not running. \
+                 A new standby needs a new directory",
                 final_place(data_dir).display()
             ),
             Error::Unusable { cause, repository } => describe_unusable(cause, repository, f),

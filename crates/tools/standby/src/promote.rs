@@ -193,7 +193,7 @@ fn approve(state: &State, options: PromoteOptions) -> Result<(), Error> {
         Stage::Promoting(_) => return Ok(()),
         Stage::Promoted(data_dir) => return Err(Error::Promoted(data_dir.clone())),
     }
-    let position = state.position.as_ref().ok_or(Error::NoData)?;
+    let position = state.position.as_ref().ok_or_else(|| Error::NoData(state.problems().next()))?;
     // A disaster may well have taken the repository too. One that responds without the timeline may have newer data.
     let is_lost = state.has(ProblemKind::Repository);
     let is_expected =
@@ -281,7 +281,7 @@ fn stage(
 }
 
 fn complete(directory: &Directory, mut state: State, staging: &Staging) -> Result<Promoted, Error> {
-    let position = state.position.clone().ok_or(Error::NoData)?;
+    let position = state.position.clone().ok_or_else(|| Error::NoData(state.problems().next()))?;
     staging.complete()?;
     remove_database(&directory.database())?;
     state.stage = Stage::Promoted(staging.data_dir.clone());

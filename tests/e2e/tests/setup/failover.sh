@@ -75,3 +75,10 @@ init rehearsal 9 --restore backups 2>&1 | grep 'Warning: a server is running at 
 # The timelines that a forced promotion has left aside do not make its repetition another restore.
 init forced 8 --restore late --force
 init forced 8 --restore late --force | grep 'Nothing was restored'
+
+# A failback from a standby that has only the host's own past is possible, but not silent.
+start forced
+root forced backup own-backups --once
+etcdctl standby follow own-backups --dir own --once
+kill_member forced
+init forced 8 --restore own --restore-again 2>&1 | grep 'nothing from a site that has taken over'

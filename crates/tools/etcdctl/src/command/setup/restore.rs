@@ -9,7 +9,7 @@ use backup::history::{Claim, History, Mark, Provenance, Repetition, Verdict, dec
 use backup::restore::data_dir::{self, Options};
 use backup::restore::reader::{Reader, Timeline};
 use backup::restore::time::precise;
-use backup::restore::{counted, target};
+use backup::restore::{counted, target, warn};
 use cli::check::Check;
 use cli::{Exit, Invocation};
 use datadir::restore::Request;
@@ -244,13 +244,22 @@ impl Backup {
             Some(position) if status.phase == Phase::Promoted && job.config.member_dir().exists() => position,
             _ => {
                 let request = self.bumping(job, status.highest_revision)?;
-                standby::promote(&self.path, &request, self.promote_options())
-                    .map_err(|error| self.explain(error))?
-                    .position
+                let promoted = standby::promote(&self.path, &request, self.promote_options());
+                let position = promoted.map_err(|error| self.explain(error))?.position;
+                if position.revision <= job.known_revision {
+                    warn(&format!(
+                        "the standby ends at revision {}, and this host had already reached {}. So it has nothing from \
+                         a site that has taken over since. If there is one, keep this member stopped, and follow \
+                         that site's backup into a new directory",
+                        position.revision, job.known_revision
+                    ));
+                }
+                position
             }
         };
         let report = format!(
-            "Promoted the standby at revision {}, recorded at {}.\nUsers and roles are as of {}.",
+            "Promoted the standby at revision {}, recorded at {}.\nUsers and roles are as of {}.\n\
+             Start a backup of the new cluster, because a failback needs one.",
             position.revision,
             precise(position.time_ms),
             precise(position.users_time_ms)

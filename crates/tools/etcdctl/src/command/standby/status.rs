@@ -66,7 +66,7 @@ fn failure(status: &Status, max_lag: Option<Duration>) -> Option<String> {
         }
         (Phase::Promoted, ..) => Some("the standby was promoted, and follows nothing any more".into()),
         (_, Some(problem), _) => Some(problem.message.clone()),
-        (_, None, None) => Some(Error::NoData.to_string()),
+        (_, None, None) => Some(Error::NoData(None).to_string()),
         (_, None, Some(position)) => (max_lag.and_then(|max| lag(position.time_ms, max)))
             .or_else(|| status.parts.iter().find_map(PartStatus::problem)),
     }
