@@ -151,6 +151,7 @@ impl Sites<'_> {
 
     pub(super) fn back_up(&mut self, id: HistoryId, wrapper: &str, flags: &str) -> Checked {
         self.run_backup(id, wrapper, flags)?;
+        self.repository().may_end_in_gap &= self.live != Some(id);
         self.record(id, self.histories[id].revision(), self.histories[id].users.len() - 1);
         if let Some(service) = self.service.as_mut().filter(|_| self.live == Some(id)) {
             service.unsaved_since = None;
@@ -168,9 +169,15 @@ impl Sites<'_> {
         if step.is_interrupted {
             let line = self.backup_command(live, &format!("--once {flags}"))?;
             self.interrupt(None, &line, step)?;
+            // It may have saved the users before it was killed.
+            self.service.iter_mut().for_each(|service| service.unsaved_since = None);
             // Otherwise the model could not know whether the repository has this history.
             if self.repository().saved.contains_key(&live) {
                 self.record(live, 0, 0);
+                if self.histories[live].compacted > self.repository().saved[&live].revision {
+                    self.repository().may_end_in_gap = true;
+                    self.excuse_gaps();
+                }
                 return Ok(());
             }
         }
@@ -185,12 +192,17 @@ impl Sites<'_> {
         }
         self.back_up(live, "", "--keep forever")?;
         self.repository().saved.retain(|id, _| *id == live);
-        let pruned = self.repositories.len() - 1;
-        for standby in self.standbys.iter_mut().flatten().filter(|standby| standby.repository == pruned) {
-            standby.may_have_gap = true;
-        }
+        self.excuse_gaps();
         self.forbid_repetitions();
         Ok(())
+    }
+
+    /// The standbys of the current repository may lack changes from now on.
+    fn excuse_gaps(&mut self) {
+        let current = self.repositories.len() - 1;
+        for standby in self.standbys.iter_mut().flatten().filter(|standby| standby.repository == current) {
+            standby.may_have_gap = true;
+        }
     }
 
     pub(super) fn new_repository(&mut self) -> Checked {

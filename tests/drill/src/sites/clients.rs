@@ -132,7 +132,8 @@ impl Sites<'_> {
         self.call(i, &pb::PutRequest { key: "ballast".into(), value, ..Default::default() }).map(drop)
     }
 
-    pub(super) fn compact(&self, id: HistoryId) -> Checked {
+    pub(super) fn compact(&mut self, id: HistoryId) -> Checked {
+        self.histories[id].compacted = self.histories[id].revision();
         let request = pb::CompactionRequest { revision: self.histories[id].revision(), physical: true };
         self.apply(self.contact(id), &request, Code::OutOfRange)
     }

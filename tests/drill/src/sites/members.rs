@@ -42,6 +42,14 @@ impl Sites<'_> {
         Ok(())
     }
 
+    fn remove_lost_member(&mut self, live: HistoryId, via: usize) -> Checked {
+        let Some(lost) = self.histories[live].lost_host else { return Ok(()) };
+        let id = self.member_id(live, lost)?;
+        self.insist(None, &format!("{} member remove {id:x}", self.etcdctl(live, via)))?;
+        self.histories[live].lost_host = None;
+        self.await_membership(live)
+    }
+
     /// A lost member is replaced at its own address, and otherwise removed first.
     pub(super) fn join(&mut self, live: HistoryId, step: &Step, i: usize) -> Checked {
         let members = self.members(live);
@@ -50,11 +58,8 @@ impl Sites<'_> {
         }
         self.heal();
         let inviter = members[step.seed as usize % members.len()];
-        if let Some(lost) = self.histories[live].lost_host.filter(|lost| *lost != i) {
-            let id = self.member_id(live, lost)?;
-            self.insist(None, &format!("{} member remove {id:x}", self.etcdctl(live, inviter)))?;
-            self.histories[live].lost_host = None;
-            self.await_membership(live)?;
+        if self.histories[live].lost_host != Some(i) {
+            self.remove_lost_member(live, inviter)?;
         }
         let file = self.unique("invitation-");
         let invite = format!("etcdctl setup invite --dir h{inviter} --output {file} --key-file {file}.key");
@@ -68,6 +73,13 @@ impl Sites<'_> {
         match succeeded(self.run_step(Some(i), &line, step)?) {
             // On a busy machine, the members may not respond to each other in time.
             Err(why) if why.contains("quorum") => drop(self.insist(Some(i), &line)?),
+            // The fourth replacement within an hour needs the operator, as the message says.
+            Err(why)
+                if why.contains("--autopilot-replacements-per-hour") && why.contains("member remove") =>
+            {
+                self.remove_lost_member(live, inviter)?;
+                self.insist(Some(i), &line)?;
+            }
             Err(why) => return Check::Tool.fail(format!("`{line}`: {why}")),
             Ok(_) => {}
         }

@@ -29,12 +29,14 @@ pub(super) struct History {
     /// The host of a member that is lost, and still in the member list.
     pub(super) lost_host: Option<usize>,
     pub(super) voters: usize,
+    /// The revision of the last compaction.
+    pub(super) compacted: i64,
 }
 
 impl History {
     pub(super) fn new(cluster_id: u64, parent: Option<HistoryId>, writes: Vec<Write>, users: Users) -> Self {
         let users = vec![(Instant::now(), users)];
-        History { cluster_id, parent, writes, users, lost_host: None, voters: 1 }
+        History { cluster_id, parent, writes, users, lost_host: None, voters: 1, compacted: 0 }
     }
 
     pub(super) fn revision(&self) -> i64 {
@@ -88,12 +90,20 @@ pub(super) struct Repository {
     /// Whether its timelines are more than a chain of restores, so that the tools may ask which one is meant.
     pub(super) is_doubtful: bool,
     pub(super) has_future_times: bool,
+    /// Whether a backup may have saved the changes after a compaction gap, but not the snapshot that they need.
+    pub(super) may_end_in_gap: bool,
 }
 
 impl Repository {
     pub(super) fn new(number: usize) -> Repository {
         let path = format!("repository-{number}");
-        Repository { path, saved: BTreeMap::new(), is_doubtful: false, has_future_times: false }
+        Repository {
+            path,
+            saved: BTreeMap::new(),
+            is_doubtful: false,
+            has_future_times: false,
+            may_end_in_gap: false,
+        }
     }
 
     /// The history that clients used last, among those that it has. The order of the backups does not matter.

@@ -17,7 +17,7 @@ pub(super) struct Standby {
     pub(super) history: HistoryId,
     /// The highest revision that it has claimed to have.
     pub(super) revision: i64,
-    /// Whether the retention may have deleted what it has yet to read.
+    /// Whether the retention or an interrupted backup may have left a gap in what it has yet to read.
     pub(super) may_have_gap: bool,
     follower: Option<Killed>,
 }
@@ -47,6 +47,7 @@ impl Sites<'_> {
     fn create_standby(&mut self, step: &Step, site: usize) -> Checked {
         let repository = self.repositories.len() - 1;
         let Some(history) = self.repository().meant() else { return Ok(()) };
+        let may_have_gap = self.repository().may_end_in_gap;
         self.discard_standby(site)?;
         let line = format!("{} --once", self.follow_command(site, repository));
         let output = self.run_step(None, &line, step)?;
@@ -54,7 +55,7 @@ impl Sites<'_> {
             self.discard_standby(site)?;
             // It may keep reporting the other timeline as a problem.
             self.run(None, &format!("{line} --timeline {}", self.right_timeline(repository, history)?))?;
-        } else if output.code != 0 && !self.is_backup_locked_out() {
+        } else if output.code != 0 && !self.is_backup_locked_out() && !may_have_gap {
             return Check::Status.fail(format!("a new standby rejects an intact history: {}", said(&output)));
         }
         let status =
@@ -63,7 +64,7 @@ impl Sites<'_> {
             return Check::Data.fail(format!("a new standby follows another history: {status}"));
         }
         self.standbys[site] =
-            Some(Standby { repository, history, revision: 0, may_have_gap: false, follower: None });
+            Some(Standby { repository, history, revision: 0, may_have_gap, follower: None });
         Ok(())
     }
 
