@@ -178,9 +178,18 @@ fn one_full_member_of_three_costs_no_write_and_catches_up_when_there_is_room() {
 /// cannot catch up.
 #[test]
 fn a_member_without_room_for_a_copy_says_so_until_there_is_some() {
-    let ours = ours();
+    lacks_room_for_the_database_of(&ours());
+}
+
+/// Upstream etcd does not announce the size of its database, so the member said that it was catching up.
+#[test]
+fn a_member_without_room_for_an_upstream_database_says_so_too() {
+    go_release("3.7").iter().for_each(lacks_room_for_the_database_of);
+}
+
+fn lacks_room_for_the_database_of(peer: &Binaries) {
     let flags = ["--snapshot-count=50", "--snapshot-catchup-entries=10"];
-    let Some(mut place) = Place::with_flags(&[&ours, &ours, &ours], &[1], &flags) else { return };
+    let Some(mut place) = Place::with_flags(&[peer, &ours(), peer], &[1], &flags) else { return };
     let runtime = runtime();
     let _inside = runtime.enter();
     let links: Vec<Link> = (0..3).map(|i| place.link(i)).collect();

@@ -412,6 +412,7 @@ async fn save(
 ) -> Result<u64, String> {
     let (tell, parts) = mpsc::channel(PIECES);
     let (logger, counts) = (inner.logger.clone(), inner.counts.clone());
+    let needed_bytes = place.disk.free_bytes(&place.dir).unwrap_or(0).max(place.length.unwrap_or(0));
     let writer = tokio::task::spawn_blocking(move || {
         let start = Instant::now();
         let (path, bytes, fsync) = write(&place, index, parts)?;
@@ -440,6 +441,16 @@ async fn save(
     }
     drop(tell);
     let written = writer.await.map_err(|_| "the snapshot writer stopped unexpectedly".to_string())?;
+    let written = written.map_err(|error| match error {
+        FillError::Transfer(why) => why,
+        FillError::Disk(error) => {
+            // Upstream etcd announces no length, so only the attempt shows that its database needs more than is free.
+            if error.is_no_space() {
+                inner.no_room_for(needed_bytes);
+            }
+            error.to_string()
+        }
+    });
     broken.map_or(written, Err)
 }
 
@@ -448,27 +459,24 @@ fn write(
     place: &Place,
     index: u64,
     mut parts: mpsc::Receiver<Part>,
-) -> Result<(PathBuf, u64, Duration), String> {
-    let mut file = ReceivedDb::create(&*place.disk, &place.dir).map_err(|error| error.to_string())?;
+) -> Result<(PathBuf, u64, Duration), FillError> {
+    let mut file = ReceivedDb::create(&*place.disk, &place.dir).map_err(FillError::Disk)?;
     let next = || match parts.blocking_recv() {
         Some(Part::Bytes(bytes)) => Ok(Some(bytes)),
         Some(Part::End) => Ok(None),
         None => Err("unexpected EOF".into()),
     };
-    fill(&mut file, next).map_err(|error| match error {
-        FillError::Transfer(why) => why,
-        FillError::Disk(error) => error.to_string(),
-    })?;
-    check_index(&*place.disk, file.path(), index)?;
+    fill(&mut file, next)?;
+    check_index(&*place.disk, file.path(), index).map_err(FillError::Transfer)?;
     let (bytes, start) = (file.len(), Instant::now());
-    let path = file.finish(index).map_err(|error| error.to_string())?;
+    let path = file.finish(index).map_err(FillError::Disk)?;
     Ok((path, bytes, start.elapsed()))
 }
 
 /// Why a database was not received.
 #[derive(Debug)]
 pub enum FillError {
-    /// The connection failed.
+    /// The connection failed, or has delivered another database.
     Transfer(String),
     /// The file cannot be written.
     Disk(wal::Error),

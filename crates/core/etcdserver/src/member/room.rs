@@ -266,7 +266,7 @@ impl Member {
     /// It cannot catch up, so it is treated as full.
     pub(super) fn no_room_for_copy(&mut self, now: Now, bytes: u64) -> Result<(), Error> {
         let what = format!(
-            "not enough disk space to store the leader's database of {bytes} bytes next to the current one"
+            "not enough disk space to store the leader's database of at least {bytes} bytes next to the current one"
         );
         self.record_lack(now, what, Some(bytes))
     }

@@ -39,7 +39,12 @@ impl Member {
             self.space.alarm.restore(record, self.id, self.applier.applied().0);
         }
         let applied = self.applier.applied().0;
-        self.applier.restore_disk_alarms(|id| self.node.shows_disk_alarm(id, applied));
+        // Whatever the alarm was for in the saved cluster, it is cleared like one for a disk: once there is space both on
+        // the disk and below the quota. That takes a raft entry, so members that other tools have restored agree.
+        self.applier.restore_disk_alarms(|id| {
+            self.node.shows_disk_alarm(id, applied)
+                || (settings.disarms && self.node.shows_restored_alarm(id, applied))
+        });
         if self.space.alarm.needs_operator() && self.applier.disk_alarms().any(|id| id == self.id) {
             self.space.alarm.restore_disk();
         }

@@ -459,6 +459,33 @@ fn the_alarm_of_an_absent_member_is_cleared_only_if_it_was_raised_for_its_disk_a
 }
 
 #[test]
+fn the_disk_alarm_of_a_member_that_has_long_reported_space_is_cleared() {
+    for (sender, is_disk_full, is_cleared) in
+        [("mainstay/disk/4", false, true), ("mainstay/disk/4", true, false), ("", false, false)]
+    {
+        let mut follower = Follower::start();
+        let header = Some(pb::RequestHeader { id: 1, username: sender.into(), auth_revision: 0 });
+        let alarm = Some(pb::AlarmRequest { action: 1, member_id: follower.leader, alarm: NOSPACE });
+        let request = pb::InternalRaftRequest { header, alarm, ..Default::default() };
+        follower.append(vec![request.encode_to_vec().into()]);
+        let mut report_for = |seconds: u64| {
+            for _ in 0..10 * seconds {
+                // Field 16 of the status that a heartbeat carries.
+                let data = Some(vec![0x80, 1, is_disk_full.into()].into());
+                let entries = vec![raftpb::Entry { data, ..Default::default() }];
+                follower.tick();
+                follower.hear(
+                    raftpb::MessageType::MsgHeartbeat,
+                    raftpb::Message { entries, ..Default::default() },
+                );
+            }
+            !follower.proposed.is_empty()
+        };
+        assert_eq!([report_for(25), report_for(10)], [false, is_cleared], "{sender:?} {is_disk_full}");
+    }
+}
+
+#[test]
 fn a_member_that_is_cut_off_from_the_leader_raises_no_alarm_when_the_network_returns() {
     for (had_withdrawn, reached) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
         let mut follower = Follower::start();

@@ -39,6 +39,18 @@ impl Node {
         is_proven
     }
 
+    /// Whether the log proves that a member's alarm, which is active at index `applied`, came with the snapshot that this
+    /// cluster was restored from. Only the initial entries have term 1, and only a restore covers them with a snapshot.
+    pub(crate) fn shows_restored_alarm(&self, member_id: u64, applied: u64) -> bool {
+        let log = &self.raft.raft.raft_log;
+        let entries = log.entries(log.first_index(), None, GetEntriesContext::empty(false));
+        let is_about_it = |entry: &eraftpb::Entry| {
+            entry.index <= applied && request_of(entry).is_some_and(|request| request.member_id == member_id)
+        };
+        log.term(log.first_index() - 1).is_ok_and(|term| term == 1)
+            && entries.is_ok_and(|entries| !entries.iter().any(is_about_it))
+    }
+
     /// Removes such requests from a proposal. Returns whether any entries are left.
     pub(super) fn drop_stale_disarms(&self, proposal: &mut eraftpb::Message) -> bool {
         if self.raft.raft.state == StateRole::Leader && !Fault::StaleDisarmAppended.is_on() {

@@ -46,6 +46,11 @@ impl Node {
         !reaches(&absent) && voters.iter().filter(reaches).count() > voters.len() / 2
     }
 
+    /// Whether another member has lately reported that its disk is not full.
+    pub(crate) fn reports_space(&self, id: u64) -> bool {
+        self.peer_status(id).is_some_and(|status| status.is_disk_full == Some(false))
+    }
+
     /// Whether this leader has a quorum of voters with free space, not counting `excluded`.
     pub(super) fn has_quorum_without(&self, excluded: u64) -> bool {
         let voters = self.raft.raft.prs().conf().voters().ids();
