@@ -202,21 +202,30 @@ fn a_hung_certificate_file_delays_only_handshakes() {
     assert_eq!(member.stop(), Some(0));
 }
 
+/// Makes the socket at this URL stop listening, as `ss --kill` does. Returns false if the test is skipped.
+pub(crate) fn break_listener(member: &Member, url: &str) -> bool {
+    let pid = Pid::from_raw(member.pid().cast_signed()).unwrap();
+    let copy = |fd| pidfd_getfd(pidfd_open(pid, PidfdFlags::empty())?, fd, PidfdGetfdFlags::empty());
+    if let Err(error) = copy(0) {
+        harness::skip(&format!("pidfd_getfd is not available: {error}"));
+        return false;
+    }
+    let address = url.trim_start_matches("http://").parse().ok();
+    let mut sockets = (3..256).filter_map(|fd| copy(fd).ok()).map(socket2::Socket::from);
+    let listener = sockets.find(|socket| {
+        socket.is_listener().unwrap_or(false) && socket.local_addr().unwrap().as_socket() == address
+    });
+    listener.unwrap().shutdown(std::net::Shutdown::Both).unwrap();
+    true
+}
+
 #[test]
 fn a_member_exits_when_a_listener_fails() {
     for url_of in [Member::client_url, Member::peer_url] {
         let (_dir, mut member) = member(&[]);
-        let pid = Pid::from_raw(member.pid().cast_signed()).unwrap();
-        let copy = |fd| pidfd_getfd(pidfd_open(pid, PidfdFlags::empty())?, fd, PidfdGetfdFlags::empty());
-        if let Err(error) = copy(0) {
-            return harness::skip(&format!("pidfd_getfd is not available: {error}"));
+        if !break_listener(&member, &url_of(&member)) {
+            return;
         }
-        let address = url_of(&member).trim_start_matches("http://").parse().ok();
-        let mut sockets = (3..256).filter_map(|fd| copy(fd).ok()).map(socket2::Socket::from);
-        let listener = sockets.find(|socket| {
-            socket.is_listener().unwrap_or(false) && socket.local_addr().unwrap().as_socket() == address
-        });
-        listener.unwrap().shutdown(std::net::Shutdown::Both).unwrap();
         assert_eq!(member.wait(PATIENCE), Some(1));
         assert!(member.log().contains("listener failed"));
     }

@@ -67,16 +67,96 @@ fn a_file_that_replaces_the_database_stays_untouched() {
     assert_eq!(fs::read(db).unwrap(), b"restored");
 }
 
+/// It exited at once, and its service manager started it on the older copy.
 #[test]
-fn a_member_whose_directory_is_moved_exits_and_loses_nothing() {
+fn a_member_whose_directory_is_moved_exits_only_when_it_is_back() {
     let scratch = tempfile::tempdir().unwrap();
     let mut cluster = start(1, scratch.path());
-    let (dir, moved) = (cluster.member(0).data_dir().to_owned(), scratch.path().join("moved"));
+    let dir = cluster.member(0).data_dir().to_owned();
+    let [moved, older] = ["moved", "older"].map(|name| scratch.path().join(name));
+    fs::create_dir_all(older.join("member/snap")).unwrap();
+    fs::copy(dir.join("member/snap/db"), older.join("member/snap/db")).unwrap();
     fs::rename(&dir, &moved).unwrap();
-    assert_eq!(cluster.member_mut(0).wait(PATIENCE), Some(1));
+    let advises = |text: &str| cluster.until(text, |it| it.ctl(&["doctor"]).stdout.contains(text));
+    advises("were moved");
+    fs::rename(&older, &dir).unwrap();
+    advises("on purpose");
+    assert_last_copy(&cluster, 0, scratch.path());
+    fs::rename(&dir, older).unwrap();
     fs::rename(moved, dir).unwrap();
+    assert_eq!(cluster.member_mut(0).wait(PATIENCE), Some(1));
+    assert!(cluster.member(0).log().contains("The files are back"));
     cluster.member_mut(0).start_again();
     assert_eq!(cluster.retry(&["get", "key"]), "key\nacknowledged\n");
+}
+
+#[test]
+fn a_member_that_has_stored_nothing_exits_when_its_directory_is_hidden() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(&[&ours()], scratch.path(), &[]);
+    fs::rename(cluster.member(0).data_dir(), scratch.path().join("hidden")).unwrap();
+    assert_eq!(cluster.member_mut(0).wait(PATIENCE), Some(1));
+    assert!(cluster.member(0).log().contains("had stored nothing"));
+}
+
+#[test]
+fn a_failed_listener_does_not_end_the_last_copy() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut cluster = start(1, scratch.path());
+    delete(&cluster, 0, "");
+    if !crate::host::break_listener(cluster.member(0), &cluster.member(0).peer_url()) {
+        return;
+    }
+    cluster.until("the failure is held", |it| it.member(0).log().contains("the member keeps running"));
+    assert_last_copy(&cluster, 0, scratch.path());
+    assert_eq!(cluster.member_mut(0).stop(), Some(1));
+}
+
+/// The snapshot hung, and the open database alone lacked most of the acknowledged writes.
+#[test]
+fn after_a_failed_commit_the_documented_copy_of_the_open_files_has_every_write() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(&[&ours()], scratch.path(), &["--backend-batch-interval=1h"]);
+    cluster.retry(&["put", "big", &"v".repeat(100_000)]);
+    cluster.retry(&["put", "key", "acknowledged"]);
+    let pid = cluster.member(0).pid().to_string();
+    delete(&cluster, 0, "");
+    await_loss(&cluster, 0);
+    run(Path::new("prlimit"), &["--pid", &pid, "--fsize=65536"]).ok();
+    let saved = cluster.ctl(&["snapshot", "save", scratch.path().join("s.db").to_str().unwrap(), TIMEOUT]);
+    assert!(saved.stderr.contains("copy its open files"), "{saved:?}");
+
+    let manual = include_str!("../../../docs/recovery.md");
+    let script = &manual[manual.find("mkdir -p rescued").unwrap()..];
+    let script = script[..script.find("etcdutl check").unwrap()].replace("PID", &pid);
+    run(Path::new("bash"), &["-ec", &format!("cd {}\n{script}", scratch.path().display())]).ok();
+    cluster.member_mut(0).kill();
+    fs::rename(scratch.path().join("rescued"), cluster.member(0).data_dir()).unwrap();
+    cluster.member_mut(0).start_again();
+    assert_eq!(cluster.retry(&["get", "key"]), "key\nacknowledged\n");
+}
+
+/// It heard no leader any more, so it kept its clients and failed their writes.
+#[test]
+fn a_removed_member_sends_its_clients_to_the_others() {
+    let scratch = tempfile::tempdir().unwrap();
+    let cluster = start(3, scratch.path());
+    let id = format!("{:x}", cluster.id(0));
+    // With another database in place, it does not exit by itself.
+    let (other, db) = (scratch.path().join("db"), cluster.member(0).data_dir().join("member/snap/db"));
+    fs::write(&other, "other").and_then(|()| fs::rename(other, db)).unwrap();
+    await_loss(&cluster, 0);
+    cluster.until("it is removed", |it| {
+        it.ctl_on(1, &["member", "remove", &id]);
+        it.ctl_on(1, &["member", "list"]).stdout.lines().count() == 2
+    });
+    cluster.until("it has polled, and has no leader", |it| {
+        let saved = it.ctl_on(0, &["snapshot", "save", scratch.path().join("s.db").to_str().unwrap()]);
+        saved.stderr.contains("the other members have all of it") && it.field(0, "Leader") == Some(0)
+    });
+    for _ in 0..12 {
+        cluster.ctl(&["put", "key", "later", TIMEOUT]).ok();
+    }
 }
 
 #[test]

@@ -84,3 +84,55 @@ fn without_a_quorum_a_full_member_serves_a_snapshot_with_a_warning() {
         saved.code == 0 && saved.stderr.contains("may lack data")
     });
 }
+
+/// The alarm came with the snapshot, and stopped all writes although the new disk had space.
+#[test]
+fn a_restored_cluster_clears_the_alarm_of_its_snapshot_but_not_a_later_one() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(&[&ours()], scratch.path(), &[]);
+    let (runtime, member_id) = (runtime(), cluster.id(0));
+    let raise = |cluster: &Cluster| {
+        let request = pb::AlarmRequest { action: 1, member_id, alarm: pb::AlarmType::Nospace.into() };
+        runtime.block_on(async { Link::new(&cluster.member(0).client_url()).call(request).await.unwrap() });
+    };
+    let stays = |cluster: &mut Cluster| {
+        let explained = cluster.member(0).log().matches("the NOSPACE alarm stays").count();
+        cluster.member_mut(0).start_again_with_alarms();
+        cluster.until("it stays", |it| {
+            it.member(0).log().matches("the NOSPACE alarm stays").count() > explained
+        });
+        assert!(cluster.ctl(&["put", "a", "b"]).stderr.contains("database space exceeded"));
+        cluster.member_mut(0).stop();
+    };
+    raise(&cluster);
+    let snapshot = cluster.save(scratch.path());
+    cluster.member_mut(0).stop();
+    stays(&mut cluster);
+    cluster.restore(0, &snapshot);
+    cluster.member_mut(0).start_again_with_alarms();
+    cluster.retry(&["put", "a", "b"]);
+    raise(&cluster);
+    cluster.member_mut(0).stop();
+    stays(&mut cluster);
+}
+
+#[test]
+fn doctor_names_the_deleted_log_that_keeps_the_disk_full() {
+    let scratch = tempfile::tempdir().unwrap();
+    let Some(disk) = Small::mount(FileSystem::Tmpfs, scratch.path().join("m0"), 200) else { return };
+    let log = disk.path().join("etcd.log");
+    std::fs::write(&log, vec![b'\n'; 40 << 20]).unwrap();
+    let flag = format!("--log-outputs={},stderr", log.display());
+    let mut cluster = Cluster::start(&[&ours()], scratch.path(), &[&flag]);
+    disk.fill_up();
+    cluster.until("it is full", |it| {
+        it.ctl(&["put", "big", &"v".repeat(120_000)]);
+        sum(it, 0, "mainstay_disk_full") == 1.0
+    });
+    std::fs::remove_file(log).unwrap();
+    let report = cluster.ctl(&["doctor"]).stdout;
+    assert!(report.contains("42 MB of deleted files open") && report.contains("Restart m0"), "{report}");
+    cluster.member_mut(0).kill();
+    cluster.member_mut(0).start_again_with_alarms();
+    cluster.retry(&["put", "a", "b"]);
+}

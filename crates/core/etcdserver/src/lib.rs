@@ -11,7 +11,8 @@
 //! `raft/` (the raft lane, the only place that uses the raft crate), `membership/` (members, versions,
 //! downgrade), `bootstrap.rs`, `snapshot.rs` and `install.rs` (from a directory to lanes and back), `member/`
 //! (joins the lanes), `version.rs`; `apply/` (what a committed entry does), `lease.rs`, `renewals.rs`, `auth/`, `side.rs`,
-//! `read.rs` (what a network thread reads), `fair.rs` (queues that clients share); `space/` (staying below the quota).
+//! `read.rs` (what a network thread reads), `fair.rs` (queues that clients share); `space/` (staying below the quota);
+//! `supervisor/` (how a member ends), with `repair/`.
 
 pub mod apply;
 pub mod auth;
@@ -36,6 +37,7 @@ pub mod scrub;
 pub mod side;
 pub mod snapshot;
 pub mod space;
+pub mod supervisor;
 pub mod version;
 
 pub use config::Config;

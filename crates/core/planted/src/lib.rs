@@ -48,6 +48,18 @@ faults! {
     ReplacesTwoAtOnce = "replaces-two-at-once",
     /// Members are replaced any number of times per hour.
     ReplacesWithoutLimit = "replaces-without-limit",
+    /// A member exits because its files still exist somewhere, although it is then started without them.
+    MovedFilesExit = "moved-files-exit",
+    /// A failed operation ends a member whose open files are the last copy of the data.
+    FailureEndsLastCopy = "failure-ends-last-copy",
+    /// A peer that has compacted a member's revision is taken to have its data.
+    CompactionProvesData = "compaction-proves-data",
+    /// A deleted database is repaired from any healthy peer.
+    RepairsFromOtherHistory = "repairs-from-other-history",
+    /// A peer that lacks a member's users and roles is taken to have its data.
+    UsersUnproven = "users-unproven",
+    /// A deleted database is rebuilt although a peer with another history will overwrite it.
+    RebuildsBesideOtherHistory = "rebuilds-beside-other-history",
     /// A leader counts its own acknowledgement of an entry before the entry is durable.
     OwnVoteBeforeSync = "own-vote-before-sync",
     /// A follower acknowledges entries before they are durable.

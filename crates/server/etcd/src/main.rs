@@ -59,7 +59,7 @@ fn run() -> ExitCode {
         Err(code) => return code,
     };
     locate_directories(&mut config, &logger);
-    member::repair::restore_process_name(&arguments[0], &logger);
+    member::supervisor::restore_process_name(&arguments[0], &logger);
     start::run(&config, &logger, &signals)
 }
 

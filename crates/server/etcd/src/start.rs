@@ -23,6 +23,7 @@ mod replace;
 mod signals;
 mod waiting;
 
+use std::convert::Infallible;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -33,11 +34,13 @@ use std::time::{Duration, Instant};
 use authn::Authority;
 use client::listen::{SocketOptions, bind};
 use config::{Config, value};
+use disk::guard::GuardedDisk;
 use disk::monitor::MonitoredDisk;
 use etcdserver::apply::{Applier, Settings};
 use etcdserver::bootstrap::{self, StorageOptions};
 use etcdserver::member::Standing;
 use etcdserver::raft::Node;
+use etcdserver::supervisor::{Settings as SupervisorSettings, Signal, Stop, Supervisor};
 use gotext::quantity;
 use rafthttp::{Local, Transport};
 use telemetry::logging::Logger;
@@ -45,7 +48,7 @@ use telemetry::metrics::Metrics;
 use telemetry::runtime;
 use telemetry::system::memory;
 use telemetry::tracing::Exporter;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::oneshot;
 use transport::http::client::Dialer;
 use transport::listen::{ClientListener, MaybeTlsListener, bind_clients};
 use transport::tls::{self, ServerTls};
@@ -58,9 +61,9 @@ use crate::member::autopilot::{self, Autopilot};
 use crate::member::handle::{Parts, Shared, State, now_since};
 use crate::member::lane::{self, Lane};
 use crate::member::lines::{raft_level, say_defragmented, say_defragmenting, say_recovered, size_fields};
-use crate::member::lost_files::{self, FileGuard};
-use crate::member::repair::{Repairs, await_quarantine, restart};
-use crate::member::{checksums, commit, compare, corruption, disk_health, forward, log, room, versions};
+use crate::member::repair::Repairs;
+use crate::member::supervisor::{self, Supervision};
+use crate::member::{checksums, commit, consistency, corruption, disk_health, forward, log, room, versions};
 use accept::{accept_http, serve_clients};
 use admission::Applicant;
 use core_config::core_config;
@@ -121,11 +124,10 @@ fn start(
     preflight(config, logger)?;
     let mut listeners = listen(config, logger)?;
     let (traces, exporter) = Exporter::start(config, logger)?.unzip();
-    let files = FileGuard::default();
-    let monitored = Arc::new(MonitoredDisk::new(files.disk.clone(), move || start.elapsed()));
+    let files = GuardedDisk::default();
+    let monitored = Arc::new(MonitoredDisk::new(files.clone(), move || start.elapsed()));
     let disk: Arc<dyn disk::Disk> = monitored.clone();
-    let mut core = prepare(config, logger, &*disk, &mut listeners.dialer)?;
-    admission::warn_of_ineffective_flags(config, &listeners, logger);
+    let mut core = prepare(config, logger, &*disk, &mut listeners)?;
     let (autopilot, repairs) = (Arc::new(Autopilot::new(logger)), Arc::new(Repairs::new(config, logger)));
     let applicant = Applicant {
         config,
@@ -135,7 +137,7 @@ fn start(
         autopilot: &autopilot,
         repairs: &repairs,
     };
-    let ((lanes, auth), remotes) = applicant.open(&mut core, |core| {
+    let ((lanes, supervisor, auth), remotes) = applicant.open(&mut core, |core| {
         open(&Opening { disk: &disk, core, config, logger, listeners: &listeners, repairs: &repairs }, start)
     })?;
     let network_threads = accept::network_threads(config);
@@ -169,6 +171,7 @@ fn start(
         core,
         disk: monitored,
         files,
+        supervision: Supervision::new(supervisor.status()),
         network_threads,
         has_skipped_values: lanes.db.skipped_pages() > 0,
         repairs,
@@ -178,7 +181,7 @@ fn start(
         presented: listeners.presented.clone(),
         start,
     });
-    run_until_stopped(&shared, lanes, listeners, signals, exporter, limits)
+    run_until_stopped(&shared, lanes, supervisor, listeners, signals, exporter, limits)
 }
 
 /// The checks and warnings that come before any port is bound.
@@ -204,6 +207,7 @@ fn delays_entries(budget: Arc<budget::Budget>) -> rafthttp::LacksMemory {
 fn run_until_stopped(
     shared: &Arc<Shared>,
     lanes: Lanes,
+    supervisor: Supervisor,
     listeners: Listeners,
     signals: &Early,
     exporter: Option<Exporter>,
@@ -226,11 +230,13 @@ fn run_until_stopped(
     }
     let threads = spawn_lanes(shared, lanes);
     let runtime = runtime::of_one_thread()?;
-    let end = local.block_on(&runtime, serve(shared.clone(), listeners, signals, limits));
-    for thread in threads {
-        if thread.join().is_err() {
-            logger.error("a thread panicked", &[]);
-        }
+    let (stop_sender, stop) = oneshot::channel();
+    let mut supervisor = Box::pin(supervisor::run(shared.clone(), supervisor, stop_sender));
+    let serving = serve(shared.clone(), listeners, signals, limits, stop);
+    let stop = local.block_on(&runtime, supervised(&mut supervisor, serving));
+    // A thread can still fail while it stops.
+    if !runtime.block_on(supervised(&mut supervisor, join_all(threads))) {
+        logger.error("a thread panicked", &[]);
     }
     if let Some(log) = &shared.audit {
         log.close();
@@ -238,13 +244,28 @@ fn run_until_stopped(
     if let Some(exporter) = exporter {
         exporter.stop(logger);
     }
-    drop(local);
+    drop((local, supervisor));
     runtime.shutdown_background();
     lines::say_closing(config, logger, "closed etcd server");
-    if let Some(End::Quarantined(finding)) = end {
-        restart(shared, &finding);
+    if let Stop::Repair { finding } = stop {
+        supervisor::restart(shared, &finding);
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Runs the supervisor beside `work`. It is polled first, so that it handles signals before the work begins.
+async fn supervised<T>(supervisor: impl Future<Output = Infallible>, work: impl Future<Output = T>) -> T {
+    tokio::select! {
+        biased;
+        never = supervisor => match never {},
+        result = work => result,
+    }
+}
+
+/// Returns whether all threads have ended without a panic.
+async fn join_all(threads: Vec<thread::JoinHandle<()>>) -> bool {
+    let join = move || threads.into_iter().all(|thread| thread.join().is_ok());
+    tokio::task::spawn_blocking(join).await.unwrap_or(false)
 }
 
 /// The settings of the core, with the members of the cluster as far as they are known.
@@ -252,17 +273,18 @@ fn prepare(
     config: &Config,
     logger: &Logger,
     disk: &dyn disk::Disk,
-    dialer: &mut Dialer,
+    listeners: &mut Listeners,
 ) -> Result<etcdserver::Config, Failure> {
     let mut core = core_config(config)?;
     let has_log = wal::exists(disk, &core.wal_path()).map_err(|error| error.to_string())?;
     let initial = Initial::of(config, has_log, logger)?;
     (core.initial_cluster, core.initial_cluster_token) = (initial.members, initial.token);
     if let Some(name) = initial.server_name {
-        *dialer = dialer.checking(&name);
+        listeners.dialer = listeners.dialer.checking(&name);
     }
     config.auto_compaction.clone().map(drop)?;
     lines::say_start(config, logger, &core, has_log);
+    admission::warn_of_ineffective_flags(config, listeners, logger);
     Ok(core)
 }
 
@@ -292,7 +314,7 @@ impl Lanes {
 }
 
 /// Opens the directory and builds the lanes.
-fn open(opening: &Opening<'_>, start: Instant) -> Result<(Lanes, Authority), Failure> {
+fn open(opening: &Opening<'_>, start: Instant) -> Result<(Lanes, Supervisor, Authority), Failure> {
     let &Opening { disk, core, config, logger, listeners: Listeners { dialer, .. }, .. } = opening;
     let options = StorageOptions {
         wal: wal::Options { sync: !config.no_fsync, ..wal::Options::default() },
@@ -310,7 +332,7 @@ fn open(opening: &Opening<'_>, start: Instant) -> Result<(Lanes, Authority), Fai
         repair::say(repaired, logger);
     }
     checksums::log_opened(logger, &mut recovered.db);
-    opening.repairs.consistency.open(&**disk, core, &recovered);
+    let supervisor = new_supervisor(opening, &recovered, start);
     defragment_at_start(config, logger, &core.db_path(), &mut recovered)?;
     let report = &recovered.report;
     lines::say_bootstrap(logger, core.db_path().display().to_string(), began.elapsed(), report);
@@ -340,7 +362,23 @@ fn open(opening: &Opening<'_>, start: Instant) -> Result<(Lanes, Authority), Fai
     let snapshot_index = recovered.report.snapshot_index;
     let (wal, db) = (recovered.wal, recovered.db);
     memory::give_back(true);
-    Ok((Lanes { cluster_id, member_id, applier, node, wal, db, snapshot_index }, auth))
+    Ok((Lanes { cluster_id, member_id, applier, node, wal, db, snapshot_index }, supervisor, auth))
+}
+
+fn new_supervisor(opening: &Opening<'_>, recovered: &bootstrap::Recovered, start: Instant) -> Supervisor {
+    let &Opening { disk, core, config, logger, repairs, .. } = opening;
+    let interval = config.raw.duration("hash-check-interval");
+    let settings = SupervisorSettings {
+        refusal: repairs.refusal(),
+        may_rejoin: autopilot::may_replace(config),
+        comparison_interval_ns: interval.as_nanos().try_into().unwrap_or(u64::MAX),
+        initial_members: core.initial_cluster.len(),
+        seed: core.seed,
+        ..SupervisorSettings::default()
+    };
+    let provenance = consistency::load(&**disk, core, recovered, logger);
+    let is_unconfirmed = consistency::is_unconfirmed(core, recovered, provenance);
+    Supervisor::new(settings, provenance, is_unconfirmed, now_since(start))
 }
 
 /// Compares the keys with those of the peers that can be reached.
@@ -411,44 +449,31 @@ fn spawn_lanes(shared: &Arc<Shared>, lanes: Lanes) -> Vec<thread::JoinHandle<()>
     ]
 }
 
-/// Why a member stops.
-enum End {
-    Signal(&'static str),
-    /// The member was removed from the cluster.
-    Removed,
-    /// The database is corrupt, and a new process repairs it.
-    Quarantined(String),
-}
-
 /// How long a member keeps running after its own removal, as in etcd.
 const REMOVED_DELAY: Duration = Duration::from_secs(1);
 
 /// Time to connect to a peer, before the election timeout is added.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Waits until the member may serve clients. Returns why the process ends, if it does so before that.
-async fn until_ready(shared: &Shared, terminate: &mut Signal, interrupt: &mut Signal) -> Option<End> {
+/// Waits until the member may serve clients.
+async fn until_ready(shared: &Shared) {
     tokio::select! {
-        () = shared.ready.notified() => None,
+        () = shared.ready.notified() => {}
         never = shared.say_unpublished() => match never {},
-        _ = terminate.recv() => Some(End::Signal("terminated")),
-        _ = interrupt.recv() => Some(End::Signal("interrupt")),
-        () = shared.removed.notified() => Some(End::Removed),
     }
 }
 
-/// The life of the process once its lanes run: waits until the member is ready, serves, waits for a signal,
-/// stops.
+/// The life of the process once its lanes run: waits until the member is ready, serves, and stops when the
+/// supervisor says so.
 async fn serve(
     shared: Arc<Shared>,
     listeners: Listeners,
     signals: &Early,
     limits: Option<LimitsFile>,
-) -> Option<End> {
+    stop: oneshot::Receiver<Stop>,
+) -> Stop {
     let logger = &shared.logger;
-    let mut terminate = signal(SignalKind::terminate()).expect("failed to install the signal handlers");
-    let mut interrupt = signal(SignalKind::interrupt()).expect("failed to install the signal handlers");
-    signals.end(&shared.repairs.is_signalled);
+    signals.end(&shared.supervision.is_signalled);
     let peers: Vec<String> = listeners.peer.iter().map(|listening| listening.listener.address()).collect();
     for listener in listeners.peer {
         shared.transport.spawn(http::accept_peers(listener, shared.clone()));
@@ -462,9 +487,9 @@ async fn serve(
         tokio::task::spawn_local(accept_http(listener, shared.clone(), Port::Metrics));
     }
     spawn_background_tasks(&shared);
-    let mut end = until_ready(&shared, &mut terminate, &mut interrupt).await;
     let mut networks = Vec::new();
-    if end.is_none() {
+    let serve_when_ready = async {
+        until_ready(&shared).await;
         if let Some(limits) = limits {
             limits.activate(&shared).await;
         }
@@ -472,27 +497,24 @@ async fn serve(
         // Not before: what nobody takes would gather for as long as there is no quorum.
         tokio::task::spawn_local(chores::watch_leader(shared.clone()));
         tokio::task::spawn_local(crate::member::availability::monitor(shared.clone()));
-        end = Some(tokio::select! {
-            _ = terminate.recv() => End::Signal("terminated"),
-            _ = interrupt.recv() => End::Signal("interrupt"),
-            () = shared.removed.notified() => End::Removed,
-            finding = await_quarantine(&shared) => End::Quarantined(finding),
-        });
-    }
-    match &end {
-        Some(End::Signal(name)) => {
-            logger.info("received signal; shutting down", &[("signal", (*name).into())]);
+        std::future::pending::<Infallible>().await
+    };
+    let stop = tokio::select! {
+        stop = stop => stop.expect("the supervisor runs until the process ends"),
+        never = serve_when_ready => match never {},
+    };
+    match &stop {
+        Stop::Signal(signal) => {
+            let name = if *signal == Signal::Terminate { "terminated" } else { "interrupt" };
+            logger.info("received signal; shutting down", &[("signal", name.into())]);
             lines::say_closing(&shared.config, logger, "closing etcd server");
         }
-        Some(End::Quarantined(_)) => {}
+        Stop::Repair { .. } => {}
         // The other members must still learn from this one that the removal is committed.
-        Some(End::Removed) | None => tokio::time::sleep(REMOVED_DELAY).await,
+        Stop::Removed => tokio::time::sleep(REMOVED_DELAY).await,
     }
     shared.tell_networks(|| Mail::Stop);
-    let joined = tokio::task::spawn_blocking(move || {
-        networks.into_iter().all(|network: thread::JoinHandle<()>| network.join().is_ok())
-    });
-    if !joined.await.unwrap_or(false) {
+    if !join_all(networks).await {
         logger.error("a network thread panicked", &[]);
     }
     shared.is_stopping.store(true, Ordering::Release);
@@ -504,7 +526,7 @@ async fn serve(
         logger.info("stopped serving peer traffic", &[("address", address.into())]);
     }
     shared.member.push(MemberInput::Stop);
-    end
+    stop
 }
 
 fn spawn_background_tasks(shared: &Arc<Shared>) {
@@ -517,11 +539,9 @@ fn spawn_background_tasks(shared: &Arc<Shared>) {
     tokio::task::spawn_local(versions::watch(shared.clone()));
     tokio::task::spawn_local(versions::end_downgrade(shared.clone()));
     tokio::task::spawn_local(disk_health::log_hangs(shared.clone()));
-    tokio::task::spawn_local(lost_files::monitor(shared.clone()));
     tokio::task::spawn_local(room::watch(shared.clone()));
     tokio::task::spawn_local(corruption::check_periodically(shared.clone()));
     tokio::task::spawn_local(corruption::check_compactions(shared.clone()));
-    tokio::task::spawn_local(compare::run(shared.clone()));
     tokio::task::spawn_local(autopilot::promote(shared.clone()));
     tokio::task::spawn_local(forward::run(shared.clone()));
 }

@@ -16,8 +16,8 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
 use bytes::Bytes;
 use config::value::parse_url;
-use etcdserver::repair::compare::DatabaseReport;
 use etcdserver::repair::quarantine::Health;
+pub use etcdserver::repair::report::{Position, Report};
 use tokio::sync::mpsc;
 
 use super::call::{Answer, Ask};
@@ -28,7 +28,7 @@ use super::snapshot::{self, ANSWER_TIMEOUT, PIECES, Pieces, STALL};
 pub const PATH: &str = "/mainstay/repair";
 /// The route on which a database arrives.
 pub const DATABASE_PATH: &str = "/mainstay/repair/database";
-/// The header that holds a [`DatabaseReport`] as JSON.
+/// The header that holds a `DatabaseReport` as JSON.
 pub const DATABASE_HEADER: &str = "x-mainstay-database";
 /// The header that holds a [`Position`].
 pub const POSITION_HEADER: &str = "x-mainstay-position";
@@ -71,46 +71,6 @@ impl Ticket {
 /// The raft term of the member that pushes a database.
 pub fn sender_term(headers: &HeaderMap) -> Option<u64> {
     field(headers, TERM_HEADER).parse().ok()
-}
-
-/// Counters that advance with changes that no revision or hash of the keys shows.
-#[derive(Clone, Copy, Debug)]
-pub struct Position {
-    /// The index of the last applied entry. It starts anew in a restored cluster.
-    pub applied_index: u64,
-    /// The revision of the users and roles. A restore keeps it.
-    pub auth_revision: u64,
-}
-
-impl Position {
-    fn parse(text: &str) -> Option<Position> {
-        let (index, revision) = text.split_once(' ')?;
-        Some(Position { applied_index: index.parse().ok()?, auth_revision: revision.parse().ok()? })
-    }
-
-    /// Whether a member at this position lacks changes that one at the other has.
-    pub fn is_behind(self, other: Position) -> bool {
-        self.applied_index < other.applied_index || self.auth_revision < other.auth_revision
-    }
-}
-
-impl fmt::Display for Position {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.applied_index, self.auth_revision)
-    }
-}
-
-/// What a member reports about itself.
-#[derive(Clone, Copy, Debug)]
-pub struct Report {
-    /// Its health.
-    pub health: Health,
-    /// Its database, if it has one and its release reports that.
-    pub database: Option<DatabaseReport>,
-    /// Its position, if its release reports that.
-    pub position: Option<Position>,
-    /// Whether its release and its flags let it send its database.
-    pub can_send: bool,
 }
 
 /// The report of the member at this URL; `None` if it does not respond, or belongs to another cluster. Upstream etcd is

@@ -44,6 +44,8 @@ pub(crate) struct MainstayStatus {
     pub(crate) other_cluster_seconds_ago: Option<u64>,
     #[serde(default)]
     pub(crate) repair: RepairStatus,
+    /// The state of its files, once one has been lost.
+    pub(crate) lost_files: Option<String>,
     /// Older versions do not report it.
     pub(crate) disk: Option<DiskStatus>,
     /// The peers that it has checked recently. Older versions do not report it.
@@ -55,6 +57,9 @@ pub(crate) struct DiskStatus {
     /// The age of the oldest write that has not returned.
     pub(crate) stalled_seconds: f64,
     pub(crate) hung: bool,
+    /// This and the next are reported only while the disk is full.
+    pub(crate) lacks_inodes: Option<bool>,
+    pub(crate) deleted_open_bytes: Option<u64>,
 }
 
 /// What a member has found by comparing its data with its peers'.

@@ -2,7 +2,7 @@
 //!
 //! Reading order: `decision.rs` (the one function from evidence to action); the sources of evidence, which are
 //! `diagnosis.rs` (the member's files), `compare.rs` (hashes and revisions), `provenance.rs` (earlier comparisons) and
-//! `quarantine.rs` (the health of the peers); `database.rs` (how the database is replaced before raft starts) and
+//! `quarantine.rs` with `report.rs` (the health of the peers); `database.rs` (how the database is replaced before raft starts) and
 //! `archive.rs` (where the old files go).
 
 pub mod archive;
@@ -13,6 +13,7 @@ pub mod diagnosis;
 mod error;
 pub mod provenance;
 pub mod quarantine;
+pub mod report;
 
 pub use database::{Peers, Repair, Repaired, Sender};
 pub use error::{Delay, Error, Refusal};

@@ -54,7 +54,8 @@ pub(super) fn observe(shared: &Shared) -> Observation {
         compact_revision: state.store.view.compact_revision(),
         snapshots_received: timed(&metrics.peers.db_save).count,
         repair_obstacle: corruption.as_ref().and_then(|_| {
-            shared.repairs.refusal().map(|refusal| refusal.to_string()).or(shared.repairs.delay())
+            let status = shared.supervision.status();
+            status.refusal.map(|it| it.to_string()).or(status.delay.map(|it| it.to_string()))
         }),
         corruption,
         corrupt_files: corrupt_files.map(|(kind, count)| (kind.name(), count.get())).collect(),

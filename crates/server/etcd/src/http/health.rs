@@ -16,6 +16,7 @@ use telemetry::metrics;
 
 use super::query::Query;
 use super::{unless_get, verdict};
+use crate::member::availability::FAILED;
 use crate::member::consistency::ISOLATED;
 use crate::member::handle::{Shared, State};
 
@@ -47,14 +48,20 @@ const READY: &[Check] = &[
     DISK,
     DATA_FILES,
     DATA_CONSISTENCY,
+    NO_FAILURE,
 ];
 const DATA_CONSISTENCY: Check = own("data_consistency", data_consistency);
 const DATA_FILES: Check = own("data_files", data_files);
+const NO_FAILURE: Check = own("no_failure", no_failure);
 const DISK: Check = own("disk", disk);
 /// The checks that also fail `/health`, with its reason. `serializable=true` skips them, because that is a liveness
 /// probe and a restart would not help.
-const HEALTH: &[(Check, &str)] =
-    &[(DATA_FILES, "FILES LOST"), (DISK, "DISK HUNG"), (DATA_CONSISTENCY, "DATA DIFFERS")];
+const HEALTH: &[(Check, &str)] = &[
+    (DATA_FILES, "FILES LOST"),
+    (DISK, "DISK HUNG"),
+    (DATA_CONSISTENCY, "DATA DIFFERS"),
+    (NO_FAILURE, "FAILED"),
+];
 
 /// The answer, if the path is that of a health check. The future that is returned keeps nothing of the
 /// request.
@@ -138,7 +145,11 @@ fn unless_absent(state: &State, absence: Absence) -> Result<(), String> {
 }
 
 fn data_consistency(shared: &Shared, _: &State) -> Result<(), String> {
-    if shared.repairs.consistency.is_isolated() { Err(ISOLATED.message.into()) } else { Ok(()) }
+    if shared.supervision.is_isolated() { Err(ISOLATED.message.into()) } else { Ok(()) }
+}
+
+fn no_failure(shared: &Shared, _: &State) -> Result<(), String> {
+    if shared.supervision.has_failed() { Err(FAILED.message.into()) } else { Ok(()) }
 }
 
 fn disk(shared: &Shared, _: &State) -> Result<(), String> {

@@ -60,7 +60,10 @@ pub(crate) async fn accept(listening: MaybeTlsListener, shared: Arc<Shared>) {
     };
     let mut acceptor = Acceptor::new(listener, &shared.logger);
     loop {
-        serve(acceptor.next().await).await;
+        match acceptor.try_next().await {
+            Ok(socket) => serve(socket).await,
+            Err(error) => return shared.fail_listener(&error),
+        }
     }
 }
 

@@ -51,7 +51,7 @@ async fn accept(shared: &Arc<Shared>, ticket: Ticket) -> Result<(), Declined> {
         Action::Send => {}
         Action::Wait(delay) => {
             // The requester has found no member that contradicts this one.
-            shared.repairs.consistency.outdated.notify_one();
+            shared.supervision.compare_soon.notify_one();
             return Err(Declined::Unavailable(delay.to_string()));
         }
         _ => return Err(Declined::Unsupported),

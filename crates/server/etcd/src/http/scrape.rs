@@ -28,6 +28,7 @@ pub(crate) fn page(shared: &Shared) -> Page {
     calls(&mut page, &shared.metrics.threads);
     health(&mut page, shared);
     shared.repairs.put_metrics(&mut page, crate::member::repair::finding(shared).is_some());
+    crate::member::consistency::put_metrics(shared, &mut page);
     shared.autopilot.put_metrics(&mut page);
     shared.metrics.peers.put(&mut page, &api::ids::hex(shared.member_id).to_string());
     shared.metrics.scrub.put(&mut page);

@@ -8,17 +8,20 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::response::Response;
+use etcdserver::member::Standing;
 use etcdserver::repair::archive::{Archive, Entry};
+use etcdserver::supervisor::Loss;
 use rafthttp::link::{Checked, Failure};
 use serde_json::{Map, Value, json};
 
+use crate::member::disk_space::Shortage;
 use crate::member::handle::Shared;
 
 /// How long the member thread may take to report the state of raft.
 const RAFT_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long listing the files of earlier repairs may take.
-const ARCHIVE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a look at the disk may take.
+const DISK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The flags whose effective values are reported, wherever they were set.
 const SETTINGS: [&str; 10] = [
@@ -38,7 +41,7 @@ pub(super) async fn status(shared: &Shared) -> Response {
     let Ok(Ok(raft)) = tokio::time::timeout(RAFT_STATUS_TIMEOUT, shared.raft_status()).await else {
         return super::text(StatusCode::SERVICE_UNAVAILABLE, "the member is busy or stopping\n");
     };
-    let repair = repair(shared).await;
+    let (repair, shortage) = (repair(shared).await, shortage(shared).await);
     let config = &shared.config;
     let settings: Map<String, Value> =
         SETTINGS.iter().map(|flag| ((*flag).to_owned(), config.raw.text(flag).into())).collect();
@@ -59,14 +62,28 @@ pub(super) async fn status(shared: &Shared) -> Response {
         "disk": {
             "stalled_seconds": shared.disk_health.stalled_for().as_secs_f64(),
             "hung": shared.disk_health.is_hung(),
+            "lacks_inodes": shortage.map(|it| it.lacks_inodes),
+            "deleted_open_bytes": shortage.map(|it| it.deleted_open_bytes),
         },
         "autopilot": config.autopilot.is_enabled,
         "is_promotion_pending": crate::member::autopilot::is_promotion_pending(shared),
         "other_cluster_seconds_ago": shared.metrics.peers.other_cluster_at.lock().map(|at| at.elapsed().as_secs()),
         "repair": repair,
+        "lost_files": shared.supervision.status().loss.map(Loss::name),
         "links": links(shared),
     });
     super::json(format!("{body}\n"))
+}
+
+/// `None` unless the disk is full, and responds.
+async fn shortage(shared: &Shared) -> Option<Shortage> {
+    if shared.published.load().standing == Standing::Room || shared.disk_health.stalled_for() >= DISK_TIMEOUT
+    {
+        return None;
+    }
+    let dirs = [shared.core.snap_dir(), shared.core.wal_path()];
+    let examine = move || dirs.iter().filter_map(|dir| Shortage::of(dir).ok()).max();
+    tokio::time::timeout(DISK_TIMEOUT, tokio::task::spawn_blocking(examine)).await.ok()?.ok()?
 }
 
 /// Whether a new connection to each peer works. A peer is left out until it has been checked.
@@ -93,8 +110,8 @@ async fn repair(shared: &Shared) -> Value {
         Ok((entries, Archive::of_divergent(&*disk, &core).entries()?))
     };
     // Null if the disk is stalled or failing, which must not hide the rest of the status.
-    let entries = if shared.disk_health.stalled_for() < ARCHIVE_TIMEOUT {
-        let listed = tokio::time::timeout(ARCHIVE_TIMEOUT, tokio::task::spawn_blocking(list)).await;
+    let entries = if shared.disk_health.stalled_for() < DISK_TIMEOUT {
+        let listed = tokio::time::timeout(DISK_TIMEOUT, tokio::task::spawn_blocking(list)).await;
         listed.ok().and_then(|listed| listed.ok()?.ok())
     } else {
         // Each request would block one more worker.
@@ -105,14 +122,14 @@ async fn repair(shared: &Shared) -> Value {
         let describe = |entry: &Entry| json!({ "path": absolute(&entry.path), "unix_seconds": entry.unix_seconds, "bytes": entry.bytes });
         entries.iter().map(describe).collect::<Vec<_>>()
     };
-    let consistency = &shared.repairs.consistency;
-    let divergence = consistency.provenance().divergence;
+    let status = shared.supervision.status();
+    let divergence = status.provenance.divergence;
     json!({
-        "divergence": divergence.map(|it| json!({ "kind": it.kind, "serving": !consistency.is_isolated() })),
-        "copy_of": consistency.provenance().copy_of,
+        "divergence": divergence.map(|it| json!({ "kind": it.kind, "serving": !status.is_isolated() })),
+        "copy_of": status.provenance.copy_of,
         "corrupt": crate::member::repair::finding(shared).is_some(),
-        "automatic": shared.repairs.refusal().is_none(),
-        "postponed": shared.repairs.delay(),
+        "automatic": status.refusal.is_none(),
+        "postponed": status.delay.map(|delay| delay.to_string()),
         "archived": archived.map(describe_all),
         "divergent": divergent.map(describe_all),
     })

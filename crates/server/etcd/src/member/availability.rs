@@ -21,6 +21,8 @@ pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const CORRUPT: Status =
     Status::fixed(Code::Unavailable, "etcdserver: the database of this member is corrupt");
 
+pub(crate) const FAILED: Status = Status::fixed(Code::Unavailable, "etcdserver: server stopped");
+
 // After `Unavailable`, upstream's etcdctl would repeat the request without end.
 const OUTDATED_SNAPSHOT: Status = Status::fixed(
     Code::FailedPrecondition,
@@ -40,6 +42,8 @@ pub(crate) enum Degradation {
     Isolated,
     /// It does not follow the raft log. Its data is correct, but out of date.
     Outdated { absence: Absence, has_leader: bool },
+    /// An operation has failed, and the process is about to end.
+    Failed,
     /// A page of its database is corrupt. Only executing a read shows whether it needs that page.
     CorruptPage,
 }
@@ -47,7 +51,7 @@ pub(crate) enum Degradation {
 impl Degradation {
     /// The most restrictive one that applies.
     pub(crate) fn of(shared: &Shared, state: &State) -> Option<Degradation> {
-        if shared.repairs.consistency.is_isolated() {
+        if shared.supervision.is_isolated() {
             Some(Degradation::Isolated)
         } else if let Some(absence) = state.absence {
             let has_leader = match state.role.leader {
@@ -56,6 +60,8 @@ impl Degradation {
                 leader => state.store.cluster.member(leader).is_some(),
             };
             Some(Degradation::Outdated { absence, has_leader })
+        } else if shared.supervision.has_failed() {
+            Some(Degradation::Failed)
         } else {
             state.store.view.file().corruption().map(|_| Degradation::CorruptPage)
         }
@@ -65,6 +71,7 @@ impl Degradation {
         match self {
             Degradation::Isolated => ISOLATED,
             Degradation::Outdated { absence, .. } => absence.status(),
+            Degradation::Failed => FAILED,
             Degradation::CorruptPage => CORRUPT,
         }
     }
@@ -82,6 +89,7 @@ impl Degradation {
                 Degradation::Outdated { has_leader, .. } => {
                     has_leader && matches!(method, Method::LeaseKeepAlive | Method::LeaseTimeToLive)
                 }
+                Degradation::Failed => false,
                 Degradation::CorruptPage => true,
             }
     }
@@ -110,8 +118,8 @@ impl Shared {
     pub(crate) fn sends_clients_away(&self) -> bool {
         let state = self.published.load();
         let mut others = state.store.cluster.members().filter(|it| it.id != self.member_id && !it.is_learner);
-        // A member that is out of raft has no peer connections.
-        (state.absence.is_some() && state.follows_leader())
+        // A member that is out of raft has no peer connections, and after its removal it gets no heartbeats either.
+        (state.absence.is_some() && (state.follows_leader() || self.supervision.status().has_healthy_peer))
             || (Degradation::of(self, &state).is_some()
                 && others.any(|it| self.transport.active_since(it.id).is_some()))
     }
@@ -121,7 +129,7 @@ impl Shared {
     pub(crate) fn check_snapshot(&self) -> Result<(), Status> {
         let state = self.published.load();
         match state.absence {
-            Some(Absence::FilesLost) if self.files.is_superseded() => Err(SUPERSEDED_SNAPSHOT),
+            Some(Absence::FilesLost) if self.supervision.status().is_superseded => Err(SUPERSEDED_SNAPSHOT),
             Some(Absence::DiskFull | Absence::CatchingUp) if state.follows_leader() => Err(OUTDATED_SNAPSHOT),
             _ => Ok(()),
         }

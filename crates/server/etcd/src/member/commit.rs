@@ -11,6 +11,7 @@ use etcdserver::install;
 use etcdserver::member::{Commit, FileState, Input};
 use etcdserver::membership::Cluster;
 use etcdserver::space::{self, AlarmRecord, DefragError};
+use etcdserver::supervisor::Failure;
 use telemetry::metrics::Gauge;
 use tokio::sync::oneshot;
 
@@ -243,7 +244,11 @@ impl Committer {
             Err(error) => Err(error),
         };
         let (mut db, installed) = taken.unwrap_or_else(|error| {
-            shared.logger.fatal("failed to open snapshot backend", &[("error", error.to_string().into())])
+            shared.fail(
+                Failure::Other,
+                "failed to open snapshot backend",
+                vec![("error", error.to_string().into())],
+            )
         });
         checksums::log_opened(&shared.logger, &mut db);
         let (reader, sizes) = (db.reader(), installed.sizes);
@@ -354,12 +359,12 @@ impl Committer {
         }
     }
 
-    fn fail(&self, what: &str, error: &bolt::Error) -> ! {
+    fn fail(&self, what: &'static str, error: &bolt::Error) -> ! {
         let fields = match error {
             bolt::Error::Corrupt(_) => super::lines::fields_of_corruption(error, &self.shared.core),
             _ => fields_of_end(error, error.is_no_space()),
         };
-        super::repair::restart_or_exit(&self.shared, what, &fields)
+        self.shared.fail(Failure::Database, what, fields)
     }
 }
 

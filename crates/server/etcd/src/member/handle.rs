@@ -10,6 +10,7 @@ use api::ids::RequestIds;
 use arc_swap::ArcSwap;
 use authn::Authority;
 use config::Config;
+use disk::guard::GuardedDisk;
 use etcdserver::effect::{Asker, Renewal, ReplyTo, RoleChange};
 use etcdserver::member::{Absence, Standing};
 use etcdserver::now::Now;
@@ -27,11 +28,11 @@ use crate::member::disk_health::DiskHealth;
 use crate::member::forward::Forward;
 use crate::member::heartbeats::Heartbeats;
 use crate::member::keepalives::Keepalives;
-use crate::member::lost_files::FileGuard;
 use crate::member::peer_calls::PeerCalls;
 use crate::member::recorder::Recorder;
 use crate::member::rejected_hosts::RejectedHosts;
 use crate::member::repair::Repairs;
+use crate::member::supervisor::Supervision;
 use crate::member::usage::Usage;
 use crate::member::workers::ReadSlots;
 
@@ -89,7 +90,8 @@ pub(crate) struct Shared {
     pub(crate) core: etcdserver::Config,
     pub(crate) disk: Arc<dyn disk::Disk>,
     pub(crate) disk_health: DiskHealth,
-    pub(crate) files: FileGuard,
+    pub(crate) files: GuardedDisk,
+    pub(crate) supervision: Supervision,
     pub(crate) member: Arc<ThreadMailbox<MemberInput>>,
     /// Connections to the other members.
     pub(crate) transport: Transport,
@@ -122,8 +124,6 @@ pub(crate) struct Shared {
     pub(crate) room_wanted: Notify,
     /// The size of the raft entries that last found their memory held by clients.
     pub(crate) crowded_out_bytes: watch::Sender<usize>,
-    /// Notified when this member was removed from the cluster, which ends the process.
-    pub(crate) removed: Notify,
     is_removed: AtomicBool,
     /// The state of automatic repairs.
     pub(crate) repairs: Arc<Repairs>,
@@ -154,7 +154,8 @@ pub(crate) struct Parts {
     pub(crate) state: State,
     pub(crate) core: etcdserver::Config,
     pub(crate) disk: Arc<disk::monitor::MonitoredDisk>,
-    pub(crate) files: FileGuard,
+    pub(crate) files: GuardedDisk,
+    pub(crate) supervision: Supervision,
     pub(crate) network_threads: usize,
     pub(crate) has_skipped_values: bool,
     pub(crate) autopilot: Arc<Autopilot>,
@@ -193,6 +194,7 @@ impl Shared {
             disk_health: DiskHealth::new(parts.disk.clone(), request_timeout),
             disk: parts.disk,
             files: parts.files,
+            supervision: parts.supervision,
             member: parts.member,
             transport: parts.transport,
             heartbeats: Heartbeats::default(),
@@ -212,7 +214,6 @@ impl Shared {
             versions_wanted: Notify::new(),
             room_wanted: Notify::new(),
             crowded_out_bytes: watch::Sender::new(0),
-            removed: Notify::new(),
             is_removed: AtomicBool::new(false),
             repairs: parts.repairs,
             rejected_grpc: RejectedHosts::default(),
@@ -300,7 +301,7 @@ impl Shared {
             &[("error", "the member has been permanently removed from the cluster".into())],
         );
         self.logger.warn("data-dir used by this member must be removed", &[]);
-        self.removed.notify_one();
+        self.supervision.report_removal();
     }
 
     /// Whether this member was removed from the cluster. Then raft answers it nothing more.

@@ -29,6 +29,9 @@ impl Heartbeats {
 impl Shared {
     /// Sends raft's messages to the other members.
     pub(crate) fn send(&self, messages: Vec<Message>) {
+        if self.supervision.has_failed() {
+            return;
+        }
         let interval = Duration::from_millis(self.core.heartbeat_ms);
         for message in messages.iter().filter(|message| message.r#type() == MessageType::MsgHeartbeat) {
             let Some(late) = self.heartbeats.sent(message.to(), Instant::now(), 2 * interval) else {

@@ -24,6 +24,7 @@ use etcdserver::apply::reply::Reply;
 use etcdserver::effect::{Append, LeaseQuestion, LeaseTimes, RaftInput, Renewal, ReplyTo};
 use etcdserver::member::{Effect, Error, Input, Member, Pause, Settings};
 use etcdserver::raft::Node;
+use etcdserver::supervisor::Failure;
 use rafthttp::PeerEvent;
 use tokio::sync::oneshot;
 
@@ -378,7 +379,7 @@ impl Lane {
     }
 }
 
-/// Ends the process: the member cannot go on.
+/// The member cannot go on.
 fn end(shared: &Shared, error: &Error) -> ! {
     if matches!(error, Error::Raft(etcdserver::raft::Error::CommitOutOfRange { .. })) {
         super::autopilot::note_lost_entries(shared);
@@ -387,7 +388,7 @@ fn end(shared: &Shared, error: &Error) -> ! {
         Error::Raft(_) => super::lines::fields_of_end(error, false),
         Error::Apply(_) | Error::Compact(_) => super::lines::fields_of_corruption(error, &shared.core),
     };
-    super::repair::restart_or_exit(shared, error.what(), &fields)
+    shared.fail(Failure::Database, error.what(), fields)
 }
 
 /// Moves the rows into the mail as one item, if there are any.

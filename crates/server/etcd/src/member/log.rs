@@ -13,6 +13,7 @@ use api::raftpb;
 use etcdserver::effect::Append;
 use etcdserver::member::Input;
 use etcdserver::snapshot::{self, LocalSnapshot};
+use etcdserver::supervisor::Failure;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::mail::MemberInput;
@@ -390,14 +391,12 @@ fn wait_for_space<T>(shared: &Shared, error: &wal::Error, mut attempt: impl FnMu
 }
 
 fn fail(shared: &Shared, error: &wal::Error) -> ! {
-    super::lost_files::hold_exit(shared);
     if matches!(error, wal::Error::Failed) {
-        // The log failed on another thread, which knows the reason and ends the process. It gets time to do
-        // so.
+        // The log failed on another thread, which gets time to report the reason.
         std::thread::sleep(Duration::from_secs(1));
     }
     let fields = fields_of_end(error, error.is_no_space());
-    shared.logger.fatal("failed to save Raft hard state and entries", &fields)
+    shared.fail(Failure::Other, "failed to save Raft hard state and entries", fields)
 }
 
 /// Records a snapshot that the leader sent, before the entries that follow it.

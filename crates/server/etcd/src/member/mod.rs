@@ -7,7 +7,7 @@
 //! | commit | the database file, including its exchange for one from the leader | `commit.rs` |
 //! | network | connections of clients, watch hubs, reads | `crate::v3rpc` |
 //! | peers | streams, messages and snapshots between members | `rafthttp` |
-//! | main | chores, questions to other members | `chores.rs`, `forward.rs`, `versions.rs`, `corruption.rs` |
+//! | main | the supervisor, chores, questions to other members | `supervisor.rs`, `chores.rs`, `forward.rs`, `versions.rs`, `corruption.rs` |
 //!
 //! Reading order: `handle.rs` (what the threads share), `lane.rs`, `heartbeats.rs`, `log.rs`, `commit.rs`, `meter.rs` (how
 //! long requests take), `lines.rs` (log lines), `ask.rs` and `waiting.rs` (tasks that wait for the member
@@ -15,7 +15,7 @@
 //! that only the leader can answer, on both sides), `change.rs` (membership changes), `versions.rs` and
 //! `corruption.rs` (what a leader compares between members), `room.rs` (disk space of the other members),
 //! `availability.rs` and `rejected_hosts.rs` (what a degraded member serves),
-//! `disk_health.rs`, `lost_files.rs`, `space.rs` (automatic space management), `usage.rs` and `recorder.rs` (accounting and its history).
+//! `disk_health.rs`, `disk_space.rs`, `supervisor.rs` (how the member ends), `space.rs` (automatic space management), `usage.rs` and `recorder.rs` (accounting and its history).
 
 pub(crate) mod ask;
 pub(crate) mod autopilot;
@@ -24,10 +24,10 @@ pub(crate) mod caller;
 pub(crate) mod change;
 pub(crate) mod checksums;
 pub(crate) mod commit;
-pub(crate) mod compare;
 pub(crate) mod consistency;
 pub(crate) mod corruption;
 pub(crate) mod disk_health;
+pub(crate) mod disk_space;
 pub(crate) mod forward;
 pub(crate) mod handle;
 pub(crate) mod heartbeats;
@@ -36,7 +36,6 @@ pub(crate) mod keepalives;
 pub(crate) mod lane;
 pub(crate) mod lines;
 pub(crate) mod log;
-pub(crate) mod lost_files;
 pub(crate) mod meter;
 pub(crate) mod peer_calls;
 pub(crate) mod recorder;
@@ -44,6 +43,7 @@ pub(crate) mod rejected_hosts;
 pub(crate) mod repair;
 pub(crate) mod room;
 mod space;
+pub(crate) mod supervisor;
 pub(crate) mod usage;
 pub(crate) mod versions;
 pub(crate) mod waiting;

@@ -1,41 +1,29 @@
-//! A running member whose database is corrupt: polls its peers until it may stop, and restarts the process in place.
-//! The new process then repairs the database (`start/replace.rs`).
+//! The steps of repairs as log messages and metrics, the state of a repair at startup, and what this member reports to
+//! its peers. The supervisor decides when a running member stops for a repair.
 
-use std::collections::BTreeMap;
-use std::os::unix::process::CommandExt;
-use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use disk::Disk;
-use etcdserver::member::Absence;
-use etcdserver::repair::archive::Archive;
+use etcdserver::member::{Absence, Standing};
 use etcdserver::repair::compare::DatabaseReport;
 use etcdserver::repair::decision::{Action, Agreement, Database, Evidence, Occasion, decide};
-use etcdserver::repair::diagnosis::{Symptom, diagnose, wal_can_rebuild};
-use etcdserver::repair::quarantine::{Health, may_quarantine};
+use etcdserver::repair::diagnosis::{Symptom, diagnose};
+use etcdserver::repair::quarantine::Health;
+use etcdserver::repair::report::{Position, Report};
 use etcdserver::repair::{Delay, Refusal};
-use futures_util::future::{LocalBoxFuture, join_all};
+use futures_util::future::LocalBoxFuture;
 use parking_lot::Mutex;
-use rafthttp::repair::{Position, Report};
 use rafthttp::survey::{LocalMember, Surveyor};
 use telemetry::logging::{Field, Level, Logger};
 use telemetry::metrics::{Counter, Page};
 use tokio::sync::Semaphore;
 
-use crate::mail::MemberInput;
-use crate::member::autopilot::{id_value, may_replace};
-use crate::member::consistency::{Consistency, is_trusted};
+use crate::member::autopilot::may_replace;
+use crate::member::consistency::is_trusted;
 use crate::member::handle::Shared;
 use crate::member::lines::data_remedy;
 
-/// Passes the finding to the restarted process, which might not find it again by itself. A file would outlive its cause.
-pub(crate) const FINDING_VARIABLE: &str = "MAINSTAY_REPAIR_FINDING";
-/// Time between two checks for a finding.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Time between two polls of the peers.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait for the linearizable read in a report, which the peer must outlast.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -82,18 +70,14 @@ impl Step {
 pub(crate) struct Repairs {
     logger: Logger,
     steps: [Counter; Step::ALL.len()],
-    /// Why this process attempts no repair, if it does not.
+    /// Why the start attempts no repair, if it does not. The supervisor takes this over.
     refusal: Mutex<Option<Refusal>>,
     /// Why the flags rule out repairs, if they do.
     configured: Option<Refusal>,
     /// Whether the flags let the member rejoin under a new id.
     has_autopilot: bool,
-    /// Why the repair waits, if it does.
+    /// Why the repair at startup waits, if it does.
     delay: Mutex<Option<Delay>>,
-    pub(crate) consistency: Consistency,
-    is_quarantined: AtomicBool,
-    /// Set by SIGTERM and SIGINT, which a restart must not swallow.
-    pub(crate) is_signalled: Arc<AtomicBool>,
     /// Held while this member sends its database to another one.
     pub(crate) sending: Arc<Semaphore>,
 }
@@ -112,9 +96,6 @@ impl Repairs {
             configured: refusal,
             has_autopilot: may_replace(config),
             delay: Mutex::new(None),
-            consistency: Consistency::new(config, logger),
-            is_quarantined: AtomicBool::new(false),
-            is_signalled: Arc::default(),
             sending: Arc::new(Semaphore::new(1)),
         }
     }
@@ -136,7 +117,7 @@ impl Repairs {
         self.logger.named("", level, message, fields);
     }
 
-    /// Why this process attempts no repair, if it does not.
+    /// Why the start attempts no repair, if it does not.
     pub(crate) fn refusal(&self) -> Option<Refusal> {
         *self.refusal.lock()
     }
@@ -148,12 +129,12 @@ impl Repairs {
         }
     }
 
-    /// Lets a member that has rejoined or has found a source repair itself again, unless its flags forbid that.
+    /// Lets a member that has rejoined repair itself again, unless its flags forbid that.
     pub(crate) fn forget_refusal(&self) {
         *self.refusal.lock() = self.configured;
     }
 
-    fn log_refusal(&self, refusal: Refusal, error: Option<String>, config: &etcdserver::Config) {
+    pub(super) fn log_refusal(&self, refusal: Refusal, error: Option<String>, config: &etcdserver::Config) {
         let mut fields =
             vec![("reason", refusal.to_string().into()), ("remedy", remedy(refusal, config).into())];
         fields.extend(error.map(|error| ("error", error.into())));
@@ -220,7 +201,6 @@ impl Repairs {
         if is_corrupt {
             page.value("mainstay_database_corrupt", 1.0);
         }
-        self.consistency.put_metrics(page);
         for (step, count) in Step::ALL.iter().zip(&self.steps).filter(|(_, count)| count.get() > 0) {
             page.labelled("mainstay_repair_steps_total", &[("step", step.describe().0)], count.get() as f64);
         }
@@ -255,11 +235,12 @@ pub(crate) fn finding(shared: &Shared) -> Option<String> {
 
 /// The evidence that a running member has without querying its peers.
 pub(crate) fn evidence(shared: &Shared, occasion: Occasion) -> Evidence {
+    let status = shared.supervision.status();
     Evidence {
         occasion,
         database: if finding(shared).is_some() { Database::Degraded } else { Database::Intact },
-        agreement: shared.repairs.consistency.provenance().agreement(),
-        obstacle: shared.repairs.refusal(),
+        agreement: status.provenance.agreement(),
+        obstacle: status.refusal,
         ..Evidence::default()
     }
 }
@@ -273,7 +254,7 @@ pub(crate) async fn is_current(shared: &Shared) -> bool {
 /// What this member reports to its peers. It is healthy only if it can serve a linearizable read.
 pub(crate) async fn report(shared: &Shared) -> Report {
     let is_current = is_current(shared).await;
-    let (state, provenance) = (shared.published.load(), shared.repairs.consistency.provenance());
+    let (state, provenance) = (shared.published.load(), shared.supervision.status().provenance);
     let view = &state.store.view;
     let database = DatabaseReport {
         member_id: shared.member_id,
@@ -292,127 +273,22 @@ pub(crate) async fn report(shared: &Shared) -> Report {
     Report {
         health,
         database: Some(database),
-        position: Some(position(shared)),
+        position: Some(Position::of(&state.store)),
         can_send: shared.repairs.configured != Some(Refusal::Disabled)
             && state.absence != Some(Absence::FilesLost),
     }
 }
 
-pub(super) fn position(shared: &Shared) -> Position {
-    let store = &shared.published.load().store;
-    Position { applied_index: store.applied, auth_revision: store.auth.revision() }
-}
-
-/// What this member's own state says about its health. A finding shows here before [`await_quarantine`] polls the peers.
+/// What this member's own state says about its health.
 pub(crate) fn health(shared: &Shared) -> Health {
-    match finding(shared) {
-        _ if shared.repairs.is_quarantined.load(Ordering::Acquire) => Health::Repairing,
-        _ if shared.repairs.consistency.is_isolated() => Health::Unhealthy,
-        Some(_) if shared.repairs.refusal().is_none() => Health::Corrupt,
-        Some(_) => Health::Unhealthy,
-        None if shared.disk_health.is_hung() || shared.published.load().absence.is_some() => {
-            Health::Unhealthy
-        }
-        None if shared.stops() || shared.published.load().standing != etcdserver::member::Standing::Room => {
-            Health::Unhealthy
-        }
-        None => Health::Healthy,
-    }
-}
-
-/// Completes when the database is corrupt and this member may stop for a repair. Returns the finding.
-pub(crate) async fn await_quarantine(shared: &Shared) -> String {
-    let repairs = &shared.repairs;
-    let (mut is_reported, mut is_wal_complete, mut handed_over_in) = (false, false, None);
-    // A refusal from the start stays, because the restart that led to it would only be repeated.
-    let may_reconsider = repairs.refusal().is_none();
-    loop {
-        tokio::time::sleep(if is_reported { POLL_INTERVAL } else { CHECK_INTERVAL }).await;
-        // A restart would close files that may be the last copy.
-        if shared.published.load().absence == Some(Absence::FilesLost) {
-            continue;
-        }
-        // A snapshot from the leader also ends a finding.
-        let Some(finding) = finding(shared) else {
-            if std::mem::take(&mut is_reported) {
-                repairs.resume();
-            }
-            continue;
-        };
-        if !std::mem::replace(&mut is_reported, true) {
-            let mut fields = vec![("error", (&finding).into())];
-            if repairs.refusal().is_some() || shared.published.load().store.cluster.is_sole_voter() {
-                fields.push(("remedy", format!("Stop the member. {}", data_remedy(&shared.core)).into()));
-            }
-            repairs.record(Step::Detected, &fields);
-        }
-        let reports = poll_peers(shared).await;
-        let peers = reports.iter().map(|(id, report)| (*id, report.health)).collect();
-        let has_sender = reports.values().any(|it| it.can_send && it.health == Health::Healthy);
-        if has_sender && may_reconsider && repairs.refusal() == Some(Refusal::NoCapablePeer) {
-            // The peers must see that this member wants a repair before it relies on their reports.
-            repairs.forget_refusal();
-            continue;
-        }
-        if repairs.refusal().is_some() {
-            hand_over(shared, &peers, &mut handed_over_in);
-            continue;
-        }
-        let obstacle = match Archive::of(&*shared.disk, &shared.core).allows_repair(shared.now()) {
-            Ok(allows) => (!allows).then_some(Refusal::TooManyRepairs),
-            Err(error) => {
-                repairs.refuse(Refusal::Failed, Some(error.to_string()), &shared.core);
-                continue;
-            }
-        };
-        let has_source = is_wal_complete || repairs.has_autopilot || has_sender;
-        let needed = may_quarantine(&shared.published.load().store.cluster, &peers).err();
-        match decide(&Evidence { obstacle, needed, ..evidence(shared, Occasion::Running) }) {
-            // The check takes a while, so the peers are polled again afterwards.
-            Action::Quarantine if !has_source => is_wal_complete = check_wal(shared).await,
-            Action::Quarantine => {
-                repairs.is_quarantined.store(true, Ordering::Release);
-                repairs.record(Step::Quarantined, &[]);
-                return finding;
-            }
-            Action::Wait(delay) => {
-                repairs.postpone(delay, &[]);
-                hand_over(shared, &peers, &mut handed_over_in);
-            }
-            Action::Isolate => repairs.postpone(Delay::Disagreement, &[]),
-            Action::Refuse(refusal) => repairs.refuse(refusal, None, &shared.core),
-            _ => {}
-        }
-    }
-}
-
-/// Whether the WAL can rebuild the database. If not, the repair is refused until a peer can send one, because the
-/// member would stop and be unable to start again.
-async fn check_wal(shared: &Shared) -> bool {
-    let (disk, core) = (shared.disk.clone(), shared.core.clone());
-    let (refusal, error) = match tokio::task::spawn_blocking(move || wal_can_rebuild(&*disk, &core)).await {
-        Ok(Ok(true)) => return true,
-        Ok(Ok(false)) => (Refusal::NoCapablePeer, None),
-        Ok(Err(error)) => (Refusal::Failed, Some(error.to_string())),
-        Err(error) => (Refusal::Failed, Some(error.to_string())),
-    };
-    shared.repairs.refuse(refusal, error, &shared.core);
-    false
-}
-
-/// Transfers leadership to a healthy voter, at most once per term. A corrupt leader sends no snapshot, so it would wait
-/// forever for a member that needs one.
-fn hand_over(shared: &Shared, peers: &BTreeMap<u64, Health>, last_term: &mut Option<u64>) {
     let state = shared.published.load();
-    let mut voters = state.store.cluster.members().filter(|member| !member.is_learner);
-    if state.role.is_leader
-        && let Some(successor) = voters.find(|member| peers.get(&member.id) == Some(&Health::Healthy))
-        && last_term.replace(state.role.term) != Some(state.role.term)
-    {
-        let fields = [("transferee-member-id", id_value(successor.id))];
-        shared.logger.warn("transferring leadership, because the database is corrupt", &fields);
-        shared.member.push(MemberInput::TransferLeader(successor.id));
-    }
+    let is_impaired = shared.disk_health.is_hung()
+        || shared.stops()
+        || shared.supervision.has_failed()
+        || state.absence.is_some()
+        || state.standing != Standing::Room;
+    let otherwise = if is_impaired { Health::Unhealthy } else { Health::Healthy };
+    shared.supervision.status().health(finding(shared).is_some(), otherwise)
 }
 
 /// A survey in which this member takes part.
@@ -439,66 +315,5 @@ impl LocalMember for Shared {
 
     fn logger(&self) -> &Logger {
         &self.logger
-    }
-}
-
-/// The report of each other member that responds.
-pub(super) async fn poll_peers(shared: &Shared) -> BTreeMap<u64, Report> {
-    let (cluster, surveyor) = (shared.published.load().store.cluster.clone(), surveyor(shared));
-    let others = cluster.members().filter(|member| member.id != shared.member_id);
-    let polls = others.map(async |member| Some((member.id, surveyor.reach(member).await?.1)));
-    join_all(polls).await.into_iter().flatten().collect()
-}
-
-/// Replaces the process by a new one with the same arguments and process id. Returns only if a signal has asked this
-/// process to stop.
-pub(crate) fn restart(shared: &Shared, finding: &str) {
-    remove_checkpoint(shared);
-    telemetry::logging::flush();
-    if shared.repairs.is_signalled.load(Ordering::Acquire) {
-        return;
-    }
-    // The real path keeps the process's name. It is gone if a package upgrade has replaced the binary.
-    let own =
-        std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into());
-    let mut arguments = std::env::args_os();
-    let mut command = Command::new(own);
-    command.arg0(arguments.next().unwrap_or_default()).args(arguments);
-    let error = command.env(FINDING_VARIABLE, finding.replace('\0', "")).exec();
-    shared
-        .logger
-        .fatal("failed to restart in place; start the member again", &[("error", error.to_string().into())])
-}
-
-/// Undoes the name `exe`, which a process gets when [`restart`] runs a binary that has been replaced.
-pub(crate) fn restore_process_name(argument: &str, logger: &Logger) {
-    if std::env::var_os(FINDING_VARIABLE).is_some()
-        && let Err(error) = std::fs::write("/proc/self/comm", argument.rsplit('/').next().unwrap_or(argument))
-    {
-        logger.warn("failed to restore the name of the process", &[("error", error.to_string().into())]);
-    }
-}
-
-/// Ends a process that cannot continue. If the database is corrupt and a repair is allowed, a new process takes its place.
-/// For the files, that is the same as a crash.
-#[track_caller]
-pub(crate) fn restart_or_exit(shared: &Shared, message: &str, fields: &[Field<'_>]) -> ! {
-    if let Some(finding) = finding(shared).filter(|_| shared.repairs.refusal().is_none()) {
-        shared.logger.error(message, fields);
-        shared.repairs.record(Step::Quarantined, &[]);
-        restart(shared, &finding);
-    }
-    if finding(shared).is_some() {
-        remove_checkpoint(shared);
-    }
-    shared.logger.fatal(message, fields)
-}
-
-/// Makes the next start verify every page, so that it finds the corruption again instead of skipping it.
-fn remove_checkpoint(shared: &Shared) {
-    if let Err(error) = bolt::checkpoint::remove(&*shared.disk, &shared.core.derived_dir()) {
-        shared
-            .logger
-            .warn("failed to remove the key index checkpoint", &[("error", error.to_string().into())]);
     }
 }

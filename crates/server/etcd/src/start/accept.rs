@@ -92,6 +92,9 @@ pub(super) async fn accept_http(listening: MaybeTlsListener, shared: Arc<Shared>
     };
     let mut acceptor = Acceptor::new(listener, &shared.logger);
     loop {
-        serve(acceptor.next().await).await;
+        match acceptor.try_next().await {
+            Ok(socket) => serve(socket).await,
+            Err(error) => return shared.fail_listener(&error),
+        }
     }
 }

@@ -20,7 +20,8 @@ use tokio::task::LocalSet;
 use self::server::{Progress, RepairServer};
 use super::{Listeners, directory};
 use crate::member::handle::now_since;
-use crate::member::repair::{FINDING_VARIABLE, Repairs, Step};
+use crate::member::repair::{Repairs, Step};
+use crate::member::supervisor::FINDING_VARIABLE;
 
 /// What opening the directory needs.
 pub(super) struct Opening<'a> {

@@ -14,6 +14,8 @@ use transport::listen::{ClientListener, Protocols};
 use transport::net::accept::Acceptor;
 use transport::net::io::{DetachedSocket, Socket};
 
+use crate::member::handle::Shared;
+
 /// Descriptors that are kept for the member: WAL, database, listeners, peers. The number is upstream's.
 pub(crate) const DESCRIPTORS_RESERVED: usize = 150;
 /// Descriptors that the runtime of each further network thread takes.
@@ -71,14 +73,18 @@ pub(super) struct Dispatcher {
 }
 
 impl Dispatcher {
-    pub(super) async fn run(self, logger: Logger) {
-        let mut acceptor = Acceptor::new(self.listener, &logger);
+    pub(super) async fn run(self, shared: Arc<Shared>) {
+        let mut acceptor = Acceptor::new(self.listener, &shared.logger);
         loop {
             while self.loads.is_full() {
                 acceptor.say_waiting("the remaining file descriptors are reserved for internal use");
                 tokio::time::sleep(LIMIT_INTERVAL).await;
             }
-            let Some(socket) = or_warn(acceptor.next().await.detach(), &logger) else { continue };
+            let socket = match acceptor.try_next().await {
+                Ok(socket) => socket,
+                Err(error) => return shared.fail_listener(&error),
+            };
+            let Some(socket) = or_warn(socket.detach(), &shared.logger) else { continue };
             let assignment = self.loads.assign();
             if self.threads[assignment.thread].send((socket, assignment)).await.is_err() {
                 // The member is stopping.

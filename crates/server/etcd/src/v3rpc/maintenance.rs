@@ -285,7 +285,7 @@ fn status_of(shared: &Shared, state: &State) -> pb::StatusResponse {
     if let Some(absence) = state.absence {
         status.errors.push(absence.status().message.into());
     }
-    if shared.repairs.consistency.is_isolated() {
+    if shared.supervision.is_isolated() {
         status.errors.push(crate::member::consistency::ISOLATED.message.into());
     }
     let alarms = store.alarms.list(etcdserver::apply::alarm::NONE);

@@ -59,6 +59,13 @@ async fn if_still_allowed<T>(
     check().map(|()| made)
 }
 
+// After `Unavailable`, upstream's etcdctl would repeat the request without end.
+const DATABASE_STUCK: Status = Status::fixed(
+    api::error::Code::FailedPrecondition,
+    "etcdserver: this member can no longer write its database, which may lack its newest data; keep it running, and copy \
+     its open files as \"Files deleted under a running member\" in the recovery guide describes",
+);
+
 /// Sends the whole file, and returns how the stream ends; `None` if the client has gone.
 async fn send(
     shared: &Shared,
@@ -67,7 +74,12 @@ async fn send(
     permits: &Semaphore,
 ) -> Option<Result<(), Status>> {
     // The file must hold all that was acknowledged before the call.
-    let view = async { shared.commit_now().await.unwrap_or_else(|_| Err(ErrorCode::Stopped.into())) };
+    let view = async {
+        tokio::select! {
+            view = shared.commit_now() => view.unwrap_or_else(|_| Err(ErrorCode::Stopped.into())),
+            () = shared.supervision.database_stuck() => Err(DATABASE_STUCK),
+        }
+    };
     let view = if_still_allowed(view, || rights::check(shared, who, true).map(drop)).await;
     let reading = match view.and_then(Reading::new) {
         Ok(reading) => reading,

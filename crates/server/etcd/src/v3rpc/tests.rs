@@ -163,6 +163,7 @@ fn shared(store: &Store, audit_path: &Path) -> Arc<Shared> {
         member_id: MEMBER,
         state: store.state(),
         files: Default::default(),
+        supervision: Default::default(),
         network_threads: 1,
         has_skipped_values: false,
         // The time since a moment in the future is zero.

@@ -133,11 +133,12 @@ impl Thread {
         let local = tokio::task::LocalSet::new();
         local
             .run_until(async {
-                let logger = self.connections.borrow().services.shared.logger.clone();
+                let shared = self.connections.borrow().services.shared.clone();
+                let logger = &shared.logger;
                 let accept = |inbox| tokio::task::spawn_local(self.clone().accept(inbox, logger.clone()));
                 let mut accepting: Vec<_> = entrances.inboxes.into_iter().map(accept).collect();
                 for dispatcher in entrances.dispatchers {
-                    accepting.push(tokio::task::spawn_local(dispatcher.run(logger.clone())));
+                    accepting.push(tokio::task::spawn_local(dispatcher.run(shared.clone())));
                 }
                 tokio::task::spawn_local(self.clone().flusher());
                 tokio::task::spawn_local(self.clone().timekeeper());

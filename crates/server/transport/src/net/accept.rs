@@ -3,8 +3,8 @@
 //! While no file descriptor is free, new connections wait in the kernel's queue, and their clients only
 //! notice that nothing happens. So a warning is logged from time to time.
 
-use std::io;
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use telemetry::logging::{Logger, Value};
 use telemetry::metrics::file_limit;
@@ -20,6 +20,24 @@ const PAUSE: Duration = Duration::from_millis(100);
 enum Source {
     Tcp(tokio::net::TcpListener),
     Unix(tokio::net::UnixListener),
+}
+
+/// A socket no longer listens, as after `ss --kill`. Only a restart makes its port reachable again.
+#[derive(Debug)]
+pub struct ListenerFailed {
+    address: String,
+    cause: io::Error,
+}
+
+impl ListenerFailed {
+    /// Upstream's log message.
+    pub const MESSAGE: &str = "listener failed";
+}
+
+impl fmt::Display for ListenerFailed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "accept {}: {}", self.address, gotext::os_words(&self.cause))
+    }
 }
 
 /// A listener that belongs to a runtime.
@@ -49,8 +67,16 @@ impl Acceptor {
         }
     }
 
-    /// The next connection.
+    /// The next connection. Ends the process if the listener has failed, so it is not for a running member.
     pub async fn next(&mut self) -> Socket {
+        let accepted = self.try_next().await;
+        accepted.unwrap_or_else(|error| {
+            self.logger.fatal(ListenerFailed::MESSAGE, &[("error", error.to_string().into())])
+        })
+    }
+
+    /// The next connection.
+    pub async fn try_next(&mut self) -> Result<Socket, ListenerFailed> {
         loop {
             let accepted = match &self.source {
                 Source::Tcp(listener) => match listener.accept().await {
@@ -64,12 +90,10 @@ impl Acceptor {
                 Source::Unix(listener) => listener.accept().await.map(|(stream, _)| Socket::Unix(stream)),
             };
             match accepted {
-                Ok(socket) => return socket,
+                Ok(socket) => return Ok(socket),
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
-                // The socket no longer listens, as after `ss --kill`. Only a restart makes the port reachable again.
-                Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
-                    let error = format!("accept {}: {}", self.address, gotext::os_words(&error));
-                    self.logger.fatal("listener failed", &[("error", error.into())]);
+                Err(cause) if cause.kind() == io::ErrorKind::InvalidInput => {
+                    return Err(ListenerFailed { address: self.address.clone(), cause });
                 }
                 Err(error) => {
                     self.say_waiting(&gotext::os_words(&error));

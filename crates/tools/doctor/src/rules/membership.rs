@@ -83,7 +83,14 @@ fn write(cluster: &Cluster, Responder { seen, .. }: Responder<'_>) -> Option<Fin
     let has_working_disk =
         |seen: &Observation| seen.disk().is_some() && !seen.is_disk_stalled() && !space::is_disk_full(seen);
     let mut voters = cluster.members.iter().filter(|member| member.is_voter());
-    let disks = if voters.all(|member| member.observation().is_some_and(has_working_disk)) {
+    let full = super::names(
+        cluster.responders().filter(|one| one.member.is_voter() && space::is_disk_full(one.seen)),
+    );
+    let full_disks =
+        format!("The disk of {full} is full, and the quorum may need it. Free space there first.");
+    let disks = if !full.is_empty() {
+        &full_disks
+    } else if voters.all(|member| member.observation().is_some_and(has_working_disk)) {
         "No voter reports a stalled disk. Check the members' load."
     } else {
         "Its disk, the leader's, or those of a majority may have hung. Check the kernel log and the storage of the members."

@@ -30,14 +30,19 @@ const SUGGESTED_RETENTION: Duration = Duration::from_secs(3_600);
 /// The default of five seconds is too short to defragment a large database.
 const DEFRAG_TIMEOUT: &str = "10m";
 const FREE_DISK_SPACE: &str = "Free space on the file system, or enlarge it. Do not delete files in the data directory. \
-                               The member then recovers by itself.";
+                               A deleted file keeps its space while a process has it open. The member then recovers by \
+                               itself; run doctor again to see whether an alarm is left.";
+const FREE_INODES: &str = "Delete files that are not needed, outside the data directory; `df -i` shows the inodes. The \
+                           member then recovers by itself.";
+/// Less than this in deleted files does not explain a full disk.
+const DELETED_BYTES_MIN: u64 = 1 << 20;
 
 pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
     let alarm = no_space(cluster);
     let mut findings = Vec::new();
     for responder @ Responder { member, seen } in cluster.responders() {
         let finding = if is_disk_full(seen) {
-            Some(Finding::new(Severity::Error, Kind::DiskFull, "its disk is full").advice(FREE_DISK_SPACE))
+            Some(disk_full(responder))
         } else if alarm.is_some() || !cluster.has_quorum() {
             // The alarm's remedy covers every member, and without quorum nothing can be compacted.
             None
@@ -51,6 +56,26 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
     }
     findings.extend(alarm);
     findings
+}
+
+fn disk_full(Responder { member, seen }: Responder<'_>) -> Finding {
+    let error = |what: &str| Finding::new(Severity::Error, Kind::DiskFull, what);
+    let disk = seen.disk().unwrap_or_default();
+    match disk.deleted_open_bytes.filter(|bytes| *bytes >= DELETED_BYTES_MIN) {
+        _ if disk.lacks_inodes == Some(true) => {
+            error("its disk is full: it has no free inodes").advice(FREE_INODES)
+        }
+        Some(deleted) => {
+            let (size, text) = (quantity::bytes(deleted), format!("Restart {}.", member.label()));
+            error(&format!("its disk is full, and it holds {size} of deleted files open, such as its log"))
+                .remedy_if(
+                    "A restart releases that space:",
+                    [Step { text, ..Step::restart(member, Vec::new()) }],
+                )
+                .remedy_if("If other files take most of the space:", [Step::manual(FREE_DISK_SPACE)])
+        }
+        None => error("its disk is full").advice(FREE_DISK_SPACE),
+    }
 }
 
 pub(super) fn is_disk_full(seen: &Observation) -> bool {

@@ -369,6 +369,16 @@ fn a_member_that_responds_but_does_not_work_reduces_the_failure_tolerance() {
 }
 
 #[test]
+fn a_full_disk_is_told_from_exhausted_inodes_and_is_blamed_for_failed_writes() {
+    let mut cluster = healthy(3);
+    seen(&mut cluster, 2).pages.metrics.is_disk_full = true;
+    own(seen(&mut cluster, 2)).disk.as_mut().unwrap().lacks_inodes = Some(true);
+    seen(&mut cluster, 1).write = Some(Err(WriteError::NotCommitted("timeout".into())));
+    let findings = format!("{:?}", diagnose(&cluster));
+    assert!(findings.contains("no free inodes") && findings.contains("the quorum may need it"), "{findings}");
+}
+
+#[test]
 fn a_check_that_did_not_run_is_named_and_is_not_healthy() {
     let gaps: [(Change, Check); 13] = [
         (|seen| own(seen).links = None, Check::Links),

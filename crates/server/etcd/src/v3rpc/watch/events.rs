@@ -126,13 +126,14 @@ impl Services {
     }
 
     /// Closes the watch streams of this thread, because history cannot be read from the file: to go on would leave events
-    /// out. Clients resume them. Unless the corruption is known to the repair, the process exits.
+    /// out. Clients resume them. Unless the corruption is known to the repair, the member fails.
     fn unreadable(&mut self, error: &mvcc::Error, clients: &mut Clients) {
         let fields = crate::member::lines::fields_of_corruption(error, &self.shared.core);
         if crate::member::repair::finding(&self.shared).is_none() {
-            self.shared.logger.fatal("failed to read history", &fields);
+            self.shared.fail_in_background("failed to read history", fields);
+        } else {
+            self.shared.logger.error("failed to read history", &fields);
         }
-        self.shared.logger.error("failed to read history", &fields);
         self.watch = WatchService::new(&self.shared, self.watch.delivery.memory().clone());
         let is_watch = |waiting: &Waiting| matches!(waiting, Waiting::Watch { .. });
         if self.shared.sends_clients_away() {
