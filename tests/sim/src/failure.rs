@@ -36,11 +36,13 @@ pub enum Checker {
     Space,
     /// No member takes part after forgetting, and only members that have lost their data are replaced.
     Autopilot,
+    /// No member discards the last copy of a write, acknowledges without its files, or stays without a reason.
+    Supervisor,
 }
 
 impl Checker {
     /// All of them.
-    pub const ALL: [Checker; 15] = [
+    pub const ALL: [Checker; 16] = [
         Checker::Agreement,
         Checker::Hash,
         Checker::Linearizability,
@@ -56,6 +58,7 @@ impl Checker {
         Checker::Room,
         Checker::Space,
         Checker::Autopilot,
+        Checker::Supervisor,
     ];
 
     /// The exit code of the process if this checker found something.
@@ -82,6 +85,7 @@ impl fmt::Display for Checker {
             Checker::Floor => "floor",
             Checker::Room => "room",
             Checker::Space => "space",
+            Checker::Supervisor => "supervisor",
         })
     }
 }

@@ -4,7 +4,7 @@
 //!
 //! Reading order: `settings.rs` (what a seed picks), `world.rs` and `world/run.rs` (the loop), `member.rs`
 //! and `member/turn.rs` (one member), `model.rs` (what should happen), `world/requests.rs`,
-//! `world/watchers.rs`, `world/history.rs`, `world/finish.rs` (checkers), `docs/simulator.md` (how to use
+//! `world/watchers.rs`, `world/history.rs`, `world/finish.rs` (checkers), `world/disaster.rs` (lost files), `docs/simulator.md` (how to use
 //! it).
 
 mod failure;
@@ -22,6 +22,7 @@ use planted::Fault;
 pub use failure::{Checker, Failure};
 pub use settings::Settings;
 pub use world::Counts;
+use world::World;
 
 /// A tenth of the time is spent on allocations, so the allocator matters.
 #[global_allocator]
@@ -52,9 +53,25 @@ pub fn run(seed: u64) -> Report {
 
 /// Like [`run`], with settings other than the seed's own.
 pub fn run_with(settings: Settings) -> Report {
-    let mut world = world::World::new(settings.clone());
-    let ended = panic::catch_unwind(AssertUnwindSafe(|| world.run()));
-    let mut failure = ended.err().map(|payload| match payload.downcast::<Failure>() {
+    // The shorter run comes first, so that its findings need not wait for the other.
+    let (mut counts, mut failure, mut last_events) = run_world(settings.for_disaster(), World::run_disaster);
+    if failure.is_none() {
+        let lost_files = counts.lost_files;
+        (counts, failure, last_events) = run_world(settings.clone(), World::run);
+        counts.lost_files = lost_files;
+    }
+    if failure.is_none() && (counts.operations < OPERATIONS_MIN || counts.ticks < TICKS_MIN) {
+        let text = format!("{} requests in {} ticks are too few", counts.operations, counts.ticks);
+        failure = Some(Failure { checker: Checker::Floor, text });
+    }
+    Report { settings, counts, failure, last_events }
+}
+
+/// Returns the counts, the finding, and the last events before it.
+fn run_world(settings: Settings, run: fn(&mut World)) -> (Counts, Option<Failure>, String) {
+    let mut world = World::new(settings);
+    let ended = panic::catch_unwind(AssertUnwindSafe(|| run(&mut world)));
+    let failure = ended.err().map(|payload| match payload.downcast::<Failure>() {
         Ok(failure) => *failure,
         Err(payload) => {
             let text = payload.downcast_ref::<String>().cloned();
@@ -62,13 +79,13 @@ pub fn run_with(settings: Settings) -> Report {
             Failure { checker: Checker::Product, text: text.unwrap_or_default() }
         }
     });
-    let counts = world.counts;
-    if failure.is_none() && (counts.operations < OPERATIONS_MIN || counts.ticks < TICKS_MIN) {
-        let text = format!("{} requests in {} ticks are too few", counts.operations, counts.ticks);
-        failure = Some(Failure { checker: Checker::Floor, text });
-    }
     let last_events = if failure.is_some() { world.trace.lines() } else { String::new() };
-    Report { settings, counts, failure, last_events }
+    (world.counts, failure, last_events)
+}
+
+/// Runs only the part of a seed in which members lose files.
+pub fn run_disaster(seed: u64) -> Option<Failure> {
+    run_world(Settings::of(seed).for_disaster(), World::run_disaster).1
 }
 
 /// All planted faults that the simulator is meant to find. Those of the database file have their own tests.

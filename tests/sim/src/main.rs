@@ -106,6 +106,7 @@ fn many(from: u64, to: u64, settings: impl Fn(u64) -> Settings + Sync) -> ExitCo
         sum.space_compactions,
         sum.space_disarms,
         sum.repairs,
+        sum.lost_files,
         sum.calm,
     ]
     .iter()

@@ -109,6 +109,16 @@ impl Model {
         }
     }
 
+    /// The model as it was after the entry at `index`.
+    pub(crate) fn until(&self, index: u64) -> Model {
+        let mut earlier = Model::new(self.min_ttl, self.max_learners, self.shows_leases);
+        for (at, entry) in (1..=index).zip(&self.entries[1..]) {
+            let (r#type, data) = (Some(entry.kind as i32), Some(entry.data.clone()));
+            earlier.apply(&raftpb::Entry { term: Some(entry.term), index: Some(at), r#type, data });
+        }
+        earlier
+    }
+
     /// Index of the last entry.
     pub(crate) fn last(&self) -> u64 {
         self.entries.len() as u64 - 1

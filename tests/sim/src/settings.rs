@@ -171,6 +171,31 @@ impl Settings {
         settings
     }
 
+    /// The settings of the second cluster of a seed, which loses files. Nothing else is wrong with it.
+    pub(crate) fn for_disaster(&self) -> Settings {
+        Settings {
+            members: Random::new(self.seed, 32).pick(&[1, 2, 3, 3, 3, 3, 5]),
+            heartbeat_ms: 100,
+            election_ticks: 10,
+            pre_vote: true,
+            snapshot_count: 1_000,
+            catch_up: 500,
+            quota_bytes: 0,
+            fills_disks: false,
+            corrupts: false,
+            network_us: self.network_us.min(2_000),
+            sync_us: self.sync_us.min(1_000),
+            commit_us: self.commit_us.min(5_000),
+            fault_ticks: 0,
+            is_moving: false,
+            is_short_of_memory: false,
+            space: space::Settings::default(),
+            has_autopilot: false,
+            has_priorities: false,
+            ..self.clone()
+        }
+    }
+
     /// In one run of six, members manage their space, under a quota that holds the keys but not their history.
     fn add_space_management(&mut self, r: &mut Random) {
         if r.below(6) == 0 && !self.has_large_values {

@@ -11,6 +11,7 @@
 mod autopilot;
 mod clients;
 mod corruption;
+mod disaster;
 mod faults;
 mod finish;
 mod history;
@@ -20,6 +21,7 @@ mod requests;
 mod rights;
 mod run;
 mod space;
+mod supervision;
 mod watchers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -89,8 +91,8 @@ pub(crate) enum Event {
     Start { member: usize },
     /// The power fails again just after a start.
     Cut { member: usize, boot: u32 },
-    /// A member that knows of corruption decides whether it stops for a repair.
-    Quarantine { member: usize, boot: u32 },
+    /// A request of a supervisor has taken its time. `None` means that its timer has expired.
+    Supervise { member: usize, boot: u32, request: Option<etcdserver::supervisor::Effect> },
     /// A member that was removed ends.
     Leave { member: usize, boot: u32 },
 }
@@ -136,6 +138,8 @@ pub struct Counts {
     pub space_disarms: u64,
     /// Corrupt or lost databases that a member replaced by itself.
     pub repairs: u64,
+    /// Running members whose files were deleted, moved or replaced.
+    pub lost_files: u64,
     /// Requests of clients while nothing was wrong. None of them may get lost.
     pub calm: u64,
     /// A hash over everything that happened.
@@ -168,6 +172,7 @@ impl Counts {
             space_compactions: self.space_compactions + other.space_compactions,
             space_disarms: self.space_disarms + other.space_disarms,
             repairs: self.repairs + other.repairs,
+            lost_files: self.lost_files + other.lost_files,
             calm: self.calm + other.calm,
             trace: self.trace.rotate_left(1) ^ other.trace,
             notes: self.notes + other.notes,
@@ -187,6 +192,8 @@ pub(crate) struct World {
     pub(crate) history: History,
     clients: Clients,
     corruption: Corruption,
+    disaster: disaster::Disaster,
+    supervision: supervision::Supervision,
     rights: Rights,
     space: space::Space,
     watchers: Watchers,

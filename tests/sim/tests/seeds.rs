@@ -144,3 +144,31 @@ fn equal_seeds_give_equal_runs() {
     assert_eq!(first.counts, again.counts);
     assert_ne!(first.counts.trace, sim::run(6).counts.trace);
 }
+
+/// These runs are short, so every test run includes many.
+#[test]
+fn lost_files_cost_no_write_and_each_planted_fault_does() {
+    use planted::Fault;
+    sim::quiet();
+    let first_failure = || (1..=300).find_map(|seed| Some((seed, sim::run_disaster(seed)?)));
+    let verify = |is_expected: bool, text: String| {
+        // The panic hook prints nothing.
+        eprintln!("{text}");
+        assert!(is_expected);
+    };
+    let found = first_failure();
+    verify(found.is_none(), format!("without a fault: {found:?}"));
+    for fault in [
+        Fault::MovedFilesExit,
+        Fault::FailureEndsLastCopy,
+        Fault::CompactionProvesData,
+        Fault::RepairsFromOtherHistory,
+        Fault::UsersUnproven,
+        Fault::RebuildsBesideOtherHistory,
+    ] {
+        planted::choose(Some(fault));
+        let found = first_failure();
+        let is_found = found.as_ref().is_some_and(|(_, it)| it.checker == sim::Checker::Supervisor);
+        verify(is_found, format!("{}: {found:?}", fault.name()));
+    }
+}

@@ -15,10 +15,10 @@ use disk::{Disk, OpenMode};
 use etcdserver::bootstrap;
 use etcdserver::now::SECOND;
 use etcdserver::repair::compare::Sample;
-use etcdserver::repair::decision::{Action, Database, Evidence, Occasion, Wal, decide};
+use etcdserver::repair::decision::{Action, Evidence, Occasion, Wal, decide};
 use etcdserver::repair::diagnosis::{Symptom, diagnose};
 use etcdserver::repair::provenance::Provenance;
-use etcdserver::repair::quarantine::{Health, may_quarantine};
+use etcdserver::repair::quarantine::Health;
 use etcdserver::repair::{self, Repair, Sender};
 use mvcc::schema::{self, Bucket};
 
@@ -30,7 +30,7 @@ use crate::random::Random;
 
 const PAGE: u64 = 4096;
 const SECTOR: u64 = 512;
-/// Ticks between two attempts to repair, or to enter quarantine.
+/// Ticks between two attempts to repair.
 const RETRY_TICKS: u64 = 10;
 /// Attempts without a quorum after which the operator steps in.
 const ATTEMPTS_MAX: u32 = 12;
@@ -45,6 +45,11 @@ enum Damage {
     LostWrites,
     /// The database is deleted, and a sector in the middle of the WAL is zeroed. No repair may succeed.
     WalHole,
+}
+
+impl Damage {
+    const ALL: [Damage; 5] =
+        [Damage::Deleted, Damage::BitFlip, Damage::MisdirectedWrite, Damage::LostWrites, Damage::WalHole];
 }
 
 /// A stopped member whose files are damaged.
@@ -93,52 +98,37 @@ impl World {
                 return;
             }
             let member = self.corruption.random.pick(&running);
-            self.diverge_and_compare();
+            self.diverge_sometimes();
             if self.corruption.random.per_mille(500) {
-                self.stop_and_damage(member);
+                self.stop_and_damage(member, &Damage::ALL);
             } else {
-                let boot = self.members[member].boot;
-                self.corruption.findings.insert((member, boot));
-                self.after(self.tick_ns(), Event::Quarantine { member, boot });
+                self.corruption.findings.insert((member, self.members[member].boot));
             }
         }
     }
 
-    fn health(&self, member: usize) -> Option<Health> {
-        let this = &self.members[member];
-        let Some(run) = &this.run else {
-            return self
-                .corruption
-                .damaged
-                .get(&member)
-                .filter(|it| it.attempts > 0)
-                .map(|_| Health::Repairing);
-        };
-        Some(match run.member.node().role().leader {
-            _ if self.corruption.findings.contains(&(member, this.boot)) => Health::Corrupt,
-            0 => Health::Unhealthy,
-            _ => Health::Healthy,
-        })
+    /// Whether a running member knows of corruption.
+    pub(super) fn is_corrupt(&self, member: usize) -> bool {
+        !self.is_healed && self.corruption.findings.contains(&(member, self.members[member].boot))
     }
 
-    fn poll_health(&self, member: usize) -> BTreeMap<u64, Health> {
+    fn health(&self, member: usize) -> Option<Health> {
+        if self.members[member].run.is_some() {
+            return Some(self.health_of_process(member));
+        }
+        self.corruption.damaged.get(&member).filter(|it| it.attempts > 0).map(|_| Health::Repairing)
+    }
+
+    pub(super) fn poll_health(&self, member: usize) -> BTreeMap<u64, Health> {
         let reached = |at: usize| at != member && !self.is_cut(member, at) && !self.is_cut(at, member);
         let peers = self.by_id.iter().filter(|(_, at)| reached(**at));
         peers.filter_map(|(id, at)| Some((*id, self.health(*at)?))).collect()
     }
 
-    /// A running member that knows of corruption polls its peers, and stops if it may.
-    pub(super) fn consider_quarantine(&mut self, member: usize) {
-        let Some(run) = self.members[member].run.as_ref().filter(|_| !self.is_healed) else { return };
-        let cluster = run.member.applier().cluster().clone();
-        let needed = may_quarantine(&cluster, &self.poll_health(member)).err();
-        let agreement = self.corruption.divergence.provenance(member).agreement();
-        let evidence = Evidence { database: Database::Degraded, agreement, needed, ..Evidence::default() };
-        if decide(&evidence) != Action::Quarantine {
-            let boot = self.members[member].boot;
-            return self.after(RETRY_TICKS * self.tick_ns(), Event::Quarantine { member, boot });
-        }
-        let voters = cluster.conf_state().voters;
+    /// A running member that knows of corruption stops for a repair.
+    pub(super) fn quarantine(&mut self, member: usize) {
+        let run = self.members[member].run.as_ref().expect("it runs");
+        let (voters, boot) = (run.published.cluster.conf_state().voters, self.members[member].boot);
         let stays =
             |id: &&u64| self.by_id.get(id).is_some_and(|at| *at != member && self.members[*at].run.is_some());
         let staying = voters.iter().filter(stays).count();
@@ -148,10 +138,18 @@ impl World {
             "member {member} quarantines itself and leaves no quorum"
         );
         self.trace.note(self.now, member, "quarantine", 0, 0);
-        self.stop_and_damage(member);
+        self.stop_and_damage(member, &Damage::ALL);
+        // The files on a full disk are left intact.
+        if !self.is_stale(member, boot) {
+            self.crash(member, false);
+        }
     }
 
-    fn stop_and_damage(&mut self, member: usize) {
+    pub(super) fn restart_without_database(&mut self, member: usize) {
+        self.stop_and_damage(member, &[Damage::Deleted]);
+    }
+
+    fn stop_and_damage(&mut self, member: usize, kinds: &[Damage]) {
         let this = &mut self.members[member];
         let Some(run) = this.run.as_mut().filter(|_| !this.is_tight) else { return };
         if let Err(Died(text)) = run.save_checksums() {
@@ -162,9 +160,7 @@ impl World {
         // Otherwise the limit of repairs per hour would end them early in every run.
         this.wall_ahead += self.corruption.random.below(3600) * SECOND;
         let image = this.disk.snapshot_after_kill();
-        let kinds =
-            [Damage::Deleted, Damage::BitFlip, Damage::MisdirectedWrite, Damage::LostWrites, Damage::WalHole];
-        let kind = self.corruption.random.pick(&kinds);
+        let kind = self.corruption.random.pick(kinds);
         let (damage, terms) =
             self.damage(member, kind).unwrap_or_else(|Died(text)| panic!("{kind:?}: {text}"));
         self.trace.note(self.now, member, "corrupt", damage as u64, 0);

@@ -127,14 +127,15 @@ impl World {
         }
     }
 
-    /// A leader hands over by itself. Unless its WAL stands still, it may not do so soon after it was told to lead.
+    /// A leader hands over by itself. Unless its WAL stands still or it is isolated, it may not do so soon after it was
+    /// told to lead.
     pub(super) fn transferring(&mut self, member: usize, reason: TransferReason) {
         self.trace.note(self.now, member, "hands over", reason as u64, 0);
         let election = self.settings.election_ticks * self.tick_ns();
         if let Some(told) = self.told_to_lead.get(&(member, self.members[member].boot)) {
             let is_on_hold = (told + election..told + TRANSFER_HOLD_ELECTIONS * election).contains(&self.now);
             ensure!(
-                reason == TransferReason::Stall || !is_on_hold,
+                matches!(reason, TransferReason::Stall | TransferReason::Isolated) || !is_on_hold,
                 Liveness,
                 "member {member} hands over for {reason:?}, although it was told to lead at {told}"
             );

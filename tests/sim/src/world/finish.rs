@@ -33,6 +33,7 @@ impl World {
         self.disturbances += 1;
         self.cut.clear();
         self.confidant = None;
+        self.end_divergence();
         (self.network.is_steady, self.timing.is_steady) = (true, true);
         self.wake_all();
         for member in 0..self.members.len() {
@@ -56,6 +57,8 @@ impl World {
     fn wake_all(&mut self) {
         let late = (self.now + WAITS_FOR_END_NS, 0)..;
         let waiting = self.queue.range(late).filter(|(_, event)| event.process().is_some());
+        // A supervisor ignores a timer that expires early, and would then have none.
+        let waiting = waiting.filter(|(_, event)| !matches!(***event, Event::Supervise { .. }));
         for key in waiting.map(|(key, _)| *key).collect::<Vec<_>>() {
             let event = self.queue.remove(&key).expect("it was there");
             let delay = self.timing.below(5_000_000);
@@ -185,7 +188,7 @@ impl World {
         60 * self.settings.election_ticks + 40 * second
     }
 
-    fn wait(&mut self, what: &str, is_there: impl Fn(&World) -> Option<String>) {
+    pub(super) fn wait(&mut self, what: &str, is_there: impl Fn(&World) -> Option<String>) {
         self.wait_up_to(self.bound(), what, is_there);
     }
 
@@ -233,7 +236,7 @@ impl World {
     }
 
     /// Says why not all members are at the end of the log, if they are not.
-    fn not_together(&self) -> Option<String> {
+    pub(super) fn not_together(&self) -> Option<String> {
         if self.leader().is_none() {
             return Some("there is no leader".to_owned());
         }

@@ -11,7 +11,7 @@ use etcdserver::now::MILLISECOND;
 use etcdserver::{Config, member};
 
 use super::{Event, World};
-use crate::failure::{Checker, fail};
+use crate::failure::{Checker, ensure, fail};
 use crate::member::{Died, Machine, Promise, Tuning, Turn, disk_of};
 
 impl World {
@@ -221,8 +221,13 @@ impl World {
         if !is_planned {
             fail(Checker::Product, format!("member {member} ended: {text}"));
         }
-        // After a failed sync the page cache cannot be trusted, so the whole machine goes down.
-        self.crash(member, true);
+        let boot = self.members[member].boot;
+        self.report_failure(member);
+        ensure!(
+            self.is_stale(member, boot),
+            Supervisor,
+            "member {member} has its files, and survives: {text}"
+        );
     }
 
     /// Ends the process. In a power cut, some of what was not synced may be lost.
@@ -317,6 +322,7 @@ impl World {
             self.after(self.tick_ns(), Event::Defragment { member, boot });
         }
         self.wake(member, self.now + 1_000);
+        self.start_supervisor(member);
     }
 
     /// Ends a member for good, after it has applied its own removal.
@@ -342,6 +348,11 @@ impl World {
             return self.after(1_000_000_000, Event::Leave { member, boot });
         }
         self.by_id.insert(id, member);
+        self.supervise(member, Some(etcdserver::supervisor::Input::Removed));
+    }
+
+    /// Ends a process that nobody starts again.
+    pub(super) fn stop_for_good(&mut self, member: usize) {
         self.trace.note(self.now, member, "leave", 0, 0);
         self.members[member].run = None;
         self.members[member].is_gone = true;

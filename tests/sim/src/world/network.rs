@@ -81,6 +81,9 @@ impl World {
         }
         self.race_with_disarm(to, &message);
         let kind = message.r#type();
+        if matches!(kind, MessageType::MsgAppResp | MessageType::MsgVoteResp) {
+            self.check_acknowledgement(from);
+        }
         if self.members[to].is_gone || self.members[to].run.is_none() || self.is_cut(from, to) {
             // Sometimes the sender notices that a connection is refused or stuck.
             if self.network.per_mille(200) {

@@ -155,6 +155,7 @@ impl World {
     pub(super) fn tell(&mut self, member: usize, to: ReplyTo, told: Told) {
         match told {
             told if to.asker == Asker::Task => self.resume(member, to, &told),
+            told if to.asker == Asker::Peer => self.write_answered(member, to, &told),
             Told::ReadReady => self.serve(member, to.stream),
             told => self.reply(to.stream, Answer::Told(told)),
         }

@@ -32,6 +32,8 @@ impl World {
             history: History::default(),
             clients: Clients::new(seed),
             corruption: Corruption::new(seed),
+            disaster: super::disaster::Disaster::new(seed),
+            supervision: super::supervision::Supervision::new(seed),
             rights: Rights::new(seed),
             space: super::space::Space::new(seed),
             watchers: Watchers::new(seed),
@@ -70,6 +72,9 @@ impl World {
             let delay = self.chance.below(self.tick_ns() * 5);
             self.after(delay, Event::Start { member: at });
         }
+    }
+
+    fn start_workload(&mut self) {
         let tick = self.tick_ns();
         self.after(tick * 10, Event::Client);
         if self.settings.member_ticks > 0 {
@@ -84,6 +89,7 @@ impl World {
 
     /// Runs both phases.
     pub(crate) fn run(&mut self) {
+        self.start_workload();
         let end = self.settings.safety_ticks * self.tick_ns();
         self.run_until(end);
         self.heal();
@@ -113,6 +119,9 @@ impl World {
 
     fn event(&mut self, event: Box<Event>) {
         if let Some(member) = event.process() {
+            if self.is_halted(member) && !matches!(*event, Event::Supervise { .. }) {
+                return;
+            }
             let until = self.members[member].paused_until;
             if until > self.now {
                 // After a pause, a process handles clients, peers and its own timers in random order.
@@ -154,7 +163,7 @@ impl World {
             Event::Start { member } => self.start(member),
             Event::Cut { member, .. } if self.is_healed => _ = member,
             Event::Cut { member, .. } => self.crash(member, true),
-            Event::Quarantine { member, .. } => self.consider_quarantine(member),
+            Event::Supervise { member, request, .. } => self.supervisor_event(member, request.as_ref()),
             Event::Leave { member, .. } => self.leave(member),
         }
     }
@@ -186,6 +195,7 @@ impl Event {
             | Event::Defragment { member, .. }
             | Event::Hub { member, .. }
             | Event::CatchUp { member, .. }
+            | Event::Supervise { member, .. }
             | Event::Request { member, .. } => Some(*member),
             _ => None,
         }
@@ -201,7 +211,7 @@ impl Event {
             | Event::Hub { member, boot, .. }
             | Event::CatchUp { member, boot }
             | Event::Cut { member, boot }
-            | Event::Quarantine { member, boot }
+            | Event::Supervise { member, boot, .. }
             | Event::Leave { member, boot } => Some((*member, *boot)),
             _ => None,
         }

@@ -9,6 +9,7 @@ use etcdserver::membership::Member;
 use etcdserver::repair::compare::{Comparison, DatabaseReport, Sample};
 use etcdserver::repair::decision::Agreement;
 use etcdserver::repair::provenance::Provenance;
+use etcdserver::supervisor::Input;
 use mvcc::HashKv;
 
 use crate::failure::ensure;
@@ -53,29 +54,45 @@ impl Divergence {
 }
 
 impl World {
-    /// Sometimes gives one member wrong data, lets the running members compare themselves, or resolves a difference.
-    pub(super) fn diverge_and_compare(&mut self) {
-        let running = self.running();
+    /// Sometimes gives one member wrong data, or resolves a difference.
+    pub(super) fn diverge_sometimes(&mut self) {
         if self.corruption.damaged.is_empty() && self.corruption.random.per_mille(400) {
+            let running = self.running();
             let origin =
                 self.corruption.divergence.origin.is_none().then(|| self.corruption.random.pick(&running));
-            self.corruption.divergence =
-                Divergence { origin, wrong: origin.into_iter().collect(), ..Divergence::default() };
-        }
-        if self.corruption.random.per_mille(600) {
-            running.iter().chain(&running).for_each(|member| self.compare_with_peers(*member));
+            self.end_divergence();
+            self.corruption.divergence.origin = origin;
+            self.corruption.divergence.wrong.extend(origin);
         }
     }
 
-    fn compare_with_peers(&mut self, member: usize) {
-        let cluster = self.members[member].run.as_ref().expect("it runs").member.applier().cluster();
+    /// All members have the same data again, which they learn from their next comparisons.
+    pub(in crate::world) fn end_divergence(&mut self) {
+        let provenances = std::mem::take(&mut self.corruption.divergence.provenances);
+        self.corruption.divergence = Divergence { provenances, ..Divergence::default() };
+    }
+
+    /// What a member has stored about its comparisons.
+    pub(in crate::world) fn provenance(&self, member: usize) -> Provenance {
+        self.corruption.divergence.provenance(member)
+    }
+
+    pub(in crate::world) fn store_provenance(&mut self, member: usize) {
+        let provenance = self.status(member).provenance;
+        self.corruption.divergence.provenances.insert(member, provenance);
+    }
+
+    /// Makes the comparison that a member's supervisor has requested, and judges what it concludes.
+    pub(in crate::world) fn compare_with_peers(&mut self, member: usize) {
+        let cluster = self.members[member].run.as_ref().expect("it runs").published.cluster.clone();
         let comparison = self.survey(member, cluster.members(), cluster.conf_state().voters.len());
+        let (is_wrong, was_isolated) =
+            (self.corruption.divergence.wrong.contains(&member), self.status(member).is_isolated());
+        self.supervise(member, Some(Input::Compared(comparison.clone())));
         let Some(own) = comparison.samples.iter().find(|sample| sample.id == cluster.local_id()) else {
             return;
         };
-        let (judgment, divergence) = (comparison.judge(own), &mut self.corruption.divergence);
-        let is_wrong = divergence.wrong.contains(&member);
-        if is_wrong && judgment.is_confirmed() {
+        if is_wrong && comparison.judge(own).is_confirmed() {
             let agreeing = comparison.samples.iter().filter(|it| it.is_voter && it.hash == own.hash).count();
             ensure!(
                 agreeing == comparison.voters,
@@ -83,19 +100,16 @@ impl World {
                 "copies of wrong data confirm it for member {member}"
             );
             // No voter has anything else, so this is now the data of the cluster.
-            *divergence = Divergence::default();
-            return;
+            return self.end_divergence();
         }
-        let provenance = divergence.provenances.entry(member).or_default();
-        let was_outvoted = provenance.agreement() == Agreement::Outvoted;
-        provenance.observe(&judgment);
         ensure!(
-            is_wrong || was_outvoted || provenance.agreement() != Agreement::Outvoted,
+            is_wrong || was_isolated || !self.status(member).is_isolated(),
             Hash,
             "member {member} has correct data, but stops serving it: {comparison:?}"
         );
+        let divergence = &mut self.corruption.divergence;
         if divergence.origin == Some(member) && is_wrong {
-            divergence.is_noticed = provenance.divergence.is_some();
+            divergence.is_noticed = divergence.provenance(member).divergence.is_some();
         }
     }
 
