@@ -137,7 +137,7 @@ impl World {
         match sequel {
             Sequel::Nothing => self.lose_more(victim, writes),
             Sequel::MovedBack => {
-                self.disaster.lost.values_mut().for_each(|it| it.accident = Accident::Undone)
+                self.disaster.lost.values_mut().for_each(|it| it.accident = Accident::Undone);
             }
             Sequel::Removed => self.remove(victim, writes),
             Sequel::PeersRestored => self.begin_other_history(victim, &backup),
