@@ -72,6 +72,7 @@ fn serve(bytes: &[u8]) {
         if at == bytes.len() {
             break;
         }
+        connection.compress();
         connection.output().take_all();
     }
 }

@@ -6,7 +6,8 @@ use crate::error::Error;
 use crate::frame::{self, HEAD_BYTES, Head, PREFACE, flag, kind, setting};
 use crate::hpack::decode::Decoder;
 use crate::limits::{
-    FRAME_MAX_BYTES, HANDSHAKE_MS, HEADER_LIST_MAX_BYTES, OUTPUT_PAUSE_BYTES, TURN_REPLIES_BYTES,
+    FRAME_MAX_BYTES, HANDSHAKE_MS, HEADER_LIST_MAX_BYTES, OUTPUT_PAUSE_BYTES, TURN_DECOMPRESSED_BYTES,
+    TURN_REPLIES_BYTES,
 };
 use crate::message::code;
 use crate::metadata::Metadata;
@@ -138,6 +139,8 @@ pub struct Connection {
     pub(crate) peer_stream_window: i64,
     pub(crate) recv_window: i64,
     pub(crate) recv_unacked: u32,
+    /// Bytes of requests that the current `receive` has decompressed.
+    pub(crate) decompressed: usize,
 }
 
 impl Connection {
@@ -182,6 +185,7 @@ impl Connection {
             max_stream: 0,
             peer_stream_window: 65_535,
             recv_unacked: 0,
+            decompressed: 0,
             stopped_early: false,
         }
     }
@@ -220,7 +224,11 @@ impl Connection {
         self.stopped_early = true;
         let made = |replies: &Replies| replies.out.len() + replies.queued_bytes();
         let before = made(&self.replies);
-        while self.wants_input() && made(&self.replies) <= before + TURN_REPLIES_BYTES {
+        self.decompressed = 0;
+        while self.wants_input()
+            && made(&self.replies) <= before + TURN_REPLIES_BYTES
+            && self.decompressed <= TURN_DECOMPRESSED_BYTES
+        {
             let Some(head) = input.get(at..at + HEAD_BYTES) else { return self.all_used(at) };
             let head = Head::parse(head.try_into().expect("nine bytes"));
             if head.len > FRAME_MAX_BYTES {

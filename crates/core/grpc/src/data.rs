@@ -206,8 +206,12 @@ impl Connection {
         let gzip = self.replies.streams.at(slot).gzip;
         match packed {
             1 if gzip => match message::gunzip(message, max) {
-                Ok(message) => self.deliver(slot, id, &message, sink),
+                Ok(message) => {
+                    self.decompressed += message.len();
+                    self.deliver(slot, id, &message, sink);
+                }
                 Err(GunzipError::TooLarge) => {
+                    self.decompressed += max;
                     let text = format!("grpc: received message after decompression larger than max {max}");
                     self.fail_call(slot, code::RESOURCE_EXHAUSTED, &text, sink);
                 }

@@ -51,6 +51,7 @@
 //! floods.
 
 mod abuse;
+mod compression;
 mod connection;
 mod control;
 mod data;

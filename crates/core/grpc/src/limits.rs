@@ -56,6 +56,12 @@ pub(crate) const OUTPUT_KEEP_BYTES: usize = 64 * 1024;
 /// takes turns with other connections.
 pub(crate) const TURN_REPLIES_BYTES: usize = 4 * 1024 * 1024;
 
+/// Bytes of a connection's replies that are compressed before other connections take their turn.
+pub(crate) const COMPRESSION_STEP_BYTES: usize = 32 * 1024;
+
+/// `receive` stops after decompressing this many bytes of requests, which a few kilobytes of input can stand for.
+pub(crate) const TURN_DECOMPRESSED_BYTES: usize = 1024 * 1024;
+
 /// Bytes of replies that wait for flow control, over all streams of a connection. Above this, new streams are
 /// answered with REFUSED_STREAM until the client has read some, unless the server has a budget.
 pub const QUEUED_MAX_BYTES: usize = 512 * 1024 * 1024;

@@ -119,9 +119,13 @@ pub(crate) fn bad_base64(value: &[u8]) -> Option<usize> {
     }
 }
 
+pub(crate) fn gzip_encoder() -> flate2::write::GzEncoder<Vec<u8>> {
+    flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default())
+}
+
 /// Compresses a message.
 pub(crate) fn gzip(data: &[u8]) -> Vec<u8> {
-    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
+    let mut encoder = gzip_encoder();
     encoder.write_all(data).expect("writing to memory");
     encoder.finish().expect("writing to memory")
 }

@@ -19,7 +19,7 @@ use crate::limits::{
     CRUMB_BYTES, DIRECT_MAX_BYTES, ENDED_MAX, FRAME_MAX_BYTES, OUTPUT_PAUSE_BYTES, RESET_MEMORY,
     SENT_MESSAGE_MAX_BYTES, SHARE_MIN_BYTES, TURN_OUTPUT_BYTES,
 };
-use crate::message::{self, PREFIX_BYTES, code};
+use crate::message::{PREFIX_BYTES, code};
 use crate::out::OutBuf;
 use crate::stream::{Finish, SendQueue, Streams};
 use crate::tally::Tally;
@@ -50,6 +50,8 @@ pub struct Replies {
     /// may still come.
     late_ends: u32,
     drained: Vec<u32>,
+    /// The streams with messages to compress, oldest first, so that only one has an encoder. Some may be closed.
+    pub(crate) compressing: VecDeque<u32>,
     pub(crate) tally: Tally,
     /// On a connection without a socket: the calls with something to fetch.
     pub(crate) changed: Option<Vec<u32>>,
@@ -73,6 +75,7 @@ impl Replies {
             resets: VecDeque::new(),
             late_ends: 0,
             drained: Vec::new(),
+            compressing: VecDeque::new(),
             tally: Tally::default(),
             changed: None,
             library: None,
@@ -249,21 +252,14 @@ impl Replies {
     }
 
     fn queue_message(&mut self, slot: usize, message: Vec<u8>) -> Result<(), Finish> {
-        let s = self.streams.at(slot);
-        // As grpc-go: an empty message is not compressed.
-        if s.gzip && !message.is_empty() {
-            let packed = message::gzip(&message);
-            self.queue_framed(slot, 1, packed.len(), |queue| queue.push_shared(packed.into()))
+        if self.streams.at(slot).gzip {
+            self.queue_compressed(slot, vec![message.into()])
         } else {
             self.queue_framed(slot, 0, message.len(), |queue| queue.push_shared(message.into()))
         }
     }
 
     fn write_pieces(&mut self, slot: usize, pieces: impl IntoIterator<Item = Bytes>) -> Result<(), Finish> {
-        if self.streams.at(slot).gzip {
-            return self
-                .write_message(slot, |out| pieces.into_iter().for_each(|p| out.extend_from_slice(&p)));
-        }
         let pieces: Vec<Bytes> = pieces.into_iter().collect();
         let n = pieces.iter().map(Bytes::len).sum();
         if n <= self.streams.at(slot).copied_bytes_max() {
@@ -271,6 +267,9 @@ impl Replies {
         }
         let method = self.streams.at(slot).method;
         self.tally.sent(method, n);
+        if self.streams.at(slot).gzip {
+            return self.queue_compressed(slot, pieces);
+        }
         let is_paced = self.streams.at(slot).is_paced;
         self.queue_framed(slot, 0, n, |queue| {
             for piece in pieces {
@@ -283,7 +282,7 @@ impl Replies {
         })
     }
 
-    fn queue_framed(
+    pub(crate) fn queue_framed(
         &mut self,
         slot: usize,
         packed: u8,
@@ -524,7 +523,7 @@ impl Replies {
         while self.out.len() < TURN_OUTPUT_BYTES && !self.is_blocked {
             let Some(slot) = self.streams.next_ready() else { return };
             let s = self.streams.at(slot);
-            let (id, queued) = (s.id, s.queue.len());
+            let (id, queued) = (s.id, s.queue.framed_len());
             let n = (queued.min(FRAME_MAX_BYTES) as i64).min(s.send_window).min(self.send_window) as usize;
             if queued > 0 && self.send_window <= 0 {
                 // The stream keeps its place until the connection's window opens.

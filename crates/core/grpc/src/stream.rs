@@ -12,6 +12,7 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
+use crate::compression::Backlog;
 use crate::limits::{DRAINED_BYTES, FRAME_MAX_BYTES, SHARE_MIN_BYTES, SPARE_STREAM_BYTES, SPARE_STREAMS_MAX};
 use crate::message::PREFIX_BYTES;
 use crate::metadata::Metadata;
@@ -77,10 +78,17 @@ pub(crate) struct SendQueue {
     reported: usize,
     /// A counter of the bytes that have left a paced queue.
     sent: u64,
+    /// What follows the pieces once it is compressed.
+    pub(crate) backlog: Option<Box<Backlog>>,
 }
 
 impl SendQueue {
     pub(crate) fn len(&self) -> usize {
+        self.bytes + self.backlog.as_ref().map_or(0, |backlog| backlog.bytes)
+    }
+
+    /// The bytes that are ready to be sent.
+    pub(crate) fn framed_len(&self) -> usize {
         self.bytes
     }
 
@@ -290,7 +298,11 @@ impl Stream {
 
     /// Whether the stream has a frame to send that its own window allows.
     pub(crate) fn can_send(&self) -> bool {
-        if self.queue.bytes > 0 { self.send_window > 0 } else { self.finish.is_some() && !self.ended }
+        if self.queue.bytes > 0 {
+            self.send_window > 0
+        } else {
+            self.finish.is_some() && !self.ended && self.queue.backlog.is_none()
+        }
     }
 }
 
@@ -364,13 +376,13 @@ impl Streams {
 
     fn update_paced_memory(&mut self, slot: usize) {
         let queue = &mut self.slots[slot].queue;
-        let memory = queue.bytes - queue.accounted + queue.pieces.len() * PIECE_OVERHEAD_BYTES;
+        let memory = queue.len() - queue.accounted + queue.pieces.len() * PIECE_OVERHEAD_BYTES;
         self.paced_memory = self.paced_memory + memory - std::mem::replace(&mut queue.reported, memory);
     }
 
     pub(crate) fn paced_streams(&self) -> impl Iterator<Item = PacedStream> {
         let paced = self.slots.iter().filter(|s| s.is_paced);
-        paced.map(|s| PacedStream { call: s.id, queued: s.queue.bytes, sent: s.queue.sent })
+        paced.map(|s| PacedStream { call: s.id, queued: s.queue.len(), sent: s.queue.sent })
     }
 
     pub(crate) fn open(&self) -> usize {
@@ -405,8 +417,8 @@ impl Streams {
         if self.last.0 == s.id {
             self.last = (0, 0);
         }
-        self.queued -= s.queue.bytes;
-        self.paced -= if std::mem::take(&mut s.is_paced) { s.queue.bytes } else { 0 };
+        self.queued -= s.queue.len();
+        self.paced -= if std::mem::take(&mut s.is_paced) { s.queue.len() } else { 0 };
         self.partial -= s.kept();
         let left_in_line = s.in_ready;
         s.id = 0;
@@ -434,7 +446,7 @@ impl Streams {
         }
         s.subtype = None;
         s.finish = None;
-        if s.queue.bytes > 0 || s.queue.pieces.capacity() > 0 {
+        if s.queue.len() > 0 || s.queue.pieces.capacity() > 0 {
             self.paced_memory -= std::mem::take(&mut s.queue).reported;
         }
         self.free.push(slot as u32);
@@ -502,7 +514,7 @@ impl Streams {
     /// Checks the invariants at the head of this file.
     #[cfg(test)]
     pub(crate) fn check(&self) {
-        assert_eq!(self.queued, self.slots.iter().map(|s| s.queue.bytes).sum::<usize>());
+        assert_eq!(self.queued, self.slots.iter().map(|s| s.queue.len()).sum::<usize>());
         assert_eq!(self.partial, self.slots.iter().map(Stream::kept).sum::<usize>());
         for (id, slot) in &self.index {
             assert_eq!(self.slots[*slot as usize].id, *id);
@@ -520,7 +532,7 @@ impl Streams {
     #[cfg(test)]
     pub(crate) fn footprint(&self) -> usize {
         let of_streams: usize =
-            self.slots.iter().map(|s| s.body.capacity() + s.meta.footprint() + s.queue.bytes).sum();
+            self.slots.iter().map(|s| s.body.capacity() + s.meta.footprint() + s.queue.len()).sum();
         self.slots.capacity() * size_of::<Stream>()
             + of_streams
             + (self.free.capacity() + 2 * self.ready.capacity()) * 4

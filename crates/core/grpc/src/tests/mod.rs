@@ -10,6 +10,7 @@ use crate::hpack::put_int;
 use crate::{Connection, Error, Kind, Metadata, Method, PlainRequest, Replies, Settings, Sink};
 
 mod basics;
+mod compression;
 mod decline;
 mod floods;
 mod flow;
@@ -214,6 +215,7 @@ impl Pair {
     /// Reads everything that the server has to send.
     pub(crate) fn flush(&mut self) {
         loop {
+            while self.c.compress() {}
             let bytes = self.c.output().take_all();
             if bytes.is_empty() {
                 return;

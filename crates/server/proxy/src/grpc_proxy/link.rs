@@ -175,6 +175,7 @@ impl Link {
                 }
             }
         }
+        let is_compressing = connection.compress();
         let (writes, had_turn) = write(connection, stream)?;
         self.count(connection);
         self.moved.notify_waiters();
@@ -183,6 +184,8 @@ impl Link {
         }
         let reads = connection.wants_input();
         let time = connection.next_wakeup().map_or(IDLE, |at| Duration::from_millis(at.saturating_sub(now)));
+        // Unlike `goes_on`, a wait without delay still reads, so that the client can cancel the call.
+        let time = if is_compressing { Duration::ZERO } else { time };
         Ok(Some(Wait { reads, writes, goes_on: had_turn || takes(connection, input), time }))
     }
 
