@@ -14,7 +14,7 @@ use crate::db::{MODE, Options};
 use crate::error::{Error, Result};
 use crate::meta::{Meta, NO_FREELIST};
 use crate::page::{BUCKET_HEADER, ELEMENT, Element, HEADER, KEY_MAX, VALUE_MAX, write_branch, write_leaf};
-use crate::rebuild::{NewRoot, cut_branches};
+use crate::rebuild::{NewRoot, cut_branches, pair_pages};
 use crate::view::View;
 
 /// Bytes that are written at once.
@@ -122,8 +122,10 @@ impl BulkWriter {
         }
         tree.last_key.clear();
         tree.last_key.extend_from_slice(key);
-        let size = tree.leaf.size() + ELEMENT + key.len() + value.len();
-        if size > self.leaf_bytes && !tree.leaf.elements.is_empty() {
+        let (used, size) = (tree.leaf.size(), ELEMENT + key.len() + value.len());
+        let is_pair =
+            tree.leaf.elements.len() == 1 && pair_pages(used - HEADER, size, self.page_size).is_some();
+        if used + size > self.leaf_bytes && !tree.leaf.elements.is_empty() && !is_pair {
             self.flush_leaf(tree)?;
         }
         tree.leaf.push(bucket, key, value);

@@ -19,7 +19,7 @@ mod shape;
 use bytes::Bytes;
 
 use self::shape::child_bytes;
-pub(crate) use self::shape::{cut_branches, height};
+pub(crate) use self::shape::{cut_branches, height, pair_pages};
 use crate::alloc::Extent;
 use crate::batch::Op;
 use crate::error::{Error, Result};
@@ -82,7 +82,7 @@ struct Branches<'a> {
 pub(crate) struct Rebuild<'n, 'a> {
     old: &'a Pages,
     new: &'n mut NewPages,
-    /// Bytes a leaf may have, header included; a single larger element gets a leaf of its own.
+    /// Bytes a leaf may have, header included, unless it holds one large element or a pair (see [`pair_pages`]).
     leaf_bytes: usize,
     /// Whether the tree is the bucket of buckets, in which every put is a bucket.
     puts_are_buckets: bool,
@@ -289,7 +289,10 @@ impl<'n, 'a> Rebuild<'n, 'a> {
         let mut left = self.leaves.bytes;
         let mut start = 0;
         let capacity = self.leaf_bytes - HEADER;
-        while start < open.len() && (flush != Flush::KeepTail || left > 2 * capacity) {
+        // The last element may form a pair with the next one.
+        while start < open.len()
+            && (flush != Flush::KeepTail || (left > 2 * capacity && start + 1 < open.len()))
+        {
             let share = flush == Flush::Close && left > capacity && left <= 2 * capacity;
             let target = if share { left.div_ceil(2) } else { capacity };
             let (end, bytes, id) = self.write_one_leaf(&open[start..], left, target);
@@ -315,12 +318,14 @@ impl<'n, 'a> Rebuild<'n, 'a> {
         let page_size = self.new.page_size();
         let pages_for = |bytes: usize| (HEADER + bytes).div_ceil(page_size) as u64;
         let min = pages_for(elements[0].size());
-        let want = pages_for(left.min(target)).max(min);
+        let pair =
+            elements.get(1).and_then(|second| pair_pages(elements[0].size(), second.size(), page_size));
+        let want = pages_for(left.min(target)).max(pair.map_or(min, |pages| pages as u64));
         let room = self.new.available(min, want) as usize * page_size - HEADER;
         let mut bytes = 0;
         let mut count = 0;
         for element in elements.iter().take(COUNT_MAX) {
-            if bytes + element.size() > room || bytes >= target {
+            if bytes + element.size() > room || (bytes >= target && !(count == 1 && pair.is_some())) {
                 break;
             }
             bytes += element.size();

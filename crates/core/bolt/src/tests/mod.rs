@@ -7,6 +7,7 @@ mod checksums;
 mod cold_cache;
 mod faults;
 mod hostile;
+mod leaf_size;
 mod model;
 mod packed;
 mod ping_pong;

@@ -1,0 +1,48 @@
+//! The space that values of one size take, compared with bbolt's layout.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use disk::Disk;
+use disk::mem::MemDisk;
+
+use crate::page::{ELEMENT, HEADER};
+use crate::tests::support::{check, open, puts, revision_key, small};
+
+const PAGE: usize = 4096;
+const RECORDS: usize = 60;
+
+/// bbolt fills a leaf to nine tenths of a page, but with at least two elements (`splitIndex` in its `node.go`).
+fn bbolt_bytes(element: usize) -> u64 {
+    let per_leaf = ((PAGE * 9 / 10 - HEADER) / element).max(2);
+    (RECORDS.div_ceil(per_leaf) * (HEADER + per_leaf * element).next_multiple_of(PAGE)) as u64
+}
+
+/// A value of 9,000 bytes had a leaf of three pages to itself, while two of them share five pages in upstream etcd.
+#[test]
+fn values_of_up_to_64_kib_take_no_more_pages_than_in_bbolt() {
+    /// The metas, the root bucket and a branch.
+    const OTHER_BYTES: u64 = 4 * PAGE as u64;
+    let keys: Vec<Vec<u8>> = (0..RECORDS as u64).map(|n| revision_key(n, 0)).collect();
+    for len in [1_000, 2_100, 4_200, 6_200, 8_200, 9_000, 10_300, 12_400, 17_000, 33_000, 65_536] {
+        let (value, limit) =
+            (vec![1; len], bbolt_bytes(ELEMENT + keys[0].len() + len) * 103 / 100 + OTHER_BYTES);
+        let entries: Vec<(&[u8], &[u8])> = keys.iter().map(|key| (&key[..], &value[..])).collect();
+        for per_commit in [1, 7, RECORDS] {
+            let disk = MemDisk::new();
+            let mut db = open(&disk, &small()).unwrap();
+            for part in entries.chunks(per_commit) {
+                db.commit(&puts(b"key", part)).unwrap();
+            }
+            check(&db, "filled");
+            assert!(
+                db.sizes().live <= limit,
+                "{len} bytes, {per_commit} per commit: {:?} > {limit}",
+                db.sizes()
+            );
+            let disk: Arc<dyn Disk> = Arc::new(disk);
+            let copied = crate::bulk::copy(&db.reader().view(), &disk, Path::new("/copy"), &small()).unwrap();
+            assert!(copied <= limit, "{len} bytes: a copy has {copied} > {limit}");
+        }
+    }
+}
