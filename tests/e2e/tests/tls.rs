@@ -252,6 +252,43 @@ fn large_values_pass_through_tls() {
     assert!(all.lines().all(|line| line == value));
 }
 
+/// The key exchange that a port chooses among these. A ClientHello without key shares makes the server name it.
+fn chosen_group(port: u16, offered: &[u16]) -> u16 {
+    let words = |words: &[u16]| words.iter().flat_map(|word| word.to_be_bytes()).collect::<Vec<u8>>();
+    let sized = |bytes: &[u8]| [&words(&[bytes.len() as u16]), bytes].concat();
+    let extension = |kind: u16, body: &[u8]| [words(&[kind]), sized(body)].concat();
+    let (versions, groups) = (extension(43, &[2, 3, 4]), extension(10, &sized(&words(offered))));
+    let (signatures, no_shares) =
+        (extension(13, &sized(&words(&[0x403, 0x603, 0x804]))), extension(51, &[0, 0]));
+    let extensions = sized(&[versions, groups, signatures, no_shares].concat());
+    let hello = [&[3, 3][..], &[7; 32], &[0], &sized(&words(&[0x1301])), &[1, 0], &extensions].concat();
+    let mut stream = connect(("127.0.0.1", port));
+    let record = [&[0x16, 3, 1][..], &sized(&[&[1, 0][..], &sized(&hello)].concat())].concat();
+    stream.write_all(&record).expect("the port is open");
+    let mut head = [0; 5];
+    stream.read_exact(&mut head).expect("a record");
+    let mut retry = vec![0; usize::from(u16::from_be_bytes([head[3], head[4]]))];
+    stream.read_exact(&mut retry).expect("a HelloRetryRequest");
+    let key_share = retry.windows(6).rfind(|bytes| bytes[..4] == [0, 51, 0, 2]).expect("a group");
+    u16::from_be_bytes([key_share[4], key_share[5]])
+}
+
+/// A migration from upstream etcd silently replaced the post-quantum key exchange with X25519. The tests with upstream's
+/// binaries, which prefer it too, check the exchange itself.
+#[test]
+fn both_ports_offer_the_post_quantum_key_exchange_and_the_classical_ones() {
+    const X25519MLKEM768: u16 = 0x11ec;
+    const X25519: u16 = 29;
+    const P256: u16 = 23;
+    let dir = scratch();
+    let server = Server::on(dir.path(), "https", "https", &["--auto-tls".into(), "--peer-auto-tls".into()]);
+    for port in [server.client, server.peer] {
+        let chosen =
+            [&[X25519MLKEM768, X25519][..], &[X25519], &[P256]].map(|offered| chosen_group(port, offered));
+        assert_eq!(chosen, [X25519MLKEM768, X25519, P256]);
+    }
+}
+
 /// curl, without which HTTP/2 cannot be asked for here.
 ///
 /// If it is missing, this prints a warning and returns `None`; under CI (`CI=true`) that is a failure.

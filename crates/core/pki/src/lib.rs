@@ -23,6 +23,7 @@ pub mod crl;
 mod der;
 mod extensions;
 pub mod files;
+mod hybrid;
 pub mod inspect;
 mod keys;
 pub mod leaf;

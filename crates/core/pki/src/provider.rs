@@ -1,19 +1,21 @@
-//! The cryptography of TLS connections: that of ring, but with private keys parsed as in Go, and without an end
-//! of connections with TLS 1.2.
+//! The cryptography of TLS connections: that of ring, but with private keys parsed as in Go, with a post-quantum
+//! key exchange, and without an end of connections with TLS 1.2.
 
 use std::sync::{Arc, LazyLock};
 
-use rustls::crypto::{CryptoProvider, KeyProvider, ring};
+use rustls::crypto::{CryptoProvider, KeyProvider, SupportedKxGroup, ring};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::SigningKey;
 use rustls::{CipherSuiteCommon, Error, SupportedCipherSuite, Tls12CipherSuite};
 
+use crate::hybrid::X25519MlKem768;
 use crate::keys;
 
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let ring = ring::default_provider();
     let cipher_suites = ring.cipher_suites.iter().copied().map(without_end).collect();
-    Arc::new(CryptoProvider { key_provider: &Keys, cipher_suites, ..ring })
+    let kx_groups = [&[&X25519MlKem768 as &dyn SupportedKxGroup], &ring.kx_groups[..]].concat();
+    Arc::new(CryptoProvider { key_provider: &Keys, cipher_suites, kx_groups, ..ring })
 });
 
 /// The cryptography that every TLS connection of this workspace uses.
