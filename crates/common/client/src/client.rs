@@ -80,6 +80,8 @@ pub struct Config {
     pub max_request_bytes: usize,
     /// Maximum length of an answer.
     pub max_answer_bytes: usize,
+    /// The flow-control window of each call.
+    pub window: crate::Window,
     /// Name in log lines.
     pub logger: String,
     /// Receives the log lines. `None` discards them.
@@ -99,6 +101,7 @@ impl Default for Config {
             keepalive_timeout: PING_LIMIT,
             max_request_bytes: 2 << 20,
             max_answer_bytes: i32::MAX as usize,
+            window: crate::Window::default(),
             logger: "etcd-client".into(),
             log: None,
             lacks_connection: None,
@@ -195,6 +198,7 @@ impl Client {
             keepalive_timeout: config.ping_limit(),
             // As in grpc-go, no endpoint uses the proxy if the first one does not.
             may_use_proxy: Proxy::for_grpc(&first.authority()).is_some(),
+            window: config.window,
         };
         let token = match &config.credentials {
             Some(Credentials::Token(token)) => Some(token.clone()),

@@ -35,6 +35,29 @@ pub(crate) struct Dial {
     pub(crate) keepalive_timeout: Duration,
     /// Whether `HTTPS_PROXY` applies to the endpoints that `NO_PROXY` does not exclude.
     pub(crate) may_use_proxy: bool,
+    pub(crate) window: Window,
+}
+
+/// How much a server may send on one call before the caller reads it. A call transfers at most that much per round trip.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Window {
+    /// The most that Go's client allows. For a client that reads its few calls promptly.
+    #[default]
+    Largest,
+    /// As much as the round trip of the TCP handshake requires. For a client whose calls may stall in large numbers.
+    ByDistance,
+}
+
+impl Window {
+    fn bytes(self, round_trip: Duration) -> u32 {
+        /// A link of a gigabit per second, doubled because the window reopens only when half of it is used.
+        const BYTES_PER_MS: u128 = 256 << 10;
+        let needed = u32::try_from(round_trip.as_millis() * BYTES_PER_MS).unwrap_or(u32::MAX);
+        match self {
+            Window::Largest => CALL_WINDOW_MAX,
+            Window::ByDistance => needed.clamp(CALL_WINDOW_MIN, CALL_WINDOW_MAX),
+        }
+    }
 }
 
 /// Time limit for one attempt to connect, as in gRPC, independent of the caller's deadline.
@@ -45,10 +68,12 @@ const KEEPALIVE_MIN: Duration = Duration::from_secs(10);
 const CALLS_MAX: u32 = 1 << 29;
 /// Most calls at a time on one connection. Members refuse more than 100,000, and do not tell.
 const PLACES_MAX: u32 = 1 << 16;
-/// How much a server may send of one answer, and of all answers of a connection, before somebody reads it. As in
-/// Go's client, the latter is so much that answers which nobody reads do not hold up the others.
-const CALL_WINDOW: u32 = 1 << 20;
+/// The limits of a [`Window`].
+const CALL_WINDOW_MIN: u32 = 1 << 20;
+const CALL_WINDOW_MAX: u32 = 16 << 20;
+/// The window of a whole connection. As in Go's client, responses that nobody reads do not hold up the others.
 const CONNECTION_WINDOW: u32 = 1 << 30;
+const FRAME_DATA: u8 = 0;
 /// Type of the first frame from a server.
 pub(crate) const FRAME_SETTINGS: u8 = 4;
 /// Type of the frame after which a server takes no more calls.
@@ -79,6 +104,8 @@ pub(crate) struct Connection {
     lasting: Arc<()>,
     /// Shared with each call during which the member is expected to serve nothing else.
     pausing: Arc<()>,
+    /// See [`Connection::transfers`].
+    transfers: Arc<AtomicU32>,
     peer: String,
     /// Taken by the pool, because calls may outlive this value.
     pub(crate) closer: Option<Closer>,
@@ -130,6 +157,11 @@ impl Connection {
         Arc::strong_count(&self.pausing) > 1
     }
 
+    /// A counter that changes when response data arrives, or when a full socket accepts more. Pings do not change it.
+    pub(crate) fn transfers(&self) -> u32 {
+        self.transfers.load(Ordering::Relaxed)
+    }
+
     /// Why the connection was closed; `None` if it was not.
     pub(crate) fn closed_why(&self) -> Option<String> {
         match &*self.state.borrow() {
@@ -173,11 +205,13 @@ pub(crate) async fn dial(endpoint: &Endpoint, dial: &Dial) -> Result<Connection,
 }
 
 async fn open(endpoint: &Endpoint, dial: &Dial, until: Instant) -> Result<Connection, String> {
+    let began = Instant::now();
     let (stream, ends) = match &endpoint.target {
         Target::Tcp(address) => connect_tcp(address, dial, until).await,
         Target::Unix(path) => connect_unix(path).await,
     }
     .map_err(|why| format!("transport: Error while dialing: {why}"))?;
+    let window = dial.window.bytes(began.elapsed());
     let stream = match &dial.tls {
         None => stream,
         Some(tls) => handshake(endpoint, dial, &tls.load().await, stream)
@@ -189,9 +223,17 @@ async fn open(endpoint: &Endpoint, dial: &Dial, until: Instant) -> Result<Connec
     let peer = format!("Peer{{Addr: '{remote}', LocalAddr: '{local}', AuthInfo: '{auth}'}}");
     let (report, mut state) = watch::channel(State::Opening);
     let (closer, closing) = oneshot::channel();
-    let stream =
-        Observed { stream, head: Vec::new(), frames: Frames::default(), report, closing: Some(closing) };
-    let channel = over(endpoint, dial, stream).await?;
+    let transfers = Arc::<AtomicU32>::default();
+    let stream = Observed {
+        stream,
+        head: Vec::new(),
+        frames: Frames::default(),
+        report,
+        closing: Some(closing),
+        transfers: Arc::clone(&transfers),
+        is_blocked: false,
+    };
+    let channel = over(endpoint, dial, window, stream).await?;
     // Wait for the server's first frame, or for the end of the connection.
     let end = state.wait_for(|state| *state != State::Opening).await.map(|state| state.clone());
     match end {
@@ -204,6 +246,7 @@ async fn open(endpoint: &Endpoint, dial: &Dial, until: Instant) -> Result<Connec
             calls: AtomicU32::new(0),
             lasting: Arc::default(),
             pausing: Arc::default(),
+            transfers,
             peer,
             closer: Some(closer),
         }),
@@ -254,7 +297,7 @@ async fn handshake(
 }
 
 /// Starts HTTP/2 on a stream.
-async fn over(endpoint: &Endpoint, dial: &Dial, stream: Observed) -> Result<Channel, String> {
+async fn over(endpoint: &Endpoint, dial: &Dial, window: u32, stream: Observed) -> Result<Channel, String> {
     let scheme = if dial.tls.is_some() { "https" } else { "http" };
     let uri = tonic::codegen::http::Uri::try_from(format!("{scheme}://{}", endpoint.host()));
     // The name of a Unix socket may be invalid as a host name.
@@ -270,7 +313,7 @@ async fn over(endpoint: &Endpoint, dial: &Dial, stream: Observed) -> Result<Chan
     let plain = tonic::codegen::http::Uri::from_static("http://localhost");
     let mut settings = tonic::transport::Endpoint::from(plain)
         .origin(uri)
-        .initial_stream_window_size(Some(CALL_WINDOW))
+        .initial_stream_window_size(Some(window))
         .initial_connection_window_size(Some(CONNECTION_WINDOW))
         // Answers to calls that were given up are no fault of the server. The limit would break the connection.
         .http2_max_local_error_reset_streams(None::<usize>)
@@ -303,6 +346,8 @@ struct Frames {
     /// How many calls the server takes at a time, if it has told a limit.
     calls_max: Option<u32>,
     is_leaving: bool,
+    /// Whether response data has arrived since this was last cleared.
+    has_data: bool,
 }
 
 impl Frames {
@@ -313,6 +358,7 @@ impl Frames {
             if self.left > 0 && self.kind != FRAME_SETTINGS {
                 let payload = self.left.min(new.len());
                 self.left -= payload;
+                self.has_data |= self.kind == FRAME_DATA;
                 new = &new[payload..];
                 continue;
             }
@@ -357,6 +403,9 @@ struct Observed {
     report: watch::Sender<State>,
     /// The other end of the [`Closer`], while that exists.
     closing: Option<oneshot::Receiver<()>>,
+    transfers: Arc<AtomicU32>,
+    /// Whether the last write had to wait.
+    is_blocked: bool,
 }
 
 impl Observed {
@@ -385,7 +434,18 @@ impl Observed {
         if let Some(state) = self.frames.take(new) {
             self.report.send_replace(state);
         }
+        if std::mem::take(&mut self.frames.has_data) {
+            self.transfers.fetch_add(1, Ordering::Relaxed);
+        }
         Ok(())
+    }
+
+    /// A socket with free space accepts writes even if the server is frozen, so only those that had to wait count.
+    fn count_write(&mut self, write: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        if std::mem::replace(&mut self.is_blocked, write.is_pending()) && write.is_ready() {
+            self.transfers.fetch_add(1, Ordering::Relaxed);
+        }
+        write
     }
 
     fn close(&self, why: &str) {
@@ -429,7 +489,8 @@ impl AsyncRead for Observed {
 impl AsyncWrite for Observed {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         self.check_closer(cx)?;
-        Pin::new(&mut self.stream).poll_write(cx, buf)
+        let write = Pin::new(&mut self.stream).poll_write(cx, buf);
+        self.count_write(write)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<io::Result<()>> {
@@ -447,7 +508,8 @@ impl AsyncWrite for Observed {
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.check_closer(cx)?;
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
+        let write = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
+        self.count_write(write)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -40,6 +40,7 @@ mod watch;
 pub use call::{Context, NOT_TAKEN, REASON_TRAILER, Rpc, StreamRpc};
 pub use client::{Client, Config, Credentials, Field, Log, LogLine};
 pub use concurrency::{Election, Mutex, Session, observe};
+pub use connection::Window;
 pub use endpoint::{Endpoint, Scheme};
 pub use error::Error;
 pub use lease::KeepAlive;

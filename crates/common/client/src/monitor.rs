@@ -3,17 +3,23 @@
 //! A frozen process keeps its connections open, and a member with a stalled disk or without contact to the leader
 //! even answers pings. So the probe is a linearizable request, which only a working member can answer.
 //!
+//! On a saturated link, the probe waits behind other calls' data. So a late probe is followed by a request that any running
+//! member answers at once. If that is late too while data keeps flowing, the link is at fault and not the member.
+//!
 //! A member is only ever given up in favor of another one that answers. During an election or a loss of quorum all
 //! probes fail, and nothing changes.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use api::ErrorCode;
+use api::error::Code;
 use api::etcdserverpb::MemberListRequest;
 use tokio::task::JoinSet;
 
 use crate::call::Context;
 use crate::client::Client;
+use crate::connection::Connection;
 use crate::encoded::EncodedRequest;
 use crate::pool::Probe;
 
@@ -32,19 +38,9 @@ impl Client {
             for (endpoint, connection) in self.pool().connections_to_probe() {
                 let client = self.clone();
                 probes.spawn(async move {
-                    let request = EncodedRequest::new(&MemberListRequest { linearizable: true });
-                    let probe = match client
-                        .call_on(&connection, &request, Context::timeout(PROBE_TIMEOUT))
-                        .await
-                        .map_err(|failure| failure.error)
-                    {
-                        // A learner is neither at fault nor an alternative to a member that hangs.
-                        Err(error) if error.is(ErrorCode::NotSupportedForLearner) => return,
-                        Err(error) if error.is_unreachable() => Probe::Missed,
-                        // Any other error is a response too, for example because the probe has no token.
-                        Ok(_) | Err(_) => Probe::Answered,
-                    };
-                    client.pool().record(&endpoint, probe);
+                    if let Some(probe) = client.probe_member(&connection).await {
+                        client.pool().record(&endpoint, probe);
+                    }
                 });
             }
             probes.join_all().await;
@@ -56,9 +52,72 @@ impl Client {
         }
     }
 
+    /// `None` for a learner, which is neither at fault nor an alternative to a member that hangs.
+    async fn probe_member(&self, connection: &Connection) -> Option<Probe> {
+        let request = |linearizable, timeout| async move {
+            let request = EncodedRequest::new(&MemberListRequest { linearizable });
+            let result = self.call_on(connection, &request, Context::timeout(timeout)).await;
+            result.err().map(|failure| failure.error)
+        };
+        let mut probe = pin!(request(true, PROBE_TIMEOUT));
+        let (error, is_link_busy) = match tokio::time::timeout(PROBE_TIMEOUT / 2, &mut probe).await {
+            Ok(error) => (error, false),
+            Err(_late) => {
+                let before = connection.transfers();
+                let (error, local) = tokio::join!(probe, request(false, PROBE_TIMEOUT / 2));
+                let is_late_too = local.is_some_and(|error| error.code() == Code::DeadlineExceeded);
+                (error, is_late_too && connection.transfers() != before)
+            }
+        };
+        match error {
+            Some(error) if error.is(ErrorCode::NotSupportedForLearner) => None,
+            Some(error) if error.is_unreachable() && !is_link_busy => Some(Probe::Missed),
+            // Any other error is a response too, for example because the probe has no token.
+            _ => Some(Probe::Answered),
+        }
+    }
+
     /// Whether this endpoint, as it was given, missed its latest probe.
     #[must_use]
     pub fn is_unresponsive(&self, endpoint: &str) -> bool {
         self.pool().is_unresponsive(endpoint)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+    use crate::connection::tests::{HEADERS, PING, connected, frame, next};
+
+    /// Probes a member that never answers the probe, and that keeps sending this frame.
+    async fn probe_beside(traffic: Vec<u8>, answers_locally: bool) -> Option<Probe> {
+        let (connection, mut server) = connected().await;
+        let client = Client::connect(crate::Config::default()).await.unwrap();
+        let member = async {
+            next(&mut server, HEADERS).await;
+            next(&mut server, HEADERS).await;
+            // `:status: 200` for the probe.
+            server.write_all(&frame(HEADERS, 4, 1, &[0x88])).await.unwrap();
+            if answers_locally {
+                server.write_all(&frame(HEADERS, 5, 3, &[0x88])).await.unwrap();
+            }
+            loop {
+                server.write_all(&traffic).await.unwrap();
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        tokio::select! { probe = client.probe_member(&connection) => probe, () = member => None }
+    }
+
+    /// A proxy closed its connection to a healthy member while a large response filled their slow link.
+    #[tokio::test]
+    async fn only_a_busy_link_excuses_a_late_probe() {
+        // The data begins a message of 64 KiB, which never becomes complete.
+        let (data, ping) = (|| frame(0, 0, 1, &[0, 0, 1, 0, 0]), frame(PING, 0, 0, &[0; 8]));
+        let probes =
+            tokio::join!(probe_beside(data(), false), probe_beside(ping, false), probe_beside(data(), true));
+        assert_eq!(probes, (Some(Probe::Answered), Some(Probe::Missed), Some(Probe::Missed)));
     }
 }

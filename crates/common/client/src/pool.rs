@@ -309,6 +309,7 @@ mod tests {
             keepalive_time: None,
             keepalive_timeout,
             may_use_proxy: false,
+            window: crate::Window::Largest,
         };
         let pool = Pool::new(vec![endpoint], dial);
         let (first, _server) = tokio::join!(pool.pick(None, true), accept(&listener, &FOUR_CALLS));

@@ -237,6 +237,7 @@ fn config(invocation: &Invocation) -> Result<Config, Exit> {
         keepalive_time: Some(invocation.duration("keepalive-time")).filter(|time| *time > Duration::ZERO),
         keepalive_timeout: invocation.duration("keepalive-timeout"),
         max_request_bytes: limit("max-request-bytes", 2 << 20),
+        window: client::Window::Largest,
         max_answer_bytes: limit("max-recv-bytes", i32::MAX as usize),
         logger: "etcd-client".into(),
         log: Some(Arc::new(log::client_line)),

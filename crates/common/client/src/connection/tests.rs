@@ -10,7 +10,7 @@ use super::*;
 
 pub(crate) const HEADERS: u8 = 1;
 pub(crate) const RST_STREAM: u8 = 3;
-const PING: u8 = 6;
+pub(crate) const PING: u8 = 6;
 const WINDOW_UPDATE: u8 = 8;
 /// The bytes before the first frame of a client.
 const PREFACE: usize = 24;
@@ -33,12 +33,18 @@ pub(crate) async fn accept(listener: &TcpListener, settings: &[u8]) -> TcpStream
 }
 
 /// A connection, and its other end in the hands of the test.
-async fn connected() -> (Connection, TcpStream) {
+pub(crate) async fn connected() -> (Connection, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = Endpoint::parse(&listener.local_addr().unwrap().to_string());
     let keepalive_timeout = Duration::from_secs(20);
-    let settings =
-        Dial { tls: None, server_name: None, keepalive_time: None, keepalive_timeout, may_use_proxy: false };
+    let settings = Dial {
+        tls: None,
+        server_name: None,
+        keepalive_time: None,
+        keepalive_timeout,
+        may_use_proxy: false,
+        window: Window::Largest,
+    };
     let (connection, server) = tokio::join!(dial(&endpoint, &settings), accept(&listener, &[]));
     (connection.unwrap(), server)
 }
@@ -71,6 +77,7 @@ async fn the_system_ends_connections_with_keepalives_that_are_not_acknowledged()
             keepalive_time,
             keepalive_timeout: limit,
             may_use_proxy: false,
+            window: Window::Largest,
         };
         limit_silence(&stream, &settings);
         assert_eq!(SockRef::from(&stream).tcp_user_timeout().unwrap(), expected);
@@ -150,7 +157,10 @@ async fn a_connection_is_replaced_before_its_numbers_run_out() {
 async fn answers_that_nobody_reads_leave_room_for_others() {
     let (_connection, mut server) = connected().await;
     let room = next(&mut server, WINDOW_UPDATE).await;
-    assert!(u32::from_be_bytes(room.try_into().unwrap()) > 1000 * CALL_WINDOW);
+    assert!(
+        u32::from_be_bytes(room.try_into().unwrap())
+            > 1000 * Window::ByDistance.bytes(Duration::from_millis(1))
+    );
 }
 
 /// Clients of a proxy gave up a thousand calls at a time, and the answers came all the same. Then the connection
@@ -173,4 +183,12 @@ async fn late_answers_do_not_break_the_connection() {
     server.write_all(&frame(PING, 0, 0, &[0; 8])).await.unwrap();
     next(&mut server, PING).await;
     assert!(connection.is_open());
+}
+
+/// With a fixed window of 1 MiB, a download over a round trip of 150 ms was limited to a few megabytes per second.
+#[test]
+fn the_window_of_a_call_covers_a_distant_link() {
+    let mebibytes =
+        |window: Window| [0, 20, 150, u64::MAX].map(|ms| window.bytes(Duration::from_millis(ms)) >> 20);
+    assert_eq!((mebibytes(Window::Largest), mebibytes(Window::ByDistance)), ([16; 4], [1, 5, 16, 16]));
 }

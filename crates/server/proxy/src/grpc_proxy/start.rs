@@ -217,6 +217,7 @@ fn config(given: &Given, logger: &Logger, endpoints: Vec<String>, tls: Option<Tl
         keepalive_timeout: given.duration("dial-keepalive-timeout"),
         max_request_bytes: bytes("max-send-bytes", default.max_request_bytes),
         max_answer_bytes: bytes("max-recv-bytes", default.max_answer_bytes),
+        window: client::Window::ByDistance,
         logger: "client".into(),
         log: Some(log_of(logger)),
         ..default
