@@ -104,6 +104,31 @@ fn calls_under_way_are_answered_before_a_member_stops() {
     }
 }
 
+/// A stopping member cut off a response unless its socket accepted more of it every half second.
+#[test]
+fn a_stop_waits_for_a_response_that_is_read_slowly() {
+    let scratch = scratch();
+    let mut member = Member::start(&ours(), &scratch.path().join("member"), Options::default());
+    runtime().block_on(async {
+        let link = Link::new(&member.client_url());
+        for n in 0..12 {
+            let put = pb::PutRequest {
+                key: format!("a{n}").into(),
+                value: vec![0; 1 << 20].into(),
+                ..Default::default()
+            };
+            link.call(put).await.expect("a put");
+        }
+    });
+    let mut list = post(&member, "/v3/kv/range", r#"{"key":"YQ==","range_end":"Yg=="}"#);
+    list.read_exact(&mut [0]).expect("the response begins");
+    member.signal(libc::SIGTERM);
+    // The pause is the fault: it stands for a link that takes this long to drain the socket's buffer.
+    std::thread::sleep(Duration::from_millis(1_200));
+    assert!(answer(list).trim_end().ends_with(r#""count":"12"}"#));
+    assert_eq!(member.wait(PATIENCE), Some(0));
+}
+
 /// A put that waits for a leader must end with its client, who may have made another one through the next member.
 #[test]
 fn a_put_that_was_given_up_is_not_made_later() {

@@ -30,6 +30,7 @@ const UNSAFE_ROOMS: &[&str] = &[
     "crates/core/disk/src/sigbus.rs",
     "crates/common/client/src/names.rs",
     "crates/common/posix/src/signals.rs",
+    "crates/common/posix/src/socket.rs",
     "crates/server/telemetry/src/system/memory.rs",
 ];
 

@@ -2,10 +2,11 @@
 //!
 //! What it must not know: other crates, and which binary it is part of.
 //!
-//! Reading order: [`signals`], [`file_limit`], `blocking.rs`.
+//! Reading order: [`signals`], [`file_limit`], [`socket`], `blocking.rs`.
 
 mod blocking;
 pub mod file_limit;
 pub mod signals;
+pub mod socket;
 
 pub use blocking::Blocking;

@@ -213,6 +213,11 @@ impl Client {
         if self.connection.replies().is_refusing() {
             services.record_refusal(self);
         }
+        if self.connection.compress() {
+            self.wants_write = true;
+            self.has_had_its_turn = true;
+            self.wake.notify_one();
+        }
         let mut share = TURN_WRITE_BYTES;
         loop {
             let out = self.connection.output();
@@ -277,6 +282,11 @@ impl Client {
         if let Some(stream) = &self.stream {
             stream.say_goodbye();
         }
+    }
+
+    /// See [`Stream::bytes_in_transit`].
+    pub(super) fn bytes_in_transit(&self) -> usize {
+        self.stream.as_deref().map_or(0, Stream::bytes_in_transit)
     }
 
     /// The address of the client.

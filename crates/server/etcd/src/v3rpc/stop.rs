@@ -3,10 +3,12 @@
 //! end at once, so that their clients turn to another member. So do all calls of a member that was removed
 //! from the cluster: what is still under way there can only time out.
 
+use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
 use api::Status;
 use api::error::{Code, ErrorCode};
+use transport::net::io::Stream;
 
 use super::thread::{Connections, Thread};
 use super::{Clients, Services, Waiting};
@@ -14,7 +16,7 @@ use crate::mail::CONNECTIONS_MAX;
 
 /// Pause between two looks whether calls are still under way.
 const LOOK: Duration = Duration::from_millis(5);
-/// How long to wait for a client that takes none of its answers, or does not disconnect.
+/// How long to wait for a client that has all of its responses, but does not disconnect.
 const PATIENCE: Duration = Duration::from_millis(500);
 
 impl Services {
@@ -45,21 +47,46 @@ impl Thread {
         // Upstream stops a removed member's server before its listeners, so pending requests get the server's error.
         let status = if was_removed { ErrorCode::Stopped.into() } else { closing };
         self.end_calls(&status, |waiting| !matches!(waiting, Waiting::Proposed(_)));
-        let unsent = || -> usize {
-            let holders = super::memory::holders(&mut self.connections.borrow_mut().clients);
-            holders.iter().filter(|it| it.purpose == budget::Use::Responses).map(|it| it.held).sum()
-        };
         loop {
-            let before = unsent();
+            let in_transit = self.bytes_in_transit();
             let gone = async {
                 while self.serving.get() > 0 {
                     self.closing.notified().await;
                 }
             };
-            let all_left = tokio::time::timeout(PATIENCE, gone).await.is_ok();
-            if all_left || unsent() >= before || Instant::now() >= deadline {
+            if tokio::time::timeout(PATIENCE, gone).await.is_ok() || Instant::now() >= deadline {
                 return;
             }
+            // Sockets accept data in large steps, so on a slow link only the kernel shows progress this often.
+            if !self.has_unsent_responses() && self.bytes_in_transit() == in_transit {
+                return;
+            }
+        }
+    }
+
+    fn has_unsent_responses(&self) -> bool {
+        let holders = super::memory::holders(&mut self.connections.borrow_mut().clients);
+        holders.iter().any(|it| it.purpose == budget::Use::Responses && it.held > 0)
+    }
+
+    fn bytes_in_transit(&self) -> usize {
+        let open: usize =
+            self.connections.borrow().clients.values().map(|client| client.bytes_in_transit()).sum();
+        open + self
+            .delivering
+            .borrow()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .map(|it| it.bytes_in_transit())
+            .sum::<usize>()
+    }
+
+    /// Keeps the socket of an ended connection open until its output has arrived. An HTTP/2 client sends window updates
+    /// while it reads, and a closed socket would respond with a reset. The end of [`Thread::drain`] limits the wait.
+    pub(super) async fn deliver_rest(&self, stream: &Rc<Stream>) {
+        self.delivering.borrow_mut().push(Rc::downgrade(stream));
+        while stream.bytes_in_transit() > 0 && !stream.has_failed() {
+            tokio::time::sleep(LOOK).await;
         }
     }
 

@@ -7,7 +7,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -106,6 +106,8 @@ pub(crate) struct Thread {
     pub(super) closing: Notify,
     /// Set when the thread has to end.
     stopping: Cell<bool>,
+    /// The sockets of the connections that have ended since then.
+    pub(super) delivering: RefCell<Vec<Weak<Stream>>>,
 }
 
 impl Thread {
@@ -125,6 +127,7 @@ impl Thread {
             serving: Cell::new(0),
             closing: Notify::new(),
             stopping: Cell::new(false),
+            delivering: RefCell::default(),
         })
     }
 
@@ -294,6 +297,9 @@ impl Thread {
         }
         self.close(number);
         self.close(Door::Gateway(number).connection());
+        if self.stopping.get() {
+            self.deliver_rest(&stream).await;
+        }
         stream.linger().await;
     }
 

@@ -270,6 +270,19 @@ impl Stream {
         self.socket.shut_down()
     }
 
+    /// The bytes that were written, and that the other side's kernel has not received yet. 0 if that is unknown.
+    pub fn bytes_in_transit(&self) -> usize {
+        match &self.socket {
+            Socket::Tcp(stream, _) => posix::socket::unacknowledged_bytes(stream.as_fd()).unwrap_or(0),
+            Socket::Unix(_) => 0,
+        }
+    }
+
+    /// Whether the connection was reset or has timed out, so that nothing more can arrive at the other side.
+    pub fn has_failed(&self) -> bool {
+        matches!(&self.socket, Socket::Tcp(stream, _) if stream.peer_addr().is_err())
+    }
+
     /// See [`Socket::linger`].
     pub async fn linger(&self) {
         self.socket.linger().await;
