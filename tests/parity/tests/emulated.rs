@@ -114,6 +114,26 @@ fn http(t: &Target, report: &mut Report) {
     );
 }
 
+/// Errors of the JSON gateway, whole and in a stream. A member may return more fields than that release does.
+fn json_errors(t: &Target, minor: &str, report: &mut Report) {
+    let port = t.member(|member| port_of(&member.client_url()));
+    let whole = ["/error", "/code", "/message"];
+    let in_stream =
+        ["/error/grpc_code", "/error/http_code", "/error/http_status", "/error/message", "/error/code"];
+    let in_stream = if minor == "3.5" { &in_stream[..4] } else { &in_stream };
+    for (path, body, fields) in [
+        ("/v3/auth/authenticate", r#"{"name": "a", "password": "b"}"#, &whole[..]),
+        ("/v3/kv/put", r#"{"key": "YQ==", "lease": 99}"#, &whole),
+        ("/v3/kv/range", "{}", &whole),
+        ("/v3/election/observe", "{}", in_stream),
+    ] {
+        let answer = request(port, "POST", path, &["Grpc-Metadata-Token: invalid"], body.as_bytes());
+        let json: serde_json::Value = serde_json::from_str(&answer.body).expect("an error in JSON");
+        let values: Vec<_> = fields.iter().map(|field| json.pointer(field)).collect();
+        report.push(format!("{path} {} {values:?}", answer.status));
+    }
+}
+
 async fn report(t: &Target, storage: &str) -> Result<Report, Difference> {
     let mut report = Report::new();
     maintenance(t, storage, &mut report).await?;
@@ -144,6 +164,7 @@ fn same_reports(release: &str, minor: &str, storage: &str) {
             let t = Target::start(side, &Arc::new(binaries), flags).await;
             let mut seen =
                 report(&t, storage).await.unwrap_or_else(|difference| panic!("{side}: {difference}"));
+            json_errors(&t, minor, &mut seen);
             seen.push(stored_version(&t));
             seen
         })

@@ -24,6 +24,7 @@ use protojson::write::{self, Style};
 use tokio::time::Sleep;
 use transport::http::slices::Slices;
 
+use super::errors::ErrorFormat;
 use crate::http::Share;
 use crate::member::inside::Call;
 
@@ -167,6 +168,7 @@ pub(super) struct Lines {
     kind: &'static Message,
     is_stream: bool,
     is_watch: bool,
+    errors: ErrorFormat,
     slices: Slices,
     requests: Option<(Body, Requests)>,
     unread: Arc<Share>,
@@ -185,6 +187,7 @@ impl Lines {
         requests: Option<(Body, Requests)>,
         limit: Option<Duration>,
         unread: &Arc<Share>,
+        errors: ErrorFormat,
     ) -> Lines {
         let kind = schema::message(row.response).expect("every method's messages are in the table");
         let limit = limit.map(|limit| Box::pin(tokio::time::sleep(limit)));
@@ -194,6 +197,7 @@ impl Lines {
             kind,
             is_stream,
             is_watch: row.method == Method::Watch,
+            errors,
             slices: Slices::default(),
             requests,
             unread,
@@ -280,14 +284,7 @@ impl Lines {
 
     /// The line that tells an error.
     pub(super) fn error_line(&self, status: &Status) -> Bytes {
-        let mut out = Vec::new();
-        if self.is_stream {
-            out.extend_from_slice(b"{\"error\":");
-            super::error_object(status, Style::Line, &mut out);
-            out.push(b'}');
-        } else {
-            super::error_object(status, Style::Whole, &mut out);
-        }
+        let mut out = if self.is_stream { self.errors.in_stream(status) } else { self.errors.whole(status) };
         out.push(b'\n');
         out.into()
     }

@@ -5,9 +5,10 @@
 //! requests are refused with the words of Go's `grpc-gateway` and `protojson`.
 //!
 //! Reading order: this file, `routes.rs`, `head.rs` (header fields), `body.rs` (streams),
-//! `socket.rs` (websockets).
+//! `errors.rs`, `socket.rs` (websockets).
 
 mod body;
+mod errors;
 mod head;
 mod routes;
 mod socket;
@@ -35,6 +36,7 @@ use crate::mail::Door;
 use crate::member::handle::Shared;
 use crate::member::inside::Caller;
 use body::{Lines, Requests};
+use errors::ErrorFormat;
 
 /// Bytes of JSON that are accepted per byte of the largest message: base64 adds a third, and names and spaces
 /// are few.
@@ -58,11 +60,12 @@ pub(super) async fn answer(shared: &Arc<Shared>, arrival: &Arrival, request: Req
     if socket::is_wanted(&request) {
         return socket::answer(caller, arrival, request);
     }
+    let errors = ErrorFormat::of(shared);
     let (method, is_overridden) = overridden(&request);
     let row = match routes::method(request.uri().path()) {
-        None => return refused(&Status::new(Code::NotFound, "Not Found")),
+        None => return refused(errors, &Status::new(Code::NotFound, "Not Found")),
         Some(_) if method != "POST" => {
-            return refused(&Status::new(Code::Unimplemented, "Method Not Allowed"));
+            return refused(errors, &Status::new(Code::Unimplemented, "Method Not Allowed"));
         }
         Some(method) => method.row(),
     };
@@ -74,7 +77,7 @@ pub(super) async fn answer(shared: &Arc<Shared>, arrival: &Arrival, request: Req
     let asked = head::limit(&parts.headers).and_then(|limit| Ok((limit, head::metadata(&parts.headers)?)));
     let (limit, meta) = match asked {
         Ok(asked) => asked,
-        Err(status) => return refused(&status),
+        Err(status) => return refused(errors, &status),
     };
     let wants_trailers = field(&parts.headers, "te").to_ascii_lowercase().contains("trailers");
     let answer = match row.kind {
@@ -83,7 +86,7 @@ pub(super) async fn answer(shared: &Arc<Shared>, arrival: &Arrival, request: Req
             stream(&caller, row, (meta, body), limit, &arrival.unread).await
         }
     };
-    answer.unwrap_or_else(|status| refused(&status))
+    answer.unwrap_or_else(|status| refused(errors, &status))
 }
 
 /// The method, and whether it comes from `X-HTTP-Method-Override`, which only counts in forms.
@@ -184,12 +187,13 @@ async fn stream(
     limit: Option<Duration>,
     unread: &Arc<Share>,
 ) -> Result<Response, Status> {
+    let errors = ErrorFormat::of(&caller.shared);
     let mut lines = if row.kind == Kind::BidiStream {
         let call = caller.open(row.method, meta, Bytes::new());
-        Lines::new(row, call, Some((body, Requests::new(row, text_max(caller)))), limit, unread)
+        Lines::new(row, call, Some((body, Requests::new(row, text_max(caller)))), limit, unread, errors)
     } else {
         let message = request_message(caller, row, body).await?;
-        Lines::new(row, caller.open(row.method, meta, message), None, limit, unread)
+        Lines::new(row, caller.open(row.method, meta, message), None, limit, unread, errors)
     };
     Ok(match lines.next().await {
         Some(Ok(first)) => answered(Body::new(lines.begin_with(first))),
@@ -209,22 +213,11 @@ fn answered(body: impl Into<Body>) -> Response {
 }
 
 /// An error as a whole answer.
-fn refused(status: &Status) -> Response {
-    let mut out = Vec::new();
-    error_object(status, Style::Whole, &mut out);
+fn refused(format: ErrorFormat, status: &Status) -> Response {
+    let out = format.whole(status);
     let mut response = typed(head::http_status(status.code), "application/json", out);
     if status.code == Code::Unauthenticated.number() {
         set(&mut response, "www-authenticate", &status.message);
     }
     response
-}
-
-/// `{"code":3, "message":"..."}`
-fn error_object(status: &Status, style: Style, out: &mut Vec<u8>) {
-    out.extend_from_slice(format!("{{\"code\":{}", status.code).as_bytes());
-    if !status.message.is_empty() {
-        out.extend_from_slice(if style == Style::Whole { b", \"message\":" } else { b",\"message\":" });
-        write::string(&status.message, style, out);
-    }
-    out.push(b'}');
 }

@@ -29,7 +29,8 @@ use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig
 use tokio_tungstenite::tungstenite::{Error, Message, Utf8Bytes};
 
 use super::body::{Lines, Requests};
-use super::{Style, error_object, field, routes, set, text_max};
+use super::errors::ErrorFormat;
+use super::{field, routes, set, text_max};
 use crate::http::{Arrival, Share, text};
 use crate::member::inside::Caller;
 
@@ -132,7 +133,10 @@ async fn serve(
         WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;
     let code = match row {
         Some(row) => relay(&mut socket, &caller, row, meta, unread).await,
-        None => refuse(&mut socket, &Status::new(Code::NotFound, "Not Found")).await,
+        None => {
+            refuse(&mut socket, ErrorFormat::of(&caller.shared), &Status::new(Code::NotFound, "Not Found"))
+                .await
+        }
     };
     // The connection ends in any case, so a client that has gone or does not read needs no handling.
     let _delivered = tokio::time::timeout(CLOSE_TIMEOUT, close(socket, code)).await;
@@ -164,10 +168,10 @@ async fn relay(
         };
         match super::message(row, &text) {
             Ok(message) => (caller.open(row.method, meta, message), None),
-            Err(status) => return refuse(socket, &status).await,
+            Err(status) => return refuse(socket, ErrorFormat::of(&caller.shared), &status).await,
         }
     };
-    let mut lines = Lines::new(row, call, None, None, unread);
+    let mut lines = Lines::new(row, call, None, None, unread, ErrorFormat::of(&caller.shared));
     loop {
         tokio::select! {
             line = lines.next() => {
@@ -221,10 +225,8 @@ async fn send(socket: &mut Socket, line: Bytes) -> Result<(), Error> {
     Ok(socket.get_mut().flush().await?)
 }
 
-async fn refuse(socket: &mut Socket, status: &Status) -> CloseCode {
-    let mut out = Vec::new();
-    error_object(status, Style::Whole, &mut out);
-    let _closed_anyway = send(socket, out.into()).await;
+async fn refuse(socket: &mut Socket, errors: ErrorFormat, status: &Status) -> CloseCode {
+    let _closed_anyway = send(socket, errors.whole(status).into()).await;
     CloseCode::Normal
 }
 
