@@ -73,8 +73,6 @@ pub(crate) struct Model {
     entries: Vec<Entry>,
     min_ttl: i64,
     max_learners: usize,
-    /// Whether ranges without values show leases, as before 3.7.
-    shows_leases: bool,
     /// Hashes that members computed, by revision and compact revision.
     pub(crate) hashes: BTreeMap<(i64, i64), u32>,
 }
@@ -82,7 +80,7 @@ pub(crate) struct Model {
 const NOSPACE: i32 = 1;
 
 impl Model {
-    pub(crate) fn new(min_ttl: i64, max_learners: usize, shows_leases: bool) -> Model {
+    pub(crate) fn new(min_ttl: i64, max_learners: usize) -> Model {
         let cluster = Arc::new(Cluster::default());
         let nothing = Entry {
             term: 0,
@@ -104,14 +102,13 @@ impl Model {
             entries: vec![nothing],
             min_ttl,
             max_learners,
-            shows_leases,
             hashes: BTreeMap::new(),
         }
     }
 
     /// The model as it was after the entry at `index`.
     pub(crate) fn until(&self, index: u64) -> Model {
-        let mut earlier = Model::new(self.min_ttl, self.max_learners, self.shows_leases);
+        let mut earlier = Model::new(self.min_ttl, self.max_learners);
         for (at, entry) in (1..=index).zip(&self.entries[1..]) {
             let (r#type, data) = (Some(entry.kind as i32), Some(entry.data.clone()));
             earlier.apply(&raftpb::Entry { term: Some(entry.term), index: Some(at), r#type, data });

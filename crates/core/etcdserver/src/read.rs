@@ -51,8 +51,6 @@ pub struct Published {
     /// Whether a compaction is under way. A physical compaction request waits for its end, even if the
     /// request was refused because its revision is already compacted.
     pub compacting: bool,
-    /// Whether ranges without values show leases, as in releases before 3.7.
-    pub keys_only_lease: bool,
 }
 
 impl Published {
@@ -124,7 +122,7 @@ pub fn range_in_pieces(
     published.auth.check_keys(caller, Access::Read, request.key, request.end)?;
     check_not_stale(published, caller)?;
     put_header(out, &published.ids, published.view.revision());
-    let query = query(Shared::Copied, request, published.keys_only_lease);
+    let query = query(Shared::Copied, request);
     range_pieces(&Reader::View(&published.view), &query, budget, out, take).map_err(status)
 }
 
@@ -153,7 +151,6 @@ pub fn txn_within(
     let mut run = Run {
         reader: Reader::View(&published.view),
         source: Shared::Copied,
-        keys_only_lease: published.keys_only_lease,
         ranges: Cell::new(0),
         pulse: &mut || (),
         budget,
@@ -268,7 +265,6 @@ pub fn try_txn(published: &Published, caller: Caller<'_>, request: &Txn<'_>) -> 
     let mut run = Run {
         reader: Reader::View(&published.view),
         source: Shared::Copied,
-        keys_only_lease: published.keys_only_lease,
         ranges: Cell::new(0),
         pulse: &mut || (),
         budget: &Budget::unlimited(),
@@ -312,7 +308,7 @@ impl RangeStream {
         published.auth.check_keys(caller, Access::Read, request.key, request.end)?;
         let limit = request.limit;
         Ok(RangeStream {
-            query: query(Shared::Copied, request, published.keys_only_lease),
+            query: query(Shared::Copied, request),
             limit,
             // A negative limit means no limit, and puts everything into one message, as in Go.
             chunk: if limit < 0 { 0 } else { FIRST_CHUNK },
@@ -405,8 +401,6 @@ impl RangeStream {
         if (1..counted.count).contains(&self.limit) {
             (query.limit, query.uncounted) = (self.limit, false);
         } else if counted.count > query.limit {
-            // Keys without values show their leases if they are sorted by value.
-            query.keys_only_lease |= query.target == SortTarget::Value;
             query.target = SortTarget::Key;
         }
         Ok(())

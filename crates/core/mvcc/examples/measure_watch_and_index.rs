@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use disk::Disk;
 use disk::mem::MemDisk;
-use mvcc::key_index::{CompactCursor, KeyIndex, Restorer};
+use mvcc::key_index::{CompactCursor, KeyIndex, Restorer, ValueInfo};
 use mvcc::watch::{Hub, WatchSpec};
 use mvcc::{RangeEnd, Revision, Store};
 
@@ -53,7 +53,9 @@ fn restore(keys: u64) -> KeyIndex {
     let mut restorer = Restorer::new();
     for (at, name) in names.iter().enumerate() {
         let main = at as u64 + 2;
-        restorer.push(name.as_bytes(), revision(main), main as i64, 1, Some(0)).expect("in order");
+        restorer
+            .push(name.as_bytes(), revision(main), main as i64, 1, Some(ValueInfo::default()))
+            .expect("in order");
     }
     let read = cpu() - before;
     let index = restorer.finish();
@@ -72,7 +74,7 @@ fn index(keys: u64) {
     let before = cpu();
     let mut view = index.reader();
     for (at, name) in names.iter().enumerate() {
-        index.put(name.as_bytes(), revision(at as u64 + 2), 0);
+        index.put(name.as_bytes(), revision(at as u64 + 2), ValueInfo::default());
         if at % 100 == 0 {
             view = index.reader();
         }
@@ -81,7 +83,7 @@ fn index(keys: u64) {
     drop(view);
     let before = cpu();
     for (at, name) in names.iter().enumerate() {
-        index.put(name.as_bytes(), revision(keys + at as u64 + 2), 0);
+        index.put(name.as_bytes(), revision(keys + at as u64 + 2), ValueInfo::default());
     }
     report("update", cpu() - before, keys);
     let view = index.reader();

@@ -63,10 +63,8 @@ pub struct RangeQuery {
     pub order: SortOrder,
     /// What to sort by.
     pub target: SortTarget,
-    /// Leave out the value; unless sorted by value, leave out the lease too, as 3.7 does.
+    /// Leave out the value.
     pub keys_only: bool,
-    /// With `keys_only`, show the lease, as versions before 3.7 do.
-    pub keys_only_lease: bool,
     /// Only count.
     pub count_only: bool,
     /// Leave keys beyond the limit uncounted: then `count` is right only if `more` is false.
@@ -94,7 +92,6 @@ impl RangeQuery {
             order: SortOrder::None,
             target: SortTarget::Key,
             keys_only: false,
-            keys_only_lease: false,
             count_only: false,
             uncounted: false,
             verifies: false,
@@ -126,13 +123,7 @@ impl RangeQuery {
     }
 
     fn shown(&self) -> Shown {
-        if !self.keys_only {
-            Shown::All
-        } else if self.target == SortTarget::Value || self.keys_only_lease {
-            Shown::WithoutValue
-        } else {
-            Shown::Index
-        }
+        if self.keys_only { Shown::Index } else { Shown::All }
     }
 }
 
@@ -152,10 +143,8 @@ pub struct RangeSummary {
 enum Shown {
     /// The stored bytes.
     All,
-    /// What the index knows: no value, no lease.
+    /// What the index knows: all but the value.
     Index,
-    /// The stored fields but the value.
-    WithoutValue,
 }
 
 /// What a record costs besides its key, in the units of [`Budget`], and how many of its bytes cost one more.
@@ -386,7 +375,8 @@ impl<'a, 'v> Output<'a, 'v> {
                 create_revision: state.created,
                 mod_revision: state.modified.main,
                 version: state.version,
-                ..KeyValue::default()
+                lease: state.lease,
+                value: b"",
             };
             self.show(&kv);
             return self.source.budget.spend(RECORD_WORK / 2);
@@ -413,13 +403,7 @@ impl<'a, 'v> Output<'a, 'v> {
     }
 
     fn fetch(&mut self, revision: Revision, near: Option<Near>) -> Result<()> {
-        let record = self.source.record(revision, near)?;
-        if self.shown == Shown::All {
-            (self.visit)(record);
-        } else {
-            let kv = decode(record, revision)?;
-            self.show(&KeyValue { value: b"", ..kv });
-        }
+        (self.visit)(self.source.record(revision, near)?);
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use crate::Revision;
 use crate::compaction::Compactor;
 use crate::error::{Error, Result};
 use crate::event::Arena;
-use crate::key_index::Restorer;
+use crate::key_index::{Restorer, ValueInfo};
 use crate::kv::{KeyValue, put_varint, take_varint};
 use crate::range::decode;
 use crate::records::{Stored, stored, walk_whole_file};
@@ -222,9 +222,9 @@ impl KeyReader {
         keys.records += 1;
         keys.attach(kv.key, if tombstone { 0 } else { kv.lease });
         let abridged_len = value.strip_prefix(&[ABRIDGED]).and_then(|mut rest| take_varint(&mut rest).ok());
-        let value_len = abridged_len.unwrap_or(kv.value.len() as u64) as u32;
+        let info = ValueInfo { len: abridged_len.unwrap_or(kv.value.len() as u64) as u32, lease: kv.lease };
         self.restorer
-            .push(kv.key, revision, kv.create_revision, kv.version, (!tombstone).then_some(value_len))
+            .push(kv.key, revision, kv.create_revision, kv.version, (!tombstone).then_some(info))
             .map_err(|error| Error::Corrupt(format!("revision {revision}: {error}")))
     }
 }

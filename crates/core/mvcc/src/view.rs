@@ -119,6 +119,12 @@ impl View {
         self.0.index.count(key, end, self.0.revision)
     }
 
+    /// About how large the current values of the first `limit` keys of an interval are, without reading the file. It
+    /// takes time in proportion to `limit`.
+    pub fn value_bytes(&self, key: &[u8], end: &RangeEnd, limit: usize) -> u64 {
+        self.0.index.value_bytes(key, end, limit)
+    }
+
     /// The record written by the put at `revision`, if it is there.
     pub fn get_at(&self, revision: Revision) -> Result<Option<Bytes>> {
         self.0.records().get_owned(revision, &mut Arena::default())

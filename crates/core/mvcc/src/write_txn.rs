@@ -5,7 +5,7 @@
 
 use crate::error::Result;
 use crate::event::{Event, EventBatch};
-use crate::key_index::{KeyState, RangeEnd};
+use crate::key_index::{KeyState, RangeEnd, ValueInfo};
 use crate::kv::KeyValue;
 use crate::range::{RangeQuery, RangeSummary, Source, Visit, decode};
 use crate::tombstones::OpenRun;
@@ -201,8 +201,8 @@ impl<'a> WriteTxn<'a> {
         self.counts.puts += 1;
         self.counts.put_bytes += (key.len() + value.len()) as u64;
         let store = &mut *self.store;
-        let value_len = u32::try_from(value.len()).expect("messages are shorter than 4 GiB");
-        let info = store.index.put(key, revision, value_len);
+        let len = u32::try_from(value.len()).expect("messages are shorter than 4 GiB");
+        let info = store.index.put(key, revision, ValueInfo { len, lease });
         let kv = KeyValue {
             key,
             create_revision: info.created,

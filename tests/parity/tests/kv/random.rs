@@ -113,11 +113,17 @@ fn sorted(answer: &mut RangeResponse, target: i32) -> String {
     by.join(" ")
 }
 
+/// Upstream 3.7 omits the lease from keys-only ranges. `emulated.rs` compares it with earlier releases.
+fn plain_range(answer: &mut RangeResponse) {
+    plain(&mut answer.header);
+    answer.kvs.iter_mut().filter(|kv| kv.value.is_empty()).for_each(|kv| kv.lease = 0);
+}
+
 async fn tell_range(t: &Target, request: RangeRequest) -> String {
     let (target, hides_values) = (request.sort_target, request.keys_only);
     let mut by = String::new();
     let answer = tell(t, request, |answer| {
-        plain(&mut answer.header);
+        plain_range(answer);
         if target != 0 && !(hides_values && target == SortTarget::Value as i32) {
             by = sorted(answer, target);
         } else if target != 0 {
@@ -132,7 +138,7 @@ async fn tell_stream(t: &Target, request: RangeRequest) -> String {
     match t.all(request).await {
         Ok((mut messages, status)) => {
             for message in messages.iter_mut().filter_map(|message| message.range_response.as_mut()) {
-                plain(&mut message.header);
+                plain_range(message);
             }
             format!("{messages:?} {status}")
         }
@@ -148,7 +154,7 @@ async fn tell_spoilt(t: &Target, method: Method, bytes: Bytes) -> String {
     };
     let told = match method {
         Method::KvRange => RangeResponse::decode(answer).map(|mut answer| {
-            plain(&mut answer.header);
+            plain_range(&mut answer);
             answer.kvs.sort_by(|a, b| a.key.cmp(&b.key));
             format!("{answer:?}")
         }),
@@ -168,7 +174,7 @@ fn plain_txn(answer: &mut TxnResponse) {
     plain(&mut answer.header);
     for response in answer.responses.iter_mut().filter_map(|op| op.response.as_mut()) {
         match response {
-            Response::ResponseRange(answer) => plain(&mut answer.header),
+            Response::ResponseRange(answer) => plain_range(answer),
             Response::ResponsePut(answer) => plain(&mut answer.header),
             Response::ResponseDeleteRange(answer) => plain(&mut answer.header),
             Response::ResponseTxn(answer) => plain_txn(answer),

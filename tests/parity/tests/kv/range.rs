@@ -64,7 +64,7 @@ fn intervals() -> Group {
         .case("KV-018", async |t| {
             finds(t, five().limit(2).keys_only(), &["a", "ab"], 5, true).await?;
             let answer = t.ok(five().limit(2).keys_only()).await?;
-            same("first", kv(&answer.kvs[0]), ("a=".into(), 2, 2, 1, 0))?;
+            same("first", kv(&answer.kvs[0]), ("a=".into(), 2, 2, 1, lease_of_keys_only(t)))?;
             same("second", kv(&answer.kvs[1]), ("ab=".into(), 3, 3, 1, 0))
         })
         .case("KV-019", async |t| {
@@ -218,6 +218,11 @@ fn revisions(group: Group) -> Group {
         .case("KV-049", async |t| t.refused(compact_physical(12), ErrorCode::Compacted).await)
 }
 
+/// Upstream 3.7 omits the lease, which earlier releases return. The differences page lists this.
+fn lease_of_keys_only(t: &Target) -> i64 {
+    if t.side() == Side::Ours { 5 } else { 0 }
+}
+
 fn keys_only_and_leases() -> Group {
     Group::fresh("a on lease 5")
         .setup(async |t| {
@@ -226,11 +231,15 @@ fn keys_only_and_leases() -> Group {
             Ok(())
         })
         .case("KV-134", async |t| {
-            same("pair", kv(&t.ok(range("a").keys_only()).await?.kvs[0]), ("a=".into(), 2, 2, 1, 0))
+            same(
+                "pair",
+                kv(&t.ok(range("a").keys_only()).await?.kvs[0]),
+                ("a=".into(), 2, 2, 1, lease_of_keys_only(t)),
+            )
         })
         .case("KV-171", async |t| {
             let answer = t.ok(then([range("a").keys_only().op()])).await?;
-            same("pair", kv(&range_at(&answer, 0)?.kvs[0]), ("a=".into(), 2, 2, 1, 0))
+            same("pair", kv(&range_at(&answer, 0)?.kvs[0]), ("a=".into(), 2, 2, 1, lease_of_keys_only(t)))
         })
         .case("KV-135", async |t| {
             let request = range("a").keys_only().sort(Sort::Value, Order::Ascend);

@@ -117,7 +117,6 @@ impl Model {
         if request.keys_only {
             for kv in &mut kvs {
                 kv.value = bytes::Bytes::new();
-                kv.lease = if self.shows_leases { kv.lease } else { 0 };
             }
         }
         response.kvs = kvs;

@@ -23,7 +23,7 @@ impl World {
         let seed = settings.seed;
         let min_ttl = etcdserver::lease::min_ttl(settings.election_ticks, settings.heartbeat_ms);
         let mut world = World {
-            model: Model::new(min_ttl, settings.max_learners, !settings.is_migrated),
+            model: Model::new(min_ttl, settings.max_learners),
             now: 0,
             number: 0,
             queue: BTreeMap::new(),

@@ -65,7 +65,7 @@ impl Applier {
         let mut txn = self.store.write();
         let reader = Reader::Writer(&mut txn);
         let mut body = Vec::new();
-        range_body(&reader, &query(at.source(), &range, self.settings.keys_only_lease), &mut body)?;
+        range_body(&reader, &query(at.source(), &range), &mut body)?;
         Ok(Reply::Encoded { revision: reader.revision(), body: body.into() })
     }
 
@@ -100,7 +100,6 @@ impl Applier {
         let mut run = Run {
             reader: Reader::Writer(&mut txn),
             source: at.source(),
-            keys_only_lease: self.settings.keys_only_lease,
             ranges: Cell::new(0),
             pulse: &mut *out.pulse,
             budget: &budget,

@@ -72,8 +72,6 @@ pub struct Settings {
     pub bcrypt_cost: u32,
     /// Whether lease checkpoints are also stored below cluster version 3.6.
     pub store_checkpoints: bool,
-    /// Whether ranges without values show leases, as in releases before 3.7.
-    pub keys_only_lease: bool,
     /// Work that the ranges of one transaction may do during apply.
     pub read_work: u64,
 }
@@ -87,7 +85,6 @@ impl Settings {
             quota: Quota::new(config.quota_bytes),
             bcrypt_cost: config.bcrypt_cost,
             store_checkpoints: config.lease_checkpoint_persist,
-            keys_only_lease: (config.version.major, config.version.minor) < (3, 7),
             read_work: config.buffers.apply_read_work,
         }
     }
@@ -521,7 +518,6 @@ impl Applier {
             reads_are_local: self.reads_are_local && self.cluster.members().len() == 1,
             quota: self.settings.quota,
             compacting: self.store.is_compacting(),
-            keys_only_lease: self.settings.keys_only_lease,
         })
     }
 
@@ -556,6 +552,11 @@ impl Applier {
     /// The alarms after the last applied entry.
     pub fn alarms(&self) -> &Alarms {
         &self.alarms
+    }
+
+    /// Users, roles and permissions.
+    pub fn auth(&self) -> &crate::auth::AuthState {
+        self.auth.state()
     }
 
     /// This member's space quota.

@@ -48,7 +48,6 @@ pub(crate) fn settings() -> Settings {
         quota: Quota::new(0),
         bcrypt_cost: 4,
         store_checkpoints: false,
-        keys_only_lease: false,
         // Some ranges of these small tests are deferred, and some are not.
         read_work: 12,
     }

@@ -121,7 +121,7 @@ pub fn delete_needs<'a>(delete: &DeleteRange<'a>) -> impl Iterator<Item = Need<'
 
 /// The query for a range request. Unknown sort orders and targets are refused before the proposal; in an
 /// entry they count as the default.
-pub(crate) fn query(source: Shared<'_>, range: &Range<'_>, keys_only_lease: bool) -> RangeQuery {
+pub(crate) fn query(source: Shared<'_>, range: &Range<'_>) -> RangeQuery {
     RangeQuery {
         key: source.bytes(range.key),
         end: RangeEnd::from_wire(source.bytes(range.end)),
@@ -140,7 +140,6 @@ pub(crate) fn query(source: Shared<'_>, range: &Range<'_>, keys_only_lease: bool
             _ => SortTarget::Key,
         },
         keys_only: range.keys_only,
-        keys_only_lease,
         count_only: range.count_only,
         uncounted: false,
         verifies: false,
@@ -171,8 +170,6 @@ pub(crate) struct Run<'r, 's, 'p> {
     pub(crate) reader: Reader<'r, 's>,
     /// The origin of the request's slices.
     pub(crate) source: Shared<'r>,
-    /// Whether results without values show leases, as in releases before 3.7.
-    pub(crate) keys_only_lease: bool,
     /// Number of ranges read so far, including those of comparisons.
     pub(crate) ranges: Cell<u64>,
     /// To be called now and then during long operations.
@@ -363,7 +360,7 @@ impl Run<'_, '_, '_> {
         match op {
             Op::Empty => Ok(()),
             Op::Range(range) => nest(out, 0x0a, |out| {
-                let query = RangeQuery { verifies: true, ..query(self.source, range, self.keys_only_lease) };
+                let query = RangeQuery { verifies: true, ..query(self.source, range) };
                 put_header(out, &HeaderIds::default(), self.reader.revision());
                 self.range_body(query, out)
             }),

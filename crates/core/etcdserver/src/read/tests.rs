@@ -66,7 +66,6 @@ fn a_transaction_reads_no_more_once_its_answer_is_too_long() {
             budget: &Budget::unlimited(),
             deferred: Vec::new(),
             source: Shared::Copied,
-            keys_only_lease: false,
             ranges: Cell::new(0),
             pulse: &mut || (),
         };

@@ -12,11 +12,12 @@
 //!   a view keeps answering for all revisions from the compact revision of its making on;
 //! - the tree of a view counts the live keys as of the view's newest revision.
 //!
-//! Limits: four billion keys and four billion records; a record takes 36 bytes, and a key with one record about
-//! 80 in all.
+//! Limits: four billion keys and four billion records; a record takes 36 bytes, or 48 with a lease, and a key with
+//! one record about 80 in all.
 
 mod block;
 mod compact;
+mod leases;
 mod range_end;
 mod reclaim;
 mod restore;
@@ -49,6 +50,17 @@ pub struct KeyState {
     pub created: i64,
     /// How many puts since then, that one included.
     pub version: i64,
+    /// The lease that the key is attached to; 0 for none.
+    pub lease: i64,
+}
+
+/// What the index keeps of a put instead of its value.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ValueInfo {
+    /// The length of the value.
+    pub len: u32,
+    /// The lease; 0 for none.
+    pub lease: i64,
 }
 
 /// What a put found and did.
@@ -246,8 +258,9 @@ impl KeyIndex {
         self.ledger.track(prefixes, self.reader())
     }
 
-    /// Records a put of a value of `value_len` bytes. Revisions must ascend over all calls.
-    pub fn put(&mut self, key: &[u8], revision: Revision, value_len: u32) -> PutInfo {
+    /// Records a put. Revisions must ascend over all calls.
+    pub fn put(&mut self, key: &[u8], revision: Revision, value: ValueInfo) -> PutInfo {
+        let ValueInfo { len: value_len, lease } = value;
         self.advance(revision);
         let mut record = Record {
             revision,
@@ -256,6 +269,7 @@ impl KeyIndex {
             tombstone: false,
             previous: NONE,
             value_len,
+            lease,
         };
         let Some(slot) = self.tree.find(key) else {
             self.ledger.record(key, Change { before: None, after: Some(value_len) });
@@ -406,6 +420,29 @@ impl IndexView {
     /// The length of the key's value at the view's newest revision.
     pub(crate) fn value_len(&self, key: &[u8]) -> Option<u32> {
         self.slab.visible_len(self.tree.find(key)?, self.last)
+    }
+
+    /// The size of the values of the first `limit` keys of a range, at the view's newest revision. It is too low if
+    /// those follow thousands of deleted keys, which would take long to skip.
+    pub(crate) fn value_bytes(&self, key: &[u8], end: &RangeEnd, limit: usize) -> u64 {
+        const DELETED_KEYS_MAX: usize = 4_096;
+        let end = match end {
+            _ if end.is_empty_from(key) => return 0,
+            RangeEnd::Single => return self.value_len(key).map_or(0, u64::from),
+            RangeEnd::Before(end) => Some(&end[..]),
+            RangeEnd::Unbounded => None,
+        };
+        let (mut bytes, mut live, mut deleted) = (0, 0, 0);
+        self.tree.visit(key, end, &mut |block, range| {
+            block.slots()[range].iter().all(|slot| {
+                match self.slab.visible_len(*slot, self.last) {
+                    Some(len) if live < limit => (bytes, live) = (bytes + u64::from(len), live + 1),
+                    _ => deleted += 1,
+                }
+                live < limit && deleted < DELETED_KEYS_MAX
+            })
+        });
+        bytes
     }
 
     /// Adds up the keys under a prefix at the view's newest revision.

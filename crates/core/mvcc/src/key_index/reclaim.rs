@@ -19,6 +19,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::leases::LeaseAllocator;
 use super::slab::{NONE, Record, Slab};
 
 /// How many things an allocation releases while anything waits, so that memory comes back without a compaction.
@@ -60,6 +61,7 @@ pub(super) struct Allocator {
     records: usize,
     next_slot: u32,
     free_slot: u32,
+    leases: LeaseAllocator,
     epochs: VecDeque<Epoch>,
     waiting: usize,
 }
@@ -73,6 +75,7 @@ impl Allocator {
             records: 0,
             next_slot: 1,
             free_slot: NONE,
+            leases: LeaseAllocator::default(),
             epochs: VecDeque::from([Epoch::new()]),
             waiting: 0,
         }
@@ -106,10 +109,15 @@ impl Allocator {
         } else {
             let id = self.free_record;
             self.free_record = self.slab.previous(id);
+            if let Some(cell) = self.slab.lease_cell(id) {
+                self.leases.free(&self.slab.leases, cell);
+            }
             id
         };
         self.records += 1;
-        self.slab.fill(id, record);
+        let lease = (record.lease != 0)
+            .then(|| self.leases.allocate(&self.slab.leases, record.lease, record.value_len));
+        self.slab.fill(id, record, lease);
         id
     }
 
@@ -218,6 +226,7 @@ mod tests {
     fn two_records(records: &mut Allocator) -> (u32, u32) {
         let record = |main, previous| Record {
             value_len: 0,
+            lease: 0,
             revision: Revision::new(main, 0),
             created: main,
             version: 1,
@@ -272,6 +281,7 @@ mod tests {
             let revision = Revision::new(main, 0);
             newest = records.new_record(&Record {
                 value_len: 0,
+                lease: 0,
                 revision,
                 created: 0,
                 version: 1,

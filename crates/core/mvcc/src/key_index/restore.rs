@@ -16,7 +16,7 @@ use super::reclaim::Allocator;
 use super::run::{Entry, Merge, Packer, Run, head_at};
 use super::slab::{MAX_VERSION, NONE};
 use super::tree::Builder;
-use super::{KeyIndex, RestoreError as Error};
+use super::{KeyIndex, RestoreError as Error, ValueInfo};
 use crate::Revision;
 use crate::accounting::{Change, Ledger};
 
@@ -154,15 +154,15 @@ impl Restorer {
         Restorer::default()
     }
 
-    /// Adds the next record: a put with the create revision and version stored in it and the length of its
-    /// value, or a tombstone, which has no length.
+    /// Adds the next record: a put with the create revision and version stored in it, or a tombstone, which has
+    /// no value.
     pub fn push(
         &mut self,
         key: &[u8],
         revision: Revision,
         created: i64,
         version: i64,
-        value_len: Option<u32>,
+        value: Option<ValueInfo>,
     ) -> Result<(), RestoreError> {
         if let Some(after) = self.last.filter(|last| *last >= revision) {
             return Err(Error::OutOfOrder { revision, after });
@@ -172,8 +172,9 @@ impl Restorer {
             return Err(Error::OutOfRange(revision));
         }
         self.last = Some(revision);
-        let (tombstone, value_len) = (value_len.is_none(), value_len.unwrap_or(0));
-        self.gathered.push(key, Entry { main: revision.main, created, version, sub, tombstone, value_len });
+        let (tombstone, ValueInfo { len: value_len, lease }) = (value.is_none(), value.unwrap_or_default());
+        self.gathered
+            .push(key, Entry { main: revision.main, created, version, sub, tombstone, value_len, lease });
         if self.gathered.is_full() {
             self.close_run();
         }

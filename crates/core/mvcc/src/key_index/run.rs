@@ -20,6 +20,7 @@ pub(super) struct Entry {
     pub(super) sub: u32,
     pub(super) tombstone: bool,
     pub(super) value_len: u32,
+    pub(super) lease: i64,
 }
 
 /// The record is a tombstone.
@@ -28,7 +29,9 @@ const TOMBSTONE: u64 = 1;
 const UPDATE: u64 = 2;
 /// The record is not the first of its transaction: its sub revision follows.
 const SUB: u64 = 4;
-const FLAG_BITS: u32 = 3;
+/// The record has a lease, which follows the length of its value.
+const LEASE: u64 = 8;
+const FLAG_BITS: u32 = 4;
 
 impl Entry {
     pub(super) fn after(&self, previous: u32) -> Record {
@@ -39,6 +42,7 @@ impl Entry {
             tombstone: self.tombstone,
             previous,
             value_len: self.value_len,
+            lease: self.lease,
         }
     }
 
@@ -46,8 +50,9 @@ impl Entry {
         let is_update = self.created != self.main || self.version != 1;
         let flags = if self.tombstone { TOMBSTONE } else { 0 }
             | if is_update { UPDATE } else { 0 }
-            | if self.sub > 0 { SUB } else { 0 };
-        // 61 bits are enough for a revision: the restorer refuses larger ones.
+            | if self.sub > 0 { SUB } else { 0 }
+            | if self.lease != 0 { LEASE } else { 0 };
+        // 60 bits are enough for a revision: the restorer refuses larger ones.
         put_varint(out, ((self.main - base) as u64) << FLAG_BITS | flags);
         if is_update {
             put_varint(out, self.main.wrapping_sub(self.created) as u64);
@@ -57,6 +62,9 @@ impl Entry {
             put_varint(out, u64::from(self.sub));
         }
         put_varint(out, u64::from(self.value_len));
+        if self.lease != 0 {
+            put_varint(out, self.lease as u64);
+        }
     }
 
     fn unpack(base: i64, bytes: &mut &[u8]) -> Entry {
@@ -69,7 +77,8 @@ impl Entry {
         };
         let sub = if first & SUB == 0 { 0 } else { unpack_number(bytes) as u32 };
         let value_len = unpack_number(bytes) as u32;
-        Entry { main, created, version, sub, tombstone: first & TOMBSTONE != 0, value_len }
+        let lease = if first & LEASE == 0 { 0 } else { unpack_number(bytes) as i64 };
+        Entry { main, created, version, sub, tombstone: first & TOMBSTONE != 0, value_len, lease }
     }
 }
 
@@ -253,10 +262,18 @@ mod tests {
 
     #[test]
     fn a_record_is_unpacked_as_it_was_packed() {
-        let plain =
-            Entry { main: 1_000_007, created: 1_000_007, version: 1, sub: 0, tombstone: false, value_len: 9 };
+        let plain = Entry {
+            main: 1_000_007,
+            created: 1_000_007,
+            version: 1,
+            sub: 0,
+            tombstone: false,
+            value_len: 9,
+            lease: 0,
+        };
         let entries = [
             plain,
+            Entry { lease: i64::MIN, ..plain },
             Entry { sub: u32::MAX, ..plain },
             Entry { created: 3, version: i64::MAX >> 2, ..plain },
             // Values that only a strange file holds are unpacked unchanged, too.

@@ -15,6 +15,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use super::KeyState;
+use super::leases::{LeaseCell, LeaseCells};
 use crate::Revision;
 
 /// No record, or no slot.
@@ -34,13 +35,13 @@ pub(super) struct Chunks<T, const BITS: u32> {
 }
 
 impl<T: Default, const BITS: u32> Chunks<T, BITS> {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let count = 1_usize << (u32::BITS - TABLE_BITS - BITS);
         Chunks { tables: (0..count).map(|_| OnceLock::new()).collect() }
     }
 
     /// Element `index`, which must have been reserved.
-    fn get(&self, index: u32) -> &T {
+    pub(super) fn get(&self, index: u32) -> &T {
         let chunk = index >> BITS;
         let table = self.tables[(chunk >> TABLE_BITS) as usize].get().expect("reserved before use");
         let cells = table[(chunk & ((1 << TABLE_BITS) - 1)) as usize].get().expect("reserved before use");
@@ -49,7 +50,7 @@ impl<T: Default, const BITS: u32> Chunks<T, BITS> {
 
     /// Makes sure that element `index` exists. Indexes must be reserved in order, from 1.
     #[inline]
-    fn reserve(&self, index: u32) {
+    pub(super) fn reserve(&self, index: u32) {
         if index == 1 || index.is_multiple_of(1 << BITS) {
             self.add_chunk(index);
         }
@@ -65,7 +66,7 @@ impl<T: Default, const BITS: u32> Chunks<T, BITS> {
     }
 
     #[cfg(test)]
-    fn footprint(&self) -> usize {
+    pub(super) fn footprint(&self) -> usize {
         let tables = self.tables.iter().filter_map(OnceLock::get);
         let chunks: usize = tables.clone().map(|t| t.iter().filter_map(OnceLock::get).count()).sum();
         size_of_val(&*self.tables)
@@ -85,11 +86,13 @@ struct Cell {
     link: AtomicU64,
 }
 
-const FLAG_BITS: u32 = 2;
+const FLAG_BITS: u32 = 3;
 /// The record is a tombstone.
 const TOMBSTONE: u64 = 1;
 /// Everything behind this record was given up by a compaction; only the writer looks at it.
 const CUT: u64 = 2;
+/// The record has a lease, and its entry in `value_lens` is the number of its cell in `leases`.
+const LEASED: u64 = 4;
 /// Largest version a record can hold.
 pub(super) const MAX_VERSION: i64 = i64::MAX >> FLAG_BITS;
 
@@ -103,11 +106,13 @@ pub(super) struct Record {
     pub(super) previous: u32,
     /// 0 for a tombstone.
     pub(super) value_len: u32,
+    /// 0 for none.
+    pub(super) lease: i64,
 }
 
 impl Record {
     pub(super) fn tombstone(revision: Revision, previous: u32) -> Record {
-        Record { revision, created: 0, version: 0, tombstone: true, previous, value_len: 0 }
+        Record { revision, created: 0, version: 0, tombstone: true, previous, value_len: 0, lease: 0 }
     }
 }
 
@@ -117,11 +122,17 @@ pub(super) struct Slab {
     /// Apart from the cells, because reads do not need them.
     value_lens: Chunks<AtomicU32, 12>,
     heads: Chunks<AtomicU32, 14>,
+    pub(super) leases: LeaseCells,
 }
 
 impl Slab {
     pub(super) fn new() -> Slab {
-        Slab { records: Chunks::new(), value_lens: Chunks::new(), heads: Chunks::new() }
+        Slab {
+            records: Chunks::new(),
+            value_lens: Chunks::new(),
+            heads: Chunks::new(),
+            leases: LeaseCells::new(),
+        }
     }
 
     /// The newest record of a slot.
@@ -152,7 +163,16 @@ impl Slab {
     }
 
     pub(super) fn value_len(&self, record: u32) -> u32 {
-        self.value_lens.get(record).load(Ordering::Relaxed)
+        match self.lease_cell(record) {
+            Some(cell) => self.leases.value_len(cell),
+            None => self.value_lens.get(record).load(Ordering::Relaxed),
+        }
+    }
+
+    #[inline]
+    pub(super) fn lease_cell(&self, record: u32) -> Option<LeaseCell> {
+        let is_leased = self.records.get(record).version.load(Ordering::Relaxed) & LEASED != 0;
+        is_leased.then(|| LeaseCell(self.value_lens.get(record).load(Ordering::Relaxed)))
     }
 
     /// The key as of this record; `None` for a tombstone.
@@ -163,7 +183,13 @@ impl Slab {
             modified: self.revision(record),
             created: cell.created.load(Ordering::Relaxed) as i64,
             version: (version >> FLAG_BITS) as i64,
+            lease: if version & LEASED == 0 { 0 } else { self.lease(record) },
         })
+    }
+
+    #[cold]
+    fn lease(&self, record: u32) -> i64 {
+        self.lease_cell(record).map_or(0, |cell| self.leases.lease(cell))
     }
 
     /// The newest record of the chain from `head` on that is not after `at`.
@@ -208,17 +234,17 @@ impl Slab {
         self.heads.reserve(slot);
     }
 
-    /// Fills a record that no chain holds yet.
-    pub(super) fn fill(&self, id: u32, record: &Record) {
+    /// Fills a record that no chain holds yet. A record with a lease comes with its filled cell.
+    pub(super) fn fill(&self, id: u32, record: &Record, lease: Option<LeaseCell>) {
         let sub = u32::try_from(record.revision.sub).expect("changes of one transaction are limited");
         assert!((0..=MAX_VERSION).contains(&record.version), "versions count puts");
         let cell = self.records.get(id);
         cell.main.store(record.revision.main as u64, Ordering::Relaxed);
         cell.created.store(record.created as u64, Ordering::Relaxed);
-        let flags = if record.tombstone { TOMBSTONE } else { 0 };
+        let flags = if record.tombstone { TOMBSTONE } else { 0 } | lease.map_or(0, |_| LEASED);
         cell.version.store((record.version as u64) << FLAG_BITS | flags, Ordering::Relaxed);
         cell.link.store(u64::from(sub) << 32 | u64::from(record.previous), Ordering::Relaxed);
-        self.value_lens.get(id).store(record.value_len, Ordering::Relaxed);
+        self.value_lens.get(id).store(lease.map_or(record.value_len, |cell| cell.0), Ordering::Relaxed);
     }
 
     /// Makes a filled record the newest of its slot.
@@ -250,6 +276,9 @@ impl Slab {
 
     #[cfg(test)]
     pub(super) fn footprint(&self) -> usize {
-        self.records.footprint() + self.value_lens.footprint() + self.heads.footprint()
+        self.records.footprint()
+            + self.value_lens.footprint()
+            + self.heads.footprint()
+            + self.leases.footprint()
     }
 }

@@ -27,6 +27,11 @@ struct Write {
     tombstone: bool,
 }
 
+/// Two of three puts have a lease.
+fn value_at(revision: Revision) -> ValueInfo {
+    ValueInfo { len: revision.main as u32, lease: (revision.main + revision.sub) % 3 * -revision.main }
+}
+
 impl Model {
     fn get(&self, key: &[u8], at: i64) -> Option<KeyState> {
         self.replay(at, |write| write.key == key).remove(key)
@@ -43,10 +48,12 @@ impl Model {
                 live.remove(&write.key);
                 continue;
             }
-            let fresh = KeyState { modified: write.revision, created: write.revision.main, version: 0 };
+            let fresh =
+                KeyState { modified: write.revision, created: write.revision.main, version: 0, lease: 0 };
             let state = live.entry(write.key.clone()).or_insert(fresh);
             state.modified = write.revision;
             state.version += 1;
+            state.lease = value_at(write.revision).lease;
         }
         live
     }
@@ -155,11 +162,12 @@ impl Bench {
             let revision = Revision::new(self.main, sub);
             let before = self.model.get(&key, i64::MAX);
             if *put {
-                let info = self.index.put(&key, revision, 0);
+                let info = self.index.put(&key, revision, value_at(revision));
                 self.model.writes.push(Write { key: key.clone(), revision, tombstone: false });
                 let after = self.model.get(&key, i64::MAX).expect("just written");
                 assert_eq!(info.previous, before.map(|state| state.modified));
                 assert_eq!((info.created, info.version), (after.created, after.version));
+                assert_eq!(self.index.reader().value_len(&key), Some(value_at(revision).len));
                 sub += 1;
             } else {
                 assert_eq!(self.index.tombstone(&key, revision), before.is_some());
@@ -265,7 +273,13 @@ impl Bench {
             // A record replaced within its own transaction: what was stored in it does not matter here.
             let (created, version) = state.map_or((0, 0), |state| (state.created, state.version));
             restorer
-                .push(&write.key, write.revision, created, version, (!write.tombstone).then_some(0))
+                .push(
+                    &write.key,
+                    write.revision,
+                    created,
+                    version,
+                    (!write.tombstone).then(|| value_at(write.revision)),
+                )
                 .expect("in order");
         }
         let restored = restorer.finish();
@@ -310,13 +324,13 @@ proptest! {
 /// One key through several lives: 2 put, 4 put, 6 deleted, 8 put, 8 deleted, 10 put, 12 put, 14 deleted.
 fn several_lives() -> KeyIndex {
     let mut index = KeyIndex::new();
-    index.put(b"k", Revision::new(2, 0), 0);
-    index.put(b"k", Revision::new(4, 0), 0);
+    index.put(b"k", Revision::new(2, 0), ValueInfo::default());
+    index.put(b"k", Revision::new(4, 0), ValueInfo::default());
     assert!(index.tombstone(b"k", Revision::new(6, 0)));
-    index.put(b"k", Revision::new(8, 0), 0);
+    index.put(b"k", Revision::new(8, 0), ValueInfo::default());
     assert!(index.tombstone(b"k", Revision::new(8, 1)));
-    index.put(b"k", Revision::new(10, 0), 0);
-    index.put(b"k", Revision::new(12, 0), 0);
+    index.put(b"k", Revision::new(10, 0), ValueInfo::default());
+    index.put(b"k", Revision::new(12, 0), ValueInfo::default());
     assert!(index.tombstone(b"k", Revision::new(14, 0)));
     index
 }
@@ -364,8 +378,9 @@ fn each_compaction_point_keeps_what_it_should() {
 #[test]
 fn a_key_deleted_and_created_again_has_the_right_state_at_each_revision() {
     let index = several_lives();
-    let state =
-        |main, created, version| Some(KeyState { modified: Revision::new(main, 0), created, version });
+    let state = |main, created, version| {
+        Some(KeyState { modified: Revision::new(main, 0), created, version, lease: 0 })
+    };
     let expected = [
         (1, None),
         (2, state(2, 2, 1)),
@@ -388,13 +403,13 @@ fn a_key_deleted_and_created_again_has_the_right_state_at_each_revision() {
 #[test]
 fn compaction_keeps_a_key_deleted_and_created_again_in_one_transaction() {
     let mut index = KeyIndex::new();
-    index.put(b"q", Revision::new(2, 0), 0);
+    index.put(b"q", Revision::new(2, 0), ValueInfo::default());
     assert!(index.tombstone(b"q", Revision::new(3, 0)));
-    index.put(b"q", Revision::new(3, 1), 0);
+    index.put(b"q", Revision::new(3, 1), ValueInfo::default());
     let mut dead = Vec::new();
     assert!(index.compact(&mut CompactCursor::new(3), 100, &mut |revision, _| dead.push(revision)));
     assert_eq!(dead, [Revision::new(2, 0)]);
-    let state = KeyState { modified: Revision::new(3, 1), created: 3, version: 1 };
+    let state = KeyState { modified: Revision::new(3, 1), created: 3, version: 1, lease: 0 };
     assert_eq!(index.get(b"q", 3), Some(state));
     dead.clear();
     assert!(index.compact(&mut CompactCursor::new(4), 100, &mut |revision, _| dead.push(revision)));
@@ -407,7 +422,7 @@ fn a_view_made_before_a_compaction_reads_on() {
     let mut index = KeyIndex::new();
     for round in 0..5_i64 {
         for number in 0..1000_u16 {
-            index.put(&key(number), Revision::new(2 + round, i64::from(number)), 0);
+            index.put(&key(number), Revision::new(2 + round, i64::from(number)), ValueInfo::default());
         }
     }
     let before = index.reader();
@@ -416,7 +431,7 @@ fn a_view_made_before_a_compaction_reads_on() {
     assert_eq!(dead, 4000);
     // Everything given up waits for the view, so these take new records.
     for number in 0..1000_u16 {
-        index.put(&key(number), Revision::new(7, i64::from(number)), 0);
+        index.put(&key(number), Revision::new(7, i64::from(number)), ValueInfo::default());
     }
     assert_eq!(index.records(), 6000);
     for at in 2..=6 {
@@ -433,7 +448,11 @@ fn a_view_made_before_a_compaction_reads_on() {
 fn mass_deletion_leaves_a_small_tree() {
     let mut index = KeyIndex::new();
     for number in 0..20_000_i64 {
-        index.put(format!("/registry/events/{number:06}").as_bytes(), Revision::new(2 + number, 0), 0);
+        index.put(
+            format!("/registry/events/{number:06}").as_bytes(),
+            Revision::new(2 + number, 0),
+            ValueInfo::default(),
+        );
     }
     let full = index.tree.footprint();
     for number in (0..20_000_i64).filter(|number| number % 100 != 0) {
@@ -460,7 +479,7 @@ fn a_key_with_one_record_takes_less_than_100_bytes() {
     for number in 0..count {
         let spread = spread(number) % 1_000_000;
         let key = format!("/registry/pods/namespace-{:05}/deployment-{:013}-abcde", spread % 500, number);
-        index.put(key.as_bytes(), Revision::new(2 + number as i64, 0), 0);
+        index.put(key.as_bytes(), Revision::new(2 + number as i64, 0), ValueInfo::default());
     }
     let bytes = (index.tree.footprint() + index.records.slab.footprint()) / count as usize;
     assert!(bytes < 100, "{bytes} bytes per key");
@@ -470,14 +489,20 @@ fn a_key_with_one_record_takes_less_than_100_bytes() {
 fn restore_refuses_impossible_revisions_and_versions() {
     let mut restorer = Restorer::new();
     let first = Revision::new(5, 1);
-    restorer.push(b"a", first, 5, 1, Some(0)).expect("the first");
+    restorer.push(b"a", first, 5, 1, Some(ValueInfo::default())).expect("the first");
     let out_of_order = Err(RestoreError::OutOfOrder { revision: first, after: first });
-    assert_eq!(restorer.push(b"b", first, 5, 1, Some(0)), out_of_order);
+    assert_eq!(restorer.push(b"b", first, 5, 1, Some(ValueInfo::default())), out_of_order);
     let far = Revision::new(6, 1 << 40);
-    assert_eq!(restorer.push(b"b", far, 5, 1, Some(0)), Err(RestoreError::OutOfRange(far)));
+    assert_eq!(
+        restorer.push(b"b", far, 5, 1, Some(ValueInfo::default())),
+        Err(RestoreError::OutOfRange(far))
+    );
     let next = Revision::new(6, 0);
-    assert_eq!(restorer.push(b"b", next, 5, -1, Some(0)), Err(RestoreError::OutOfRange(next)));
-    restorer.push(b"b", next, 6, 1, Some(0)).expect("in order");
+    assert_eq!(
+        restorer.push(b"b", next, 5, -1, Some(ValueInfo::default())),
+        Err(RestoreError::OutOfRange(next))
+    );
+    restorer.push(b"b", next, 6, 1, Some(ValueInfo::default())).expect("in order");
     let index = restorer.finish();
     assert_eq!((index.live_keys(), index.last_revision()), (2, next));
 }
@@ -489,8 +514,10 @@ fn an_index_restored_from_many_runs_equals_the_live_one() {
     for number in 0..150_000_u64 {
         let revision = Revision::new(2 + number as i64, 0);
         let key = format!("/registry/{}/{:07}", spread(number) % 3, spread(number) % 40_000);
-        let info = live.put(key.as_bytes(), revision, 0);
-        restorer.push(key.as_bytes(), revision, info.created, info.version, Some(0)).expect("in order");
+        let info = live.put(key.as_bytes(), revision, ValueInfo::default());
+        restorer
+            .push(key.as_bytes(), revision, info.created, info.version, Some(ValueInfo::default()))
+            .expect("in order");
     }
     let restored = restorer.finish();
     let all = |index: &KeyIndex, at| {
@@ -541,7 +568,7 @@ fn a_reader_on_another_thread_sees_its_own_revision() {
             index.tombstone(&key, Revision::new(main, 0));
             now.remove(&key);
         } else {
-            index.put(&key, Revision::new(main, 0), 0);
+            index.put(&key, Revision::new(main, 0), ValueInfo::default());
             now.insert(key, main);
         }
         if main % 40 == 0 {

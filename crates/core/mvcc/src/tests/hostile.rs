@@ -95,7 +95,7 @@ proptest! {
         for _ in 0..2 {
             let view = store.view();
             let _ = view.range(&all, &mut |_| ());
-            let _ = view.range(&RangeQuery { keys_only: true, keys_only_lease: true, ..all.clone() }, &mut |_| ());
+            let _ = view.range(&RangeQuery { keys_only: true, ..all.clone() }, &mut |_| ());
             let _ = view.hash_kv(0);
             let _ = view.history(view.compact_revision().max(0), view.revision(), 10, &mut |_| true);
             while store.is_compacting() && store.compaction_step(3).is_ok() {}

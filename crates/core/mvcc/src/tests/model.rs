@@ -148,9 +148,7 @@ impl Model {
         if query.keys_only {
             for record in &mut found {
                 let kv = KeyValue::decode(record).unwrap();
-                let keeps_lease = query.target == SortTarget::Value || query.keys_only_lease;
-                let lease = if keeps_lease { kv.lease } else { 0 };
-                *record = encode(&KeyValue { value: b"", lease, ..kv });
+                *record = encode(&KeyValue { value: b"", ..kv });
             }
         }
         Ok((found, count, more))

@@ -58,7 +58,7 @@ struct Query {
     limit: i64,
     order: u8,
     target: u8,
-    flags: [bool; 3],
+    flags: [bool; 2],
     filters: [i64; 4],
 }
 
@@ -90,7 +90,7 @@ fn query() -> impl Strategy<Value = Query> {
             prop_oneof![Just(0i64), -2i64..6],
         ),
         (0u8..3, 0u8..5),
-        prop::array::uniform3(prop::bool::weighted(0.25)),
+        prop::array::uniform2(prop::bool::weighted(0.25)),
         [filter(), filter(), filter(), filter()],
     )
         .prop_map(|((key, end, back, limit), (order, target), flags, filters)| Query {
@@ -159,7 +159,7 @@ fn range_query(query: &Query, current: i64) -> RangeQuery {
         end if end == KEYS => RangeEnd::Single,
         _ => RangeEnd::Unbounded,
     };
-    let [keys_only, keys_only_lease, count_only] = query.flags;
+    let [keys_only, count_only] = query.flags;
     let [min_mod, max_mod, min_create, max_create] = query.filters;
     RangeQuery {
         key: Bytes::from(key(query.key)),
@@ -175,7 +175,6 @@ fn range_query(query: &Query, current: i64) -> RangeQuery {
             SortTarget::Value,
         ][usize::from(query.target)],
         keys_only,
-        keys_only_lease,
         count_only,
         uncounted: false,
         verifies: false,

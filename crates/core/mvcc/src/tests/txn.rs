@@ -106,18 +106,45 @@ fn range_end_selects_the_keys_that_it_should() {
 }
 
 #[test]
-fn keys_only_drops_the_lease_unless_records_are_read() {
+fn keys_only_has_the_lease_without_reading_records() {
     let mut member = Member::fresh();
     member.transaction(|txn| {
         txn.put(b"k", b"value", 5, false).unwrap();
     });
     let found = |query: RangeQuery| -> Shown { shown(&range(&member.store.view(), &query).unwrap().0[0]) };
     let keys_only = || RangeQuery { keys_only: true, ..query(b"k", b"") };
-    assert_eq!(found(keys_only()), ("k".into(), 2, 2, 1, String::new(), 0));
+    assert_eq!(found(keys_only()), ("k".into(), 2, 2, 1, String::new(), 5));
     let by_value = RangeQuery { target: SortTarget::Value, ..keys_only() };
     assert_eq!(found(by_value), ("k".into(), 2, 2, 1, String::new(), 5));
-    let as_before = RangeQuery { keys_only_lease: true, ..keys_only() };
-    assert_eq!(found(as_before), ("k".into(), 2, 2, 1, String::new(), 5));
+    member.transaction(|txn| {
+        txn.put(b"k", &[0; 100_000], 6, false).unwrap();
+    });
+    let view = member.store.view();
+    for (revision, lease) in [(0, 6), (2, 5)] {
+        let mut leases = Vec::new();
+        let (query, too_small_for_the_value) =
+            (RangeQuery { revision, ..keys_only() }, crate::Budget::of(16));
+        view.range_within(&query, &too_small_for_the_value, &mut |record| leases.push(shown(record).5))
+            .unwrap();
+        assert_eq!(leases, [lease]);
+    }
+}
+
+#[test]
+fn the_size_of_values_counts_live_keys_up_to_the_limit() {
+    let mut member = Member::fresh();
+    member.transaction(|txn| {
+        for (key, len, lease) in [(b"a", 1, 0), (b"b", 10, 0), (b"c", 100, 7), (b"d", 1_000, 0)] {
+            txn.put(key, &vec![0; len], lease, false).unwrap();
+        }
+        txn.delete_range(b"b", &crate::RangeEnd::Single, false).unwrap();
+    });
+    let view = member.store.view();
+    assert_eq!(
+        [0, 1, 2, 9].map(|limit| view.value_bytes(b"a", &crate::RangeEnd::Unbounded, limit)),
+        [0, 1, 101, 1_101]
+    );
+    assert_eq!(view.value_bytes(b"c", &crate::RangeEnd::Single, 1), 100);
 }
 
 #[test]

@@ -33,7 +33,7 @@ use tokio::task::{JoinError, JoinSet};
 use super::client::{Calls, Client};
 use super::faults::Fault;
 use super::memory::{Need, RESPONSE_TOO_LARGE, ReadGuard, TXN_RESPONSE_TOO_LARGE, dropped_reply_status};
-use super::read_class::Class;
+use super::read_class::{Class, PAGE_BYTES_MAX};
 use super::reads::{self, Request, Response};
 use super::thread::{Connections, Thread};
 use super::{Clients, Read, Services, Waiting, range_stream};
@@ -58,7 +58,7 @@ const STARVED_INTERVAL: Duration = Duration::from_millis(20);
 const STARVED_BATCH: usize = 1_024;
 
 /// One read of each class may run for every so many bytes of the memory budget. More would only stop each other halfway.
-const SCAN_SLOT_BYTES: usize = 16 << 20;
+const SCAN_SLOT_BYTES: usize = PAGE_BYTES_MAX;
 const BULK_SLOT_BYTES: usize = 64 << 20;
 
 const DEFERRED_TXNS_MAX: usize = 4_096;

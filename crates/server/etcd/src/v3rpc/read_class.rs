@@ -1,8 +1,8 @@
 //! Sorts the reads that need a worker by their size, so that a small one never queues behind large ones.
 //!
-//! The size is the number of keys that the key index has in the range, which takes logarithmic time and no disk access.
-//! It is that of the latest revision. A read that turns out to be larger exhausts its budget, and starts again as a
-//! [`Class::Scan`].
+//! The size is the number of keys in the range and the length of their values, which the key index has without any disk
+//! access. It is that of the latest revision. A read that turns out to be larger exhausts its budget, and starts again as
+//! a [`Class::Scan`].
 
 use bytes::Bytes;
 use etcdserver::apply::request::{Op, Range, Txn};
@@ -15,6 +15,8 @@ use super::reads::Request;
 const SMALL_KEYS_MAX: usize = 128;
 /// The most keys of a page of a list.
 const PAGE_KEYS_MAX: usize = 1_000;
+/// The most bytes of values in a page.
+pub(super) const PAGE_BYTES_MAX: usize = 16 << 20;
 /// Keys without values come from the index, and this many take about as long as one with a value.
 const BARE_KEYS_PER_KEY: usize = 32;
 /// `RangeRequest.SortTarget.VALUE`.
@@ -38,12 +40,12 @@ impl Class {
 
     /// The class of a read that was interrupted on the network thread.
     pub(super) fn of(request: &Request<'_>, store: &Published, why: Interruption) -> Class {
-        let keys = match request {
+        let size = match request {
             _ if request.is_single_key() && matches!(why, Interruption::Uncached(_)) => return Class::Get,
-            Request::Range(range) => keys_of_range(range, store),
-            Request::Txn(txn) => keys_of_txn(txn, store),
+            Request::Range(range) => size_of_range(range, store),
+            Request::Txn(txn) => size_of_txn(txn, store),
         };
-        if keys > PAGE_KEYS_MAX { Class::Bulk } else { Class::of_page(keys, why) }
+        if size.is_page() { Class::of_page(size.keys, why) } else { Class::Bulk }
     }
 
     /// The class of a page, or of one message of a stream.
@@ -77,35 +79,56 @@ impl Class {
     }
 }
 
-/// How many keys a range reads at most. Sorting by value reads those beyond the limit too.
-fn keys_of_range(range: &Range<'_>, store: &Published) -> usize {
-    if range.count_only {
-        return 0;
-    }
-    let keys = store.view.count(range.key, &RangeEnd::from_wire(Bytes::copy_from_slice(range.end)));
-    if range.target == SORT_BY_VALUE {
-        return keys;
-    }
-    let keys = match usize::try_from(range.limit) {
-        Ok(limit @ 1..) => keys.min(limit),
-        _ => keys,
-    };
-    if range.keys_only && !store.keys_only_lease { keys.div_ceil(BARE_KEYS_PER_KEY) } else { keys }
+/// How much a request reads.
+#[derive(Clone, Copy, Debug, Default)]
+struct Size {
+    keys: usize,
+    /// Not determined if there are too many keys for a page.
+    value_bytes: u64,
 }
 
-/// The keys of the larger branch. Counting stops beyond a page, so that a huge transaction does not delay other requests.
-fn keys_of_txn(txn: &Txn<'_>, store: &Published) -> usize {
-    let of_branch = |ops: &[Op<'_>]| {
-        let mut keys = 0;
-        for op in ops {
-            keys += match op {
-                _ if keys > PAGE_KEYS_MAX => break,
-                Op::Range(range) => keys_of_range(range, store).max(1),
-                Op::Txn(nested) => keys_of_txn(nested, store),
-                Op::Empty | Op::Put(_) | Op::DeleteRange(_) => 0,
-            };
-        }
-        keys
+impl Size {
+    fn is_page(self) -> bool {
+        self.keys <= PAGE_KEYS_MAX && self.value_bytes <= PAGE_BYTES_MAX as u64
+    }
+}
+
+/// What a range reads at most. Sorting by value reads the keys beyond the limit too.
+fn size_of_range(range: &Range<'_>, store: &Published) -> Size {
+    if range.count_only {
+        return Size::default();
+    }
+    let end = RangeEnd::from_wire(Bytes::copy_from_slice(range.end));
+    let (count, is_by_value) = (store.view.count(range.key, &end), range.target == SORT_BY_VALUE);
+    let keys = match usize::try_from(range.limit) {
+        Ok(limit @ 1..) if !is_by_value => count.min(limit),
+        _ => count,
     };
-    of_branch(&txn.success).max(of_branch(&txn.failure))
+    if range.keys_only && !is_by_value {
+        return Size { keys: keys.div_ceil(BARE_KEYS_PER_KEY), value_bytes: 0 };
+    }
+    let value_bytes = if keys > PAGE_KEYS_MAX { 0 } else { store.view.value_bytes(range.key, &end, keys) };
+    Size { keys, value_bytes }
+}
+
+/// The size of the larger branch. Counting stops beyond a page, so that a huge transaction does not delay other requests.
+fn size_of_txn(txn: &Txn<'_>, store: &Published) -> Size {
+    let of_branch = |ops: &[Op<'_>]| {
+        let mut sum = Size::default();
+        for op in ops {
+            let size = match op {
+                _ if !sum.is_page() => break,
+                Op::Range(range) => {
+                    let size = size_of_range(range, store);
+                    Size { keys: size.keys.max(1), ..size }
+                }
+                Op::Txn(nested) => size_of_txn(nested, store),
+                Op::Empty | Op::Put(_) | Op::DeleteRange(_) => continue,
+            };
+            sum = Size { keys: sum.keys + size.keys, value_bytes: sum.value_bytes + size.value_bytes };
+        }
+        sum
+    };
+    let (success, failure) = (of_branch(&txn.success), of_branch(&txn.failure));
+    Size { keys: success.keys.max(failure.keys), value_bytes: success.value_bytes.max(failure.value_bytes) }
 }

@@ -480,21 +480,17 @@ fn comparisons_hold_for_all_keys_of_their_interval() {
 
 /// Cases KV-134, KV-135 and KV-171.
 #[test]
-fn ranges_without_values_show_leases_only_before_3_7_or_when_sorted_by_value() {
+fn ranges_without_values_show_leases() {
     let mut lane = Lane::new();
     lane.grant(5, 60).unwrap();
     lane.put(pb::PutRequest { lease: 5, ..put("a", "v") }).unwrap();
     let keys_only = pb::RangeRequest { keys_only: true, ..get("a") };
-    assert_eq!(lane.range(&keys_only).unwrap().kvs[0].lease, 0, "134");
+    assert_eq!(lane.range(&keys_only).unwrap().kvs[0].lease, 5, "134");
     let by_value = pb::RangeRequest { sort_target: 4, ..keys_only.clone() };
     assert_eq!(lane.range(&by_value).unwrap().kvs[0].lease, 5, "135");
     let response: pb::TxnResponse = message(&lane.txn(then(vec![range(keys_only.clone()), t(then(vec![]))])));
     let [Response::ResponseRange(found), _] = responses(&response)[..] else { panic!() };
-    assert_eq!(found.kvs[0].lease, 0, "171");
-    let mut older = Lane::with(Settings { keys_only_lease: true, ..settings() });
-    older.grant(5, 60).unwrap();
-    older.put(pb::PutRequest { lease: 5, ..put("a", "v") }).unwrap();
-    assert_eq!(older.range(&keys_only).unwrap().kvs[0].lease, 5, "as 3.6 shows it");
+    assert_eq!(found.kvs[0].lease, 5, "171");
 }
 
 /// Cases KV-136 to KV-142.
