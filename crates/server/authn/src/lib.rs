@@ -191,11 +191,11 @@ impl Authority {
         }
     }
 
-    /// The leader's state has replaced this member's. The entries in between may have voided tokens, as a new
-    /// password does, and this member will never see them: clients have to log in again.
-    pub fn forget_tokens(&self) {
+    /// Drops the tokens that were revoked by entries which this member has skipped by installing a snapshot. The others
+    /// must stay valid, because a client cannot change the token of an open watch stream.
+    pub fn revalidate_tokens(&self, auth: &AuthState) {
         if let Provider::Simple(tokens) = &self.provider {
-            tokens.forget();
+            tokens.revalidate(|name| auth.user(name).map(|user| &user.password[..]));
         }
     }
 

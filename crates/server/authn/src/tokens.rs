@@ -34,12 +34,16 @@ struct Known {
     tokens: HashMap<Box<str>, Token, FixedState>,
     /// Number of tokens at which expired ones are removed next.
     sweep_at: usize,
+    /// Authentication was disabled after these tokens were issued.
+    are_revoked: bool,
 }
 
 struct Token {
     /// The user, at the auth revision of the last use.
     identity: Arc<Identity>,
     over: Instant,
+    /// The hash of the password that it was issued for.
+    password: Box<[u8]>,
 }
 
 /// Index of the entry that issued a token; `None` if the token is malformed.
@@ -69,7 +73,10 @@ impl Tokens {
     /// No tokens yet. They will expire after `ttl` without use; zero means etcd's default.
     pub(super) fn new(ttl: Duration) -> Tokens {
         let ttl = if ttl.is_zero() { TTL_DEFAULT } else { ttl };
-        Tokens { ttl, known: Mutex::new(Known { tokens: HashMap::default(), sweep_at: SWEEP_MIN }) }
+        Tokens {
+            ttl,
+            known: Mutex::new(Known { tokens: HashMap::default(), sweep_at: SWEEP_MIN, are_revoked: false }),
+        }
     }
 
     fn over(&self, now: Instant) -> Instant {
@@ -94,9 +101,14 @@ impl Tokens {
         Some(held.identity.clone())
     }
 
-    /// Forgets all tokens.
-    pub(super) fn forget(&self) {
-        self.known.lock().tokens.clear();
+    /// Keeps the tokens whose user still has the same password hash. Hashes are salted, so even a change to the same
+    /// password, or deleting the user and adding it again, results in another one.
+    pub(super) fn revalidate<'a>(&self, password_of: impl Fn(&str) -> Option<&'a [u8]>) {
+        let known = &mut *self.known.lock();
+        let are_revoked = std::mem::take(&mut known.are_revoked);
+        known.tokens.retain(|_, token| {
+            !are_revoked && password_of(&token.identity.username) == Some(&token.password)
+        });
     }
 
     /// Takes over what an applied entry changed.
@@ -104,9 +116,12 @@ impl Tokens {
         let now = Instant::now();
         let known = &mut *self.known.lock();
         match change {
-            TokenChange::Assigned { token, user } => {
+            TokenChange::Assigned { token, user, password } => {
                 let identity = Arc::new(Identity { username: user, auth_revision: 0 });
-                known.tokens.insert(token.into(), Token { identity, over: self.over(now) });
+                known.tokens.insert(
+                    token.into(),
+                    Token { identity, over: self.over(now), password: password[..].into() },
+                );
                 if known.tokens.len() >= known.sweep_at {
                     known.sweep(now);
                 }
@@ -116,8 +131,11 @@ impl Tokens {
             }
             // Nobody looks at tokens once the published state says that auth is off. Until then requests still come
             // with theirs, and must not be refused.
-            TokenChange::Disabled => {}
-            TokenChange::Enabled => known.tokens.clear(),
+            TokenChange::Disabled => known.are_revoked = true,
+            TokenChange::Enabled => {
+                known.tokens.clear();
+                known.are_revoked = false;
+            }
         }
     }
 }
@@ -143,7 +161,7 @@ mod tests {
     use super::*;
 
     fn assigned(token: &str, user: &str) -> TokenChange {
-        TokenChange::Assigned { token: token.into(), user: user.into() }
+        TokenChange::Assigned { token: token.into(), user: user.into(), password: "hash".into() }
     }
 
     #[test]
@@ -165,9 +183,25 @@ mod tests {
         assert!(who("a.1").is_some());
         tokens.change(TokenChange::UserInvalidated("u".into()));
         assert_eq!(who("a.1"), None);
-        tokens.change(assigned("c.3", "u"));
-        tokens.forget();
-        assert_eq!(who("c.3"), None);
+    }
+
+    /// A snapshot invalidated all tokens, so clients could create no more watches on their open streams.
+    #[test]
+    fn a_snapshot_drops_only_revoked_tokens() {
+        let tokens = Tokens::new(Duration::from_secs(300));
+        let users = ["same", "changed", "deleted"];
+        users.iter().for_each(|user| tokens.change(assigned(user, user)));
+        let valid_after_snapshot = || {
+            tokens.revalidate(|user| match user {
+                "same" => Some(b"hash"),
+                "changed" => Some(b"other"),
+                _ => None,
+            });
+            users.map(|token| tokens.identity(token, 7).is_some())
+        };
+        assert_eq!(valid_after_snapshot(), [true, false, false]);
+        tokens.change(TokenChange::Disabled);
+        assert_eq!(valid_after_snapshot(), [false; 3], "the snapshot may have enabled authentication again");
     }
 
     /// Clients were refused for up to a tenth of a second while auth was disabled.

@@ -1,6 +1,7 @@
 //! Applies requests of the auth service: checks the permission, makes the change, and notes what it means for
 //! tokens.
 
+use api::error::ErrorCode;
 use api::etcdserverpb as pb;
 
 use super::policy::{Right, field, policy_of};
@@ -77,7 +78,13 @@ impl Applier {
         };
         // The other members would not know a marked name in a request.
         if !token.is_empty() && !names::is_marked(&request.name) {
-            out.tokens.push(TokenChange::Assigned { token: token.clone(), user: request.name.clone() });
+            let password =
+                self.auth.state().user(&request.name).ok_or(ErrorCode::AuthFailed)?.password.clone();
+            out.tokens.push(TokenChange::Assigned {
+                token: token.clone(),
+                user: request.name.clone(),
+                password,
+            });
         }
         Ok(Reply::Authenticate {
             revision: self.store.revision(),

@@ -21,6 +21,8 @@ pub enum TokenChange {
         token: String,
         /// Its user.
         user: String,
+        /// The hash of that user's password at this entry.
+        password: bytes::Bytes,
     },
     /// All tokens of this user are void, because the password was changed or the user was deleted.
     UserInvalidated(String),

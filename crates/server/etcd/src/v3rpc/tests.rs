@@ -276,7 +276,11 @@ impl World {
         let user = if self.rng.random_bool(0.7) { "root" } else { "guest" };
         // Half of the tokens come from the next entry.
         let token = format!("{user}.{}", self.store.applier.applied().0 - self.rng.random_range(0..2));
-        self.tokens.push(TokenChange::Assigned { token: token.clone(), user: user.into() });
+        self.tokens.push(TokenChange::Assigned {
+            token: token.clone(),
+            user: user.into(),
+            password: Bytes::new(),
+        });
         if !token.ends_with(&format!(".{}", self.store.applier.applied().0)) {
             self.publish();
         }
@@ -631,4 +635,24 @@ fn each_connection_may_have_a_few_small_writes_pending() {
         world.is_rejected(id, ErrorCode::TooManyRequests)
     });
     assert_eq!(rejections, [false, false, false, true]);
+}
+
+/// A list of a few hundred large values counted as a page, and real pages waited behind it.
+#[test]
+fn a_list_of_large_values_is_not_a_page() {
+    use super::read_class::Class;
+    let mut store = Store::new();
+    (0..17).for_each(|n| store.change(field::PUT, &put(&format!("z{n}"), 1 << 20)));
+    let class = |method, request: Vec<u8>| {
+        let request = super::reads::Request::parse(method, &request).unwrap();
+        Class::of(&request, &store.applier.publish(), mvcc::Interruption::Exhausted)
+    };
+    let all = pb::RangeRequest { key: "z".into(), range_end: "{".into(), ..Default::default() };
+    let half = pb::RangeRequest { limit: 9, ..all.clone() };
+    let keys = pb::RangeRequest { keys_only: true, ..all.clone() };
+    let classes = [&all, &half, &keys].map(|range| class(Method::KvRange, range.encode_to_vec()));
+    assert_eq!(classes, [Class::Bulk, Class::Scan, Class::Scan]);
+    let op = pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(half)) };
+    let twice = pb::TxnRequest { success: vec![op; 2], ..Default::default() };
+    assert_eq!(class(Method::KvTxn, twice.encode_to_vec()), Class::Bulk);
 }

@@ -251,7 +251,8 @@ fn tokens_are_assigned_and_invalidated() {
     let response: pb::AuthenticateResponse = message(&authenticate(&mut lane, "root"));
     let token = format!("abcdefghijklmnop.{}", lane.applier.applied().0 - 1);
     assert_eq!(response.token, token);
-    assert_eq!(lane.last.tokens, [TokenChange::Assigned { token, user: "root".into() }]);
+    let password = lane.applier.publish().auth.user("root").unwrap().password.clone();
+    assert_eq!(lane.last.tokens, [TokenChange::Assigned { token, user: "root".into(), password }]);
     be(&mut lane, "root");
     lane.ask(change_password("u1")).unwrap();
     assert_eq!(lane.last.tokens, [TokenChange::UserInvalidated("u1".into())], "056");

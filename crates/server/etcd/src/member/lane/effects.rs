@@ -84,7 +84,7 @@ impl Lane {
     }
 
     fn adopt_replaced_store(&mut self) {
-        self.shared.auth.forget_tokens();
+        self.shared.auth.revalidate_tokens(self.member.applier().auth());
         let store = self.member.applier().store();
         self.compaction.restart(store);
         self.shared.compaction_finished.store(store.compact_revision(), Ordering::Release);
