@@ -172,6 +172,27 @@ fn a_deleted_database_is_repaired() {
     }
 }
 
+/// The member restarted onto a WAL that lacked its newest writes, and then served the older data as if it were complete.
+#[test]
+fn a_deleted_database_is_not_rebuilt_from_a_wal_that_leads_to_other_data() {
+    use std::os::unix::fs::FileExt;
+    let scratch = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(&[&ours()], scratch.path(), &[]);
+    let member = cluster.member(0).data_dir().join("member");
+    cluster.retry(&["put", "key", "old"]);
+    let survey = || wal::survey(&disk::os::OsDisk::new(), &member.join("wal")).unwrap();
+    let before = survey();
+    cluster.retry(&["put", "key", "acknowledged"]);
+    let zeros = vec![0; (survey().end - before.end) as usize + 4096];
+    let segment = fs::File::options().write(true).open(&before.last_segment).unwrap();
+    segment.write_all_at(&zeros, before.end).unwrap();
+    fs::remove_file(member.join("snap/db")).unwrap();
+    await_loss(&cluster, 0);
+    // The check of the WAL follows the first poll, after two seconds. Nothing shows that it has ended without an effect.
+    std::thread::sleep(std::time::Duration::from_secs(4));
+    assert_last_copy(&cluster, 0, scratch.path());
+}
+
 #[test]
 fn a_member_exits_once_a_quorum_has_continued_with_its_data() {
     let scratch = tempfile::tempdir().unwrap();

@@ -127,7 +127,12 @@ impl World {
                 supervisor::Input::Hashed(peer, self.hash(member, peer, revision))
             }
             Effect::CheckWal(topic) => {
-                let can_rebuild = wal_can_rebuild(&*disk, &this.config);
+                let can_rebuild = wal_can_rebuild(
+                    &*disk,
+                    &this.config,
+                    topic,
+                    &this.run.as_ref().expect("it runs").published,
+                );
                 supervisor::Input::WalChecked(topic, can_rebuild.map_err(|error| error.to_string()))
             }
             Effect::CheckArchive => {

@@ -7,17 +7,21 @@
 //! 3. The WAL shows no sign of having lost its end. Normally the database reveals that.
 //! 4. The WAL shows which learners were accepted (`apply/learners.rs`).
 //!
+//! A database that was placed by hand can hold data that is in no entry. A running member can still detect that, by
+//! comparing a replay with its open database.
+//!
 //! The database is built under a temporary name up to the newest snapshot, so an interrupted rebuild starts over.
 //! The entries after that snapshot are applied as at any other start.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use api::etcdserverpb::Metadata;
 use api::{raftpb, walpb};
 use bolt::Db;
+use bytes::Bytes;
 use disk::{Disk, OpenMode};
-use mvcc::{CompactionProgress, Store};
+use mvcc::{CompactionProgress, RangeEnd, RangeQuery, Store};
 use prost::Message;
 
 use super::{Error, open_and_read, snapshot_file_after};
@@ -27,6 +31,7 @@ use crate::config::Config;
 use crate::effect::{Committed, Outcome};
 use crate::membership::Cluster;
 use crate::now::Now;
+use crate::read::Published;
 
 /// Every start removes leftover files whose names begin with `tmp`, also a start of upstream etcd.
 const TEMPORARY_NAME: &str = "tmp.rebuilt-db";
@@ -39,11 +44,13 @@ const COMPACTION_STEP: usize = 10_000;
 /// Bytes that are read at once from the unused part of a segment.
 const READ_BYTES: u64 = 1 << 20;
 
-/// All entries of a member from the first one to its newest snapshot.
+/// All entries of a member, from the first one.
 pub(crate) struct History {
     metadata: Metadata,
     entries: Vec<raftpb::Entry>,
     learners: LearnerOutcomes,
+    /// The index of its newest snapshot.
+    snapshot_index: u64,
 }
 
 /// The log message about a rebuild.
@@ -75,7 +82,7 @@ pub(crate) fn has_unused_tail(disk: &dyn Disk, survey: &wal::Survey) -> Result<b
     Ok(true)
 }
 
-/// The entries up to the newest snapshot, or `None` if they may not be the whole history or their outcome is unknown.
+/// All entries, or `None` if they may not be the whole history or their outcome is unknown.
 pub(crate) fn complete_history(
     disk: &dyn Disk,
     config: &Config,
@@ -90,7 +97,7 @@ pub(crate) fn history(
     config: &Config,
     survey: &wal::Survey,
 ) -> Result<Option<History>, Error> {
-    let mut replay = match wal::read(disk, &config.wal_path(), &walpb::Snapshot::default()) {
+    let replay = match wal::read(disk, &config.wal_path(), &walpb::Snapshot::default()) {
         Ok(replay) => replay,
         // The survey has read every record, so this is a gap: a purged segment or a snapshot from a leader.
         Err(error) if error.is_data_fault() => return Ok(None),
@@ -112,8 +119,12 @@ pub(crate) fn history(
     if membership.is_ambiguous {
         return Ok(None);
     }
-    replay.entries.retain(|entry| entry.index() <= newest);
-    Ok(Some(History { metadata, entries: replay.entries, learners: membership.outcomes }))
+    Ok(Some(History {
+        metadata,
+        entries: replay.entries,
+        learners: membership.outcomes,
+        snapshot_index: newest,
+    }))
 }
 
 /// Applies the history to a new database, makes that durable, and returns its temporary path.
@@ -124,17 +135,12 @@ pub(crate) fn build(
     history: History,
 ) -> Result<PathBuf, Error> {
     let path = config.snap_dir().join(TEMPORARY_NAME);
-    let (mut db, keys) = open_and_read(disk, &path, options)?;
-    let (store, restored) = Store::restore_with(db.reader().view(), keys)?;
-    let cluster = Cluster::new(history.metadata.cluster_id(), history.metadata.node_id());
-    let mut applier = Applier::new(Settings::new(config), store, restored.attachments, cluster)
-        .map_err(Error::Rebuild)?
-        .replaying(history.learners);
+    let (mut db, mut applier) =
+        empty_member(disk, &path, options, config, (&history.metadata, history.learners))?;
     let mut pending = 0;
-    for entry in history.entries {
+    for entry in history.entries.into_iter().take_while(|entry| entry.index() <= history.snapshot_index) {
         pending += entry.encoded_len();
-        let work = Committed { snapshot: None, entries: vec![entry] };
-        applier.apply(Now::default(), work, &mut Outcome::default()).map_err(Error::Rebuild)?;
+        apply(&mut applier, entry)?;
         if pending >= BATCH_BYTES {
             commit(applier.store_mut(), &mut db)?;
             pending = 0;
@@ -143,6 +149,66 @@ pub(crate) fn build(
     commit(applier.store_mut(), &mut db)?;
     db.close()?;
     Ok(path)
+}
+
+/// Whether the history leads to the keys, users and leases of a running member. This writes no file. It needs about as
+/// much memory as the entries, which it frees as it applies them.
+pub(crate) fn reproduces(config: &Config, history: History, live: &Published) -> Result<bool, Error> {
+    let memory: Arc<dyn Disk> = Arc::new(disk::mem::MemDisk::new());
+    let options = super::StorageOptions::default().db;
+    let (_db, mut applier) =
+        empty_member(&memory, Path::new("/db"), &options, config, (&history.metadata, history.learners))?;
+    for entry in history.entries.into_iter().take_while(|entry| entry.index() <= live.applied) {
+        apply(&mut applier, entry)?;
+    }
+    Ok(Summary::of(&applier.publish())? == Summary::of(live)?)
+}
+
+/// What two states have in common if they hold the same data. Unlike `HashKV`, it does not depend on which release has
+/// compacted the history.
+#[derive(PartialEq, Eq)]
+struct Summary {
+    applied: u64,
+    revision: i64,
+    keys_crc: u32,
+    auth_revision: u64,
+    leases: Vec<i64>,
+}
+
+impl Summary {
+    fn of(state: &Published) -> Result<Summary, Error> {
+        let (all, mut keys_crc) = (RangeQuery::new(Bytes::new(), RangeEnd::Unbounded), 0);
+        let found =
+            state.view.range(&all, &mut |record| keys_crc = crc32c::crc32c_append(keys_crc, record))?;
+        Ok(Summary {
+            applied: state.applied,
+            revision: found.revision,
+            keys_crc,
+            auth_revision: state.auth.revision(),
+            leases: state.leases.list(None, usize::MAX).into_iter().map(|(id, _)| id).collect(),
+        })
+    }
+}
+
+/// A new database, and an applier that is ready for the first entry.
+fn empty_member(
+    disk: &Arc<dyn Disk>,
+    path: &Path,
+    options: &bolt::Options,
+    config: &Config,
+    (metadata, learners): (&Metadata, LearnerOutcomes),
+) -> Result<(Db, Applier), Error> {
+    let (db, keys) = open_and_read(disk, path, options)?;
+    let (store, restored) = Store::restore_with(db.reader().view(), keys)?;
+    let cluster = Cluster::new(metadata.cluster_id(), metadata.node_id());
+    let applier =
+        Applier::new(Settings::new(config), store, restored.attachments, cluster).map_err(Error::Rebuild)?;
+    Ok((db, applier.replaying(learners)))
+}
+
+fn apply(applier: &mut Applier, entry: raftpb::Entry) -> Result<(), Error> {
+    let work = Committed { snapshot: None, entries: vec![entry] };
+    applier.apply(Now::default(), work, &mut Outcome::default()).map_err(Error::Rebuild)
 }
 
 /// Finishes compactions first, so that the file grows no larger than the lost one had to.

@@ -9,8 +9,10 @@ use mvcc::schema::{self, Bucket};
 use super::decision::{Database, Evidence, Occasion, Wal};
 use super::provenance::Provenance;
 use super::{Error, Refusal};
-use crate::bootstrap::{self, second_wal};
+use crate::bootstrap::{self, rebuild, second_wal};
 use crate::config::Config;
+use crate::read::Published;
+use crate::supervisor::Topic;
 
 /// `etcdctl snapshot save` appends a SHA-256 to a database, whose length is a multiple of the sector size.
 const SNAPSHOT_TRAILER_BYTES: u64 = 32;
@@ -69,9 +71,24 @@ pub fn diagnose(disk: &dyn Disk, config: &Config, symptom: Symptom<'_>) -> disk:
 }
 
 /// Whether the WAL of a running member could rebuild its database. This reads all segments.
-pub fn wal_can_rebuild(disk: &dyn Disk, config: &Config) -> Result<bool, bootstrap::Error> {
-    Ok(Provenance::load(disk, config)?.allows_rebuild()
-        && bootstrap::rebuild::history(disk, config, &wal::survey(disk, &config.wal_path())?)?.is_some())
+///
+/// A corrupt database cannot be compared with the result, and is archived. A deleted one is gone after the restart, so
+/// the WAL must reproduce `live`, and pass every check of the next start.
+pub fn wal_can_rebuild(
+    disk: &dyn Disk,
+    config: &Config,
+    topic: Topic,
+    live: &Published,
+) -> Result<bool, bootstrap::Error> {
+    if !Provenance::load(disk, config)?.allows_rebuild() {
+        return Ok(false);
+    }
+    let survey = wal::survey(disk, &config.wal_path())?;
+    match topic {
+        Topic::Corruption => Ok(rebuild::history(disk, config, &survey)?.is_some()),
+        Topic::LostFiles => rebuild::complete_history(disk, config, &survey)?
+            .map_or(Ok(false), |history| rebuild::reproduces(config, history, live)),
+    }
 }
 
 impl Evidence {

@@ -15,7 +15,10 @@ use crate::member::handle::Shared;
 use crate::member::repair::surveyor;
 
 /// Runs a check that may wait for the disk.
-async fn on_worker<T: Send + 'static>(shared: Arc<Shared>, check: fn(&Shared) -> T) -> T {
+async fn on_worker<T: Send + 'static>(
+    shared: Arc<Shared>,
+    check: impl FnOnce(&Shared) -> T + Send + 'static,
+) -> T {
     let checked = tokio::task::spawn_blocking(move || check(&shared)).await;
     checked.expect("a panic ends the process, and the runtime outlives the supervisor")
 }
@@ -33,7 +36,10 @@ pub(super) async fn inspect_files(shared: Arc<Shared>) -> Input {
 }
 
 pub(super) async fn check_wal(shared: Arc<Shared>, topic: Topic) -> Input {
-    let check = |shared: &Shared| wal_can_rebuild(&*shared.disk, &shared.core).map_err(|it| it.to_string());
+    let check = move |shared: &Shared| {
+        let live = shared.published.load().store.clone();
+        wal_can_rebuild(&*shared.disk, &shared.core, topic, &live).map_err(|it| it.to_string())
+    };
     Input::WalChecked(topic, on_worker(shared, check).await)
 }
 
