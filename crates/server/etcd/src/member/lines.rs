@@ -195,7 +195,7 @@ impl Shared {
             Report::CaughtUp => logger.info("this member has caught up, and serves clients again", &[]),
             Report::AlarmAbandoned(id) => {
                 let fields = [("member-id", api::ids::hex(*id).to_string().into())];
-                logger.info("clearing the NOSPACE alarm for the disk of an absent member", &fields);
+                logger.info("clearing the NOSPACE alarm of an absent or former member", &fields);
             }
             Report::Room => logger.info("disk space is available again", &[]),
         }

@@ -244,9 +244,12 @@ fn next_steps(config: &Config, plan: &Plan, identity: &Identity, destination: &D
         }
     })];
     if plan.has_alarms() {
-        steps.push(Step::Text(
-            "An alarm is still active. Once its cause is fixed, run `etcdctl alarm disarm`.".to_owned(),
-        ));
+        let mut text =
+            "An alarm is still active. Once its cause is fixed, run `etcdctl alarm disarm`.".to_owned();
+        if let Identity::New { .. } = identity {
+            text += " The new cluster clears a NOSPACE alarm by itself if it has space, unless --auto-disarm=false is set.";
+        }
+        steps.push(Step::Text(text));
     }
     if let Identity::New { .. } = identity {
         let local = plan.membership.local.as_ref().map(|local| local.id);
