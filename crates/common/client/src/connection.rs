@@ -8,8 +8,8 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
@@ -25,6 +25,7 @@ use tonic::transport::Channel;
 use crate::endpoint::{Endpoint, Target};
 use crate::proxy::{self, Proxy};
 use crate::tls;
+use crate::transfers::{Counters, Transfers};
 
 /// Settings for opening connections and keeping them alive.
 #[derive(Clone, Debug)]
@@ -104,8 +105,8 @@ pub(crate) struct Connection {
     lasting: Arc<()>,
     /// Shared with each call during which the member is expected to serve nothing else.
     pausing: Arc<()>,
-    /// See [`Connection::transfers`].
-    transfers: Arc<AtomicU32>,
+    /// Weak, so that the socket closes with the connection.
+    counters: Weak<Counters>,
     peer: String,
     /// Taken by the pool, because calls may outlive this value.
     pub(crate) closer: Option<Closer>,
@@ -157,9 +158,8 @@ impl Connection {
         Arc::strong_count(&self.pausing) > 1
     }
 
-    /// A counter that changes when response data arrives, or when a full socket accepts more. Pings do not change it.
-    pub(crate) fn transfers(&self) -> u32 {
-        self.transfers.load(Ordering::Relaxed)
+    pub(crate) fn transfers(&self) -> Transfers {
+        self.counters.upgrade().map(|counters| counters.sample()).unwrap_or_default()
     }
 
     /// Why the connection was closed; `None` if it was not.
@@ -206,7 +206,7 @@ pub(crate) async fn dial(endpoint: &Endpoint, dial: &Dial) -> Result<Connection,
 
 async fn open(endpoint: &Endpoint, dial: &Dial, until: Instant) -> Result<Connection, String> {
     let began = Instant::now();
-    let (stream, ends) = match &endpoint.target {
+    let (stream, ends, counters) = match &endpoint.target {
         Target::Tcp(address) => connect_tcp(address, dial, until).await,
         Target::Unix(path) => connect_unix(path).await,
     }
@@ -223,15 +223,14 @@ async fn open(endpoint: &Endpoint, dial: &Dial, until: Instant) -> Result<Connec
     let peer = format!("Peer{{Addr: '{remote}', LocalAddr: '{local}', AuthInfo: '{auth}'}}");
     let (report, mut state) = watch::channel(State::Opening);
     let (closer, closing) = oneshot::channel();
-    let transfers = Arc::<AtomicU32>::default();
+    let counters = Arc::new(counters);
     let stream = Observed {
         stream,
         head: Vec::new(),
         frames: Frames::default(),
         report,
         closing: Some(closing),
-        transfers: Arc::clone(&transfers),
-        is_blocked: false,
+        counters: Arc::clone(&counters),
     };
     let channel = over(endpoint, dial, window, stream).await?;
     // Wait for the server's first frame, or for the end of the connection.
@@ -246,7 +245,7 @@ async fn open(endpoint: &Endpoint, dial: &Dial, until: Instant) -> Result<Connec
             calls: AtomicU32::new(0),
             lasting: Arc::default(),
             pausing: Arc::default(),
-            transfers,
+            counters: Arc::downgrade(&counters),
             peer,
             closer: Some(closer),
         }),
@@ -264,19 +263,24 @@ fn limit_silence(stream: &TcpStream, dial: &Dial) {
     }
 }
 
-async fn connect_tcp(address: &str, dial: &Dial, until: Instant) -> Result<(Box<dyn Stream>, Ends), String> {
+async fn connect_tcp(
+    address: &str,
+    dial: &Dial,
+    until: Instant,
+) -> Result<(Box<dyn Stream>, Ends, Counters), String> {
     let proxy = Proxy::for_grpc(address).filter(|_| dial.may_use_proxy);
     let stream = proxy::connect_grpc(proxy, address, until).await?;
     limit_silence(&stream, dial);
     let ends =
         stream.peer_addr().and_then(|remote| Ok((remote.to_string(), stream.local_addr()?.to_string())));
     let ends = ends.map_err(|error| format!("dial tcp {address}: {}", io_text(&error)))?;
-    Ok((Box::new(stream), ends))
+    let counters = Counters::of(&stream);
+    Ok((Box::new(stream), ends, counters))
 }
 
-async fn connect_unix(path: &std::path::Path) -> Result<(Box<dyn Stream>, Ends), String> {
+async fn connect_unix(path: &std::path::Path) -> Result<(Box<dyn Stream>, Ends, Counters), String> {
     match UnixStream::connect(path).await {
-        Ok(stream) => Ok((Box::new(stream), (path.display().to_string(), "@".into()))),
+        Ok(stream) => Ok((Box::new(stream), (path.display().to_string(), "@".into()), Counters::default())),
         Err(error) => Err(format!("dial unix {}: connect: {}", path.display(), io_text(&error))),
     }
 }
@@ -403,9 +407,7 @@ struct Observed {
     report: watch::Sender<State>,
     /// The other end of the [`Closer`], while that exists.
     closing: Option<oneshot::Receiver<()>>,
-    transfers: Arc<AtomicU32>,
-    /// Whether the last write had to wait.
-    is_blocked: bool,
+    counters: Arc<Counters>,
 }
 
 impl Observed {
@@ -435,15 +437,14 @@ impl Observed {
             self.report.send_replace(state);
         }
         if std::mem::take(&mut self.frames.has_data) {
-            self.transfers.fetch_add(1, Ordering::Relaxed);
+            self.counters.reads.fetch_add(1, Ordering::Relaxed);
         }
         Ok(())
     }
 
-    /// A socket with free space accepts writes even if the server is frozen, so only those that had to wait count.
-    fn count_write(&mut self, write: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
-        if std::mem::replace(&mut self.is_blocked, write.is_pending()) && write.is_ready() {
-            self.transfers.fetch_add(1, Ordering::Relaxed);
+    fn count_write(&self, write: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        if let Poll::Ready(Ok(bytes)) = &write {
+            self.counters.written_bytes.fetch_add(*bytes as u64, Ordering::Relaxed);
         }
         write
     }

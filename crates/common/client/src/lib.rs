@@ -35,6 +35,7 @@ pub mod proxy;
 pub mod srv;
 pub mod tcp;
 mod tls;
+mod transfers;
 mod watch;
 
 pub use call::{Context, NOT_TAKEN, REASON_TRAILER, Rpc, StreamRpc};

@@ -4,16 +4,14 @@
 //! even answers pings. So the probe is a linearizable request, which only a working member can answer.
 //!
 //! On a saturated link, the probe waits behind other calls' data. So a late probe is followed by a request that any running
-//! member answers at once. If that is late too while data keeps flowing, the link is at fault and not the member.
+//! member answers at once. The probe is missed once that has been answered, or once no data flows any more.
 //!
 //! A member is only ever given up in favor of another one that answers. During an election or a loss of quorum all
 //! probes fail, and nothing changes.
 
-use std::pin::pin;
 use std::time::Duration;
 
 use api::ErrorCode;
-use api::error::Code;
 use api::etcdserverpb::MemberListRequest;
 use tokio::task::JoinSet;
 
@@ -27,6 +25,8 @@ use crate::pool::Probe;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait for the response to a probe. An election with default settings takes less.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest wait behind other calls' data. The buffers of both sides drain sooner even at 3 Mbit/s.
+const BUSY_LINK_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Client {
     /// Probes the endpoints until the future is dropped. A member that misses a probe gets no new calls. If it misses
@@ -54,24 +54,34 @@ impl Client {
 
     /// `None` for a learner, which is neither at fault nor an alternative to a member that hangs.
     async fn probe_member(&self, connection: &Connection) -> Option<Probe> {
-        let request = |linearizable, timeout| async move {
+        let request = |linearizable| async move {
             let request = EncodedRequest::new(&MemberListRequest { linearizable });
-            let result = self.call_on(connection, &request, Context::timeout(timeout)).await;
+            let result = self.call_on(connection, &request, Context::timeout(BUSY_LINK_TIMEOUT)).await;
             result.err().map(|failure| failure.error)
         };
-        let mut probe = pin!(request(true, PROBE_TIMEOUT));
-        let (error, is_link_busy) = match tokio::time::timeout(PROBE_TIMEOUT / 2, &mut probe).await {
-            Ok(error) => (error, false),
-            Err(_late) => {
+        let is_silent = async {
+            loop {
                 let before = connection.transfers();
-                let (error, local) = tokio::join!(probe, request(false, PROBE_TIMEOUT / 2));
-                let is_late_too = local.is_some_and(|error| error.code() == Code::DeadlineExceeded);
-                (error, is_late_too && connection.transfers() != before)
+                tokio::time::sleep(PROBE_TIMEOUT / 2).await;
+                if !connection.transfers().has_advanced_since(before) {
+                    return;
+                }
             }
+        };
+        let is_overdue = async {
+            tokio::time::sleep(PROBE_TIMEOUT / 2).await;
+            let has_passed_the_link =
+                async { tokio::join!(request(false), tokio::time::sleep(PROBE_TIMEOUT / 2)) };
+            tokio::select! { _ = has_passed_the_link => {}, () = is_silent => {} }
+        };
+        let error = tokio::select! {
+            biased;
+            error = request(true) => error,
+            () = is_overdue => return Some(Probe::Missed),
         };
         match error {
             Some(error) if error.is(ErrorCode::NotSupportedForLearner) => None,
-            Some(error) if error.is_unreachable() && !is_link_busy => Some(Probe::Missed),
+            Some(error) if error.is_unreachable() => Some(Probe::Missed),
             // Any other error is a response too, for example because the probe has no token.
             _ => Some(Probe::Answered),
         }
@@ -91,7 +101,7 @@ mod tests {
     use super::*;
     use crate::connection::tests::{HEADERS, PING, connected, frame, next};
 
-    /// Probes a member that never answers the probe, and that keeps sending this frame.
+    /// Probes a member that keeps sending this frame. It counts as answered if the probe outlasts the traffic.
     async fn probe_beside(traffic: Vec<u8>, answers_locally: bool) -> Option<Probe> {
         let (connection, mut server) = connected().await;
         let client = Client::connect(crate::Config::default()).await.unwrap();
@@ -103,12 +113,12 @@ mod tests {
             if answers_locally {
                 server.write_all(&frame(HEADERS, 5, 3, &[0x88])).await.unwrap();
             }
-            loop {
+            for _ in 0..50 {
                 server.write_all(&traffic).await.unwrap();
-                tokio::time::sleep(Duration::from_millis(50)).await;
+                tokio::time::sleep(PROBE_TIMEOUT / 40).await;
             }
         };
-        tokio::select! { probe = client.probe_member(&connection) => probe, () = member => None }
+        tokio::select! { probe = client.probe_member(&connection) => probe, () = member => Some(Probe::Answered) }
     }
 
     /// A proxy closed its connection to a healthy member while a large response filled their slow link.
