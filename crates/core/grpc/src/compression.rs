@@ -19,6 +19,9 @@ use crate::message::{self, PREFIX_BYTES};
 use crate::reply::Replies;
 use crate::stream::{Finish, SendQueue};
 
+/// How many streams of a connection take turns. Each has an encoder of about 300 KiB, so further ones wait.
+const ENCODERS_MAX: usize = 8;
+
 /// The messages of a stream that are not compressed yet.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
@@ -141,10 +144,12 @@ impl Connection {
         {
             let slot =
                 replies.streams.find(call).filter(|slot| replies.streams.at(*slot).queue.backlog.is_some());
-            match slot {
-                // Setting up an encoder costs about as much as compressing a kilobyte.
-                Some(slot) => work += replies.compress_backlog(slot).max(1 << 10),
-                None => drop(replies.compressing.pop_front()),
+            replies.compressing.pop_front();
+            let Some(slot) = slot else { continue };
+            // Setting up an encoder costs about as much as compressing a kilobyte.
+            work += replies.compress_backlog(slot).max(1 << 10);
+            if replies.streams.at(slot).queue.backlog.is_some() {
+                replies.compressing.insert(replies.compressing.len().min(ENCODERS_MAX - 1), call);
             }
         }
         !replies.compressing.is_empty()

@@ -50,7 +50,7 @@ pub struct Replies {
     /// may still come.
     late_ends: u32,
     drained: Vec<u32>,
-    /// The streams with messages to compress, oldest first, so that only one has an encoder. Some may be closed.
+    /// The streams with messages to compress, in the order of their turns. Some may be closed.
     pub(crate) compressing: VecDeque<u32>,
     pub(crate) tally: Tally,
     /// On a connection without a socket: the calls with something to fetch.

@@ -78,3 +78,14 @@ fn requests_that_expand_take_turns_with_other_connections() {
     let used = p.c.receive(p.now, &input, &mut p.server).unwrap();
     assert_eq!((used, p.c.stopped_early()), (input.len() / 3 * 2, true));
 }
+
+#[test]
+fn a_shorter_message_does_not_wait_for_a_long_one_of_another_call() {
+    let mut p = Pair::new(Settings::default());
+    for (call, steps) in [(1, 20), (3, 2)] {
+        p.head(call, "/t.T/Bidi", GZIP, false);
+        p.c.replies().send_bytes(call, vec![0; steps * COMPRESSION_STEP_BYTES].into());
+    }
+    assert!((0..4).all(|_| p.c.compress()));
+    assert_eq!(p.c.replies.compressing, [1]);
+}
