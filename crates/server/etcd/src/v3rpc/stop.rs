@@ -18,6 +18,10 @@ use crate::mail::CONNECTIONS_MAX;
 const LOOK: Duration = Duration::from_millis(5);
 /// How long to wait for a client that has all of its responses, but does not disconnect.
 const PATIENCE: Duration = Duration::from_millis(500);
+/// How long responses that the kernel holds may make no progress. It covers repeated losses on a distant link.
+const STALL_MAX: Duration = Duration::from_secs(2);
+/// More than the frames that announce the end of a connection.
+const GOODBYE_BYTES: usize = 256;
 
 impl Services {
     /// Closes each connection of a client once its calls in progress have ended.
@@ -47,6 +51,7 @@ impl Thread {
         // Upstream stops a removed member's server before its listeners, so pending requests get the server's error.
         let status = if was_removed { ErrorCode::Stopped.into() } else { closing };
         self.end_calls(&status, |waiting| !matches!(waiting, Waiting::Proposed(_)));
+        let mut moved_at = Instant::now();
         loop {
             let in_transit = self.bytes_in_transit();
             let gone = async {
@@ -58,7 +63,9 @@ impl Thread {
                 return;
             }
             // Sockets accept data in large steps, so on a slow link only the kernel shows progress this often.
-            if !self.has_unsent_responses() && self.bytes_in_transit() == in_transit {
+            if self.has_unsent_responses() || self.bytes_in_transit() != in_transit {
+                moved_at = Instant::now();
+            } else if in_transit <= GOODBYE_BYTES * self.serving.get() || moved_at.elapsed() >= STALL_MAX {
                 return;
             }
         }
