@@ -223,6 +223,8 @@ fn discovery_works_with_users_and_through_tls() {
         let [theirs, we] = [&go, &ours].map(|binaries| {
             let mut flags = service.flags("t");
             flags.extend(more.split(' ').map(str::to_string));
+            // The login must finish within this time, and checking a password can exceed the default on a busy machine.
+            flags.push("--discovery-dial-timeout=20s".into());
             end(&service, binaries, &scratch.path().join(number.to_string()), &flags)
         });
         assert_eq!(we, theirs, "{more}");
