@@ -19,9 +19,15 @@ const TIMEOUTS: [&str; 2] = ["--dial-timeout=30s", "--command-timeout=30s"];
 
 fn write_history(cluster: &Cluster) {
     let filler = "v".repeat(20_000);
-    for (key, value) in
-        [("a", &*filler), ("key", OLD_VALUE), ("neighbor", "intact"), ("b", &filler), ("key", "new")]
-    {
+    // The old value and its neighbor get a leaf of their own. The first filler shares its leaf with the next record.
+    for (key, value) in [
+        ("a", &*filler),
+        ("c", ""),
+        ("key", OLD_VALUE),
+        ("neighbor", "intact"),
+        ("b", &filler),
+        ("key", "new"),
+    ] {
         cluster.retry(&["put", key, value]);
     }
     cluster.agree();

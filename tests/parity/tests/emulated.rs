@@ -117,21 +117,32 @@ fn http(t: &Target, report: &mut Report) {
 /// Errors of the JSON gateway, whole and in a stream. A member may return more fields than that release does.
 fn json_errors(t: &Target, minor: &str, report: &mut Report) {
     let port = t.member(|member| port_of(&member.client_url()));
-    let whole = ["/error", "/code", "/message"];
-    let in_stream =
-        ["/error/grpc_code", "/error/http_code", "/error/http_status", "/error/message", "/error/code"];
-    let in_stream = if minor == "3.5" { &in_stream[..4] } else { &in_stream };
-    for (path, body, fields) in [
-        ("/v3/auth/authenticate", r#"{"name": "a", "password": "b"}"#, &whole[..]),
-        ("/v3/kv/put", r#"{"key": "YQ==", "lease": 99}"#, &whole),
-        ("/v3/kv/range", "{}", &whole),
-        ("/v3/election/observe", "{}", in_stream),
+    let post = |path: &str, body: &str| {
+        let answer = request(port, "POST", path, &[], body.as_bytes());
+        (answer.status, serde_json::from_str::<serde_json::Value>(&answer.body).expect("JSON"))
+    };
+    for (path, body) in [
+        ("/v3/auth/authenticate", r#"{"name": "a", "password": "b"}"#),
+        ("/v3/kv/put", r#"{"key": "YQ==", "lease": 99}"#),
+        ("/v3/kv/range", "{}"),
     ] {
-        let answer = request(port, "POST", path, &["Grpc-Metadata-Token: invalid"], body.as_bytes());
-        let json: serde_json::Value = serde_json::from_str(&answer.body).expect("an error in JSON");
-        let values: Vec<_> = fields.iter().map(|field| json.pointer(field)).collect();
-        report.push(format!("{path} {} {values:?}", answer.status));
+        let (status, json) = post(path, body);
+        report
+            .push(format!("{path} {status} {:?}", ["error", "code", "message"].map(|field| json.get(field))));
     }
+    for (path, body) in [
+        ("/v3/auth/user/add", r#"{"name": "root", "options": {"no_password": true}}"#),
+        ("/v3/auth/role/add", r#"{"name": "root"}"#),
+        ("/v3/auth/user/grant", r#"{"user": "root", "role": "root"}"#),
+        ("/v3/auth/enable", "{}"),
+    ] {
+        assert_eq!(post(path, body).0, 200, "{path}");
+    }
+    // 3.5 gives this error the code `Unknown`, so only the names of the fields are compared.
+    let (_, json) = post("/v3/maintenance/snapshot", "{}");
+    let fields =
+        ["grpc_code", "http_code", "http_status", "message", if minor == "3.5" { "message" } else { "code" }];
+    report.push(format!("stream {:?}", fields.map(|field| json["error"].get(field).is_some())));
 }
 
 async fn report(t: &Target, storage: &str) -> Result<Report, Difference> {

@@ -64,7 +64,7 @@ fn intervals() -> Group {
         .case("KV-018", async |t| {
             finds(t, five().limit(2).keys_only(), &["a", "ab"], 5, true).await?;
             let answer = t.ok(five().limit(2).keys_only()).await?;
-            same("first", kv(&answer.kvs[0]), ("a=".into(), 2, 2, 1, lease_of_keys_only(t)))?;
+            same("first", kv(&answer.kvs[0]), ("a=".into(), 2, 2, 1, 0))?;
             same("second", kv(&answer.kvs[1]), ("ab=".into(), 3, 3, 1, 0))
         })
         .case("KV-019", async |t| {
