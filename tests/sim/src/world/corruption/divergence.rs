@@ -109,7 +109,13 @@ impl World {
         );
         let divergence = &mut self.corruption.divergence;
         if divergence.origin == Some(member) && is_wrong {
+            let was_noticed = divergence.is_noticed;
             divergence.is_noticed = divergence.provenance(member).divergence.is_some();
+            // By chance alone, it would rarely lose its database while its WAL still begins with the first entry.
+            let is_due = divergence.is_noticed && !was_noticed && self.corruption.damaged.is_empty();
+            if is_due && !self.is_healed && self.corruption.random.per_mille(500) {
+                self.restart_without_database(member);
+            }
         }
     }
 
