@@ -1,4 +1,4 @@
-# docs/releasing.md describes the steps and the repository's settings.
+# docs/internals/releasing.md describes the steps and the repository's settings.
 name: Release
 
 on:

@@ -1,4 +1,4 @@
-# Publishes the manual on GitHub Pages. docs/releasing.md describes the repository's settings.
+# Publishes the manual on GitHub Pages. docs/internals/releasing.md describes the repository's settings.
 name: Site
 
 on: workflow_dispatch

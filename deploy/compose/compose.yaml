@@ -1,5 +1,5 @@
 # Three members on one machine, without TLS or authentication, for trying Mainstay.
-# See "Docker Compose" in docs/install.md.
+# See "Docker Compose" in docs/start/install.md.
 name: mainstay
 
 x-member: &member

@@ -1,5 +1,5 @@
 # A patch for `kubeadm --patches DIR`: runs Mainstay's binary from the host in the official etcd image.
-# Pass --patches to every kubeadm init, join and upgrade, because kubeadm does not remember it. See docs/kubernetes.md.
+# Pass --patches to every kubeadm init, join and upgrade, because kubeadm does not remember it. See docs/deploy/kubernetes.md.
 spec:
   containers:
     - name: etcd

@@ -49,7 +49,7 @@
     function pageWeight({ page, doc }, name) {
         const isReference = /^docs\/(flags|metrics|etcdctl|etcdutl)\./.test(page);
         if (name && isReference && doc.body.includes(name)) return page.includes('/etcd') ? 2 : 4;
-        if (page === 'docs/troubleshooting.html') return 1.15;
+        if (page === 'docs/fix/troubleshooting.html') return 1.15;
         if (GUIDES.includes(page) && page.startsWith('docs/')) return 1;
         const isBackground = /^(ARCHITECTURE|CONTRIBUTING|docs\/(README|differences|drills|simulator|releasing|formats))/;
         return isBackground.test(page) ? 0.25 : 0.5;

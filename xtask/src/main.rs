@@ -54,7 +54,7 @@ usage: cargo xtask VERB
   dist --binaries DIR
                    build the same artifacts from etcd, etcdctl and etcdutl in DIR, without compiling them
   release STEP TAG REGISTRY
-                   run a step of publishing a release: build, pack, test, push or upload (see docs/releasing.md)
+                   run a step of publishing a release: build, pack, test, push or upload (see docs/internals/releasing.md)
   site             build the manual as a site in target/site/book, and check its links; needs mdbook and lychee
 ";
 

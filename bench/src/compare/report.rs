@@ -120,7 +120,7 @@ pub(super) fn equal_load(text: &mut String, rows: &[steady::Row]) {
 
 pub(super) fn wear(text: &mut String, rows: &[steady::Row]) {
     let introduction = "### Disk writes at a low rate\n\nAt ten updates per second, each sync of the WAL and each commit \
-         of the database writes whole pages for very little data. A [longer interval](tuning.md#disks-and-file-systems) \
+         of the database writes whole pages for very little data. A [longer interval](operate/tuning.md#disks-and-file-systems) \
          between commits reduces the wear of flash storage; it is measured only for Mainstay.";
     steady_table(text, introduction, rows);
 }
@@ -355,7 +355,7 @@ pub(super) fn bad_days(text: &mut String, options: &Options, rows: &[(Scenario, 
     let faults = "### A faulty member or link\n\nIn the disk scenarios, the client connects to the member with the \
          faulty disk. In the others, it connects to a follower. The cluster has three members unless the scenario says otherwise. \
          By default, an unresponsive leader is replaced after the election timeout. With \
-         [`--fast-failover=true`](latency.md#fast-failover), which upstream etcd does not have, \
+         [`--fast-failover=true`](operate/latency.md#fast-failover), which upstream etcd does not have, \
          the fault begins about two seconds after the first election, when detection is active.";
     let noise = "### Noisy clients\n\nBoth clients connect to the leader. Noisy clients that only read, and stalled watchers, run against one \
          member, and the others against three. A scenario stops early when the noisy client has finished. *Noisy \

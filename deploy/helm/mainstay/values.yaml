@@ -1,4 +1,4 @@
-# docs/helm.md explains how to install and operate the chart.
+# docs/deploy/helm.md explains how to install and operate the chart.
 # "Fixed" marks a value that cannot change after the installation.
 
 # Defaults that a parent chart shares with its dependencies: imageRegistry, imagePullSecrets, and storageClass or
@@ -19,7 +19,7 @@ image:
   # Names of Secrets.
   pullSecrets: []
 
-# The number of members: 1, or 3 to 9. Before you lower it, remove the members: see "Scale down" in docs/helm.md.
+# The number of members: 1, or 3 to 9. Before you lower it, remove the members: see "Scale down" in docs/deploy/helm.md.
 replicas: 3
 # Pods that a lower `replicas` may delete although the chart cannot see that their members were removed.
 removedMembers: []
@@ -28,11 +28,11 @@ removedMembers: []
 # arrange this themselves. With `helm template` or Argo CD, set kubectlImage, or set this once the cluster has started.
 existingCluster: false
 # The full name of an image that has kubectl. A Job then records that the cluster has started, even with Argo CD,
-# `helm template`, --no-hooks or after a timeout. See "Protection against an empty cluster" in docs/helm.md.
+# `helm template`, --no-hooks or after a timeout. See "Protection against an empty cluster" in docs/deploy/helm.md.
 kubectlImage: ""
 # Start a new cluster although this release has etcd volumes under another name.
 ignoreOtherClaims: false
-# Stops all members, and mounts each volume in a pod for etcdutl. See "Recover from quorum loss" in docs/helm.md.
+# Stops all members, and mounts each volume in a pod for etcdutl. See "Recover from quorum loss" in docs/deploy/helm.md.
 maintenance: false
 
 auth:
@@ -88,8 +88,8 @@ tls:
   memberSecret: ""
   clientSecret: ""
 
-# Each member's volume. The default suits the default quota; for another, see docs/tuning.md#disk-size.
-# To change it after the installation, see "Resize the volumes" in docs/helm.md.
+# Each member's volume. The default suits the default quota; for another, see docs/operate/tuning.md#disk-size.
+# To change it after the installation, see "Resize the volumes" in docs/deploy/helm.md.
 persistence:
   size: 10Gi
   # Empty selects global.storageClass, or else the default class.
@@ -151,7 +151,7 @@ backup:
       cpu: 50m
       memory: 128Mi
 
-# Fills the volumes of a new release from a backup, instead of starting the members. See "Restore" in docs/helm.md.
+# Fills the volumes of a new release from a backup, instead of starting the members. See "Restore" in docs/deploy/helm.md.
 # Afterwards, change only `enabled`: the other values keep the restored claims in the output of `helm template`.
 restore:
   enabled: false

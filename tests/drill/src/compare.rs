@@ -48,7 +48,8 @@ impl Comparer {
     /// If the sequence passes, returns what was exempt, and what was worse in some runs only.
     pub(crate) fn judge(&self, runner: &Runner, plan: &Plan, logs: &Path) -> Checked<String> {
         if let Some(word) = generate::unsupported(plan) {
-            return Check::Setup.fail(format!("{word} cannot be used with --compare; see docs/drills.md"));
+            return Check::Setup
+                .fail(format!("{word} cannot be used with --compare; see docs/internals/drills.md"));
         }
         let mut findings: Vec<Finding> = Vec::new();
         for run in 0..RUNS {

@@ -26,7 +26,7 @@ pub(crate) enum Exemption {
 }
 
 enum Ground {
-    /// How a row of docs/differences.md begins, after its mark as worse than upstream.
+    /// How a row of docs/reference/differences.md begins, after its mark as worse than upstream.
     Listed(&'static str),
     Meaningless(&'static str),
 }
@@ -62,7 +62,7 @@ impl Exemption {
 impl fmt::Display for Exemption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.ground() {
-            Ground::Listed(row) => write!(f, "see \"{row}\" in docs/differences.md"),
+            Ground::Listed(row) => write!(f, "see \"{row}\" in docs/reference/differences.md"),
             Ground::Meaningless(reason) => f.write_str(reason),
         }
     }
@@ -76,10 +76,14 @@ mod tests {
     fn every_exemption_is_documented_and_its_row_exists() {
         for exemption in Exemption::value_variants() {
             let name = crate::plan::name(exemption);
-            assert!(include_str!("../../../docs/drills.md").contains(&format!("| `{name}` |")), "{name}");
+            assert!(
+                include_str!("../../../docs/internals/drills.md").contains(&format!("| `{name}` |")),
+                "{name}"
+            );
             if let Ground::Listed(row) = exemption.ground() {
                 assert!(
-                    include_str!("../../../docs/differences.md").contains(&format!("| **Worse:** {row}")),
+                    include_str!("../../../docs/reference/differences.md")
+                        .contains(&format!("| **Worse:** {row}")),
                     "{row}"
                 );
             }

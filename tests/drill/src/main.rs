@@ -1,4 +1,4 @@
-//! Runs random sequences of operator procedures and faults on real binaries under client load. See `docs/drills.md`.
+//! Runs random sequences of operator procedures and faults on real binaries under client load. See `docs/internals/drills.md`.
 //!
 //! Reading order: `plan.rs` and `generate.rs` (what to do), `runner.rs` and `shrink.rs` (one process per drill), and
 //! within that process `world.rs`, `machine.rs`, `volume.rs`, `load.rs`, `ledger.rs`, `steps.rs` and `checks.rs`.

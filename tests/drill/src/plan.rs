@@ -59,7 +59,7 @@ impl Setting {
     }
 }
 
-/// What a step does. `docs/drills.md` describes each.
+/// What a step does. `docs/internals/drills.md` describes each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Action {
     Save,
@@ -273,7 +273,7 @@ impl FromStr for Plan {
             .ok_or(format!("a sequence starts with voters=N, where N is 1 to {MACHINES}"))?;
         let mut plan = Plan { voters, settings: BTreeSet::new(), steps: Vec::new() };
         for word in words {
-            let invalid = || format!("{word:?} is not a valid setting or step; see docs/drills.md");
+            let invalid = || format!("{word:?} is not a valid setting or step; see docs/internals/drills.md");
             match word.strip_prefix('+') {
                 Some(setting) => {
                     plan.settings.extend([Setting::from_str(setting, false).map_err(|_| invalid())?]);
@@ -311,7 +311,10 @@ mod tests {
     fn the_manual_lists_every_setting_and_step() {
         let settings = Setting::value_variants().iter().map(|setting| format!("+{}", name(setting)));
         for word in settings.chain(Action::value_variants().iter().map(name)) {
-            assert!(include_str!("../../../docs/drills.md").contains(&format!("`{word}`")), "{word}");
+            assert!(
+                include_str!("../../../docs/internals/drills.md").contains(&format!("`{word}`")),
+                "{word}"
+            );
         }
     }
 }

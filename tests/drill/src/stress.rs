@@ -50,7 +50,7 @@ pub(crate) fn check_supported(plan: &Plan) -> Checked {
     let setting = plan.settings.iter().find(|setting| !SETTINGS.contains(setting));
     let word = action.as_ref().map(name).or(setting.map(name));
     word.map_or(Ok(()), |word| {
-        Check::Setup.fail(format!("{word} cannot be used with +stress; see docs/drills.md"))
+        Check::Setup.fail(format!("{word} cannot be used with +stress; see docs/internals/drills.md"))
     })
 }
 

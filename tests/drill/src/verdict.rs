@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::exemption::Exemption;
 
-/// The promise that was broken. `docs/drills.md` describes each.
+/// The promise that was broken. `docs/internals/drills.md` describes each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 pub(crate) enum Check {
     Data,

@@ -79,7 +79,7 @@ docker() {
 }
 
 cd "$root"
-eval "$(sed -n '/^## Docker Compose/,/^```$/p' docs/install.md | sed '1,/^```sh/d; $d')"
+eval "$(sed -n '/^## Docker Compose/,/^```$/p' docs/start/install.md | sed '1,/^```sh/d; $d')"
 cd "$work"
 check test -z "$(jobs -pr)"
 

@@ -62,13 +62,15 @@ fn run(script: &str, dir: &Path) -> Option<(bool, String)> {
     Some((output.status.success(), said))
 }
 
+fn files_below(directory: &Path) -> Vec<PathBuf> {
+    let paths =
+        std::fs::read_dir(directory).expect("there are pages").map(|entry| entry.expect("a page").path());
+    paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
+}
+
 #[test]
 fn every_command_of_the_pages_works() {
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
-    let mut pages: Vec<PathBuf> = std::fs::read_dir(docs)
-        .expect("there are pages")
-        .map(|entry| entry.expect("a page").path())
-        .collect();
+    let mut pages = files_below(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs"));
     pages.retain(|page| page.extension().is_some_and(|kind| kind == "md") && !page.ends_with("moving.md"));
     pages.sort();
     let mut run_pages = 0;
@@ -90,7 +92,7 @@ fn every_command_of_the_pages_works() {
 
 #[test]
 fn the_migration_guide_works_with_upstream_clusters() {
-    let guide = script(include_str!("../../../docs/moving.md"));
+    let guide = script(include_str!("../../../docs/migrate/moving.md"));
     for release in ["3.7", "3.5"] {
         let Some(upstream) = go_release(release) else { return };
         let settings = format!("RELEASE={release} UPSTREAM_ETCD='{}'", upstream.etcd.display());

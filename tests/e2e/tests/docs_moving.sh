@@ -1,4 +1,4 @@
-# Functions for the hidden commands of docs/moving.md. The test sets RELEASE and UPSTREAM_ETCD.
+# Functions for the hidden commands of docs/migrate/moving.md. The test sets RELEASE and UPSTREAM_ETCD.
 UPSTREAM=http://127.0.0.1:12379
 MEMBERS=127.0.0.1:12379,127.0.0.1:22379,127.0.0.1:32379
 members=()

@@ -126,7 +126,7 @@ fn after_a_failed_commit_the_documented_copy_of_the_open_files_has_every_write()
     let saved = cluster.ctl(&["snapshot", "save", scratch.path().join("s.db").to_str().unwrap(), TIMEOUT]);
     assert!(saved.stderr.contains("copy its open files"), "{saved:?}");
 
-    let manual = include_str!("../../../docs/recovery.md");
+    let manual = include_str!("../../../docs/fix/recovery.md");
     let script = &manual[manual.find("mkdir -p rescued").unwrap()..];
     let script = script[..script.find("etcdutl check").unwrap()].replace("PID", &pid);
     run(Path::new("bash"), &["-ec", &format!("cd {}\n{script}", scratch.path().display())]).ok();

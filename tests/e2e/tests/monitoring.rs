@@ -61,12 +61,12 @@ fn each_alert_fires_on_made_up_series() {
 
 #[test]
 fn every_alert_is_documented() {
-    let page = std::fs::read_to_string(deploy("../docs/alerts.md")).expect("the page exists");
+    let page = std::fs::read_to_string(deploy("../docs/reference/alerts.md")).expect("the page exists");
     let mut count = 0;
     for entry in std::fs::read_dir(deploy("prometheus")).expect("there are rules") {
         let rules = std::fs::read_to_string(entry.expect("it is readable").path()).expect("rules are text");
         for name in rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
-            assert!(page.contains(&format!("| `{name}` |")), "docs/alerts.md does not list {name}");
+            assert!(page.contains(&format!("| `{name}` |")), "docs/reference/alerts.md does not list {name}");
             count += 1;
         }
     }

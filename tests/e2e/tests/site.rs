@@ -56,7 +56,7 @@ fn no_code_block_or_table_is_clipped() {
     let list = "return [...document.querySelectorAll('#mdbook-sidebar a[href$=\".html\"]')].map((link) => link.href).join('\\n')";
     let pages = browser.script(list, "").unwrap();
     assert!(
-        pages.contains("/docs/helm.html") && pages.contains("/docs/flags.html"),
+        pages.contains("/docs/deploy/helm.html") && pages.contains("/docs/reference/flags.html"),
         "{}: {pages}",
         book.display()
     );

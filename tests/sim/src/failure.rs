@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-/// The checkers. Each has a name and an exit code; docs/simulator.md lists them.
+/// The checkers. Each has a name and an exit code; docs/internals/simulator.md lists them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Checker {
     /// All members apply the same entries.

@@ -4,7 +4,7 @@
 //!
 //! Reading order: `settings.rs` (what a seed picks), `world.rs` and `world/run.rs` (the loop), `member.rs`
 //! and `member/turn.rs` (one member), `model.rs` (what should happen), `world/requests.rs`,
-//! `world/watchers.rs`, `world/history.rs`, `world/finish.rs` (checkers), `world/disaster.rs` (lost files), `docs/simulator.md` (how to use
+//! `world/watchers.rs`, `world/history.rs`, `world/finish.rs` (checkers), `world/disaster.rs` (lost files), `docs/internals/simulator.md` (how to use
 //! it).
 
 mod failure;

@@ -46,7 +46,7 @@ impl Package {
             Package::Server => {
                 "Contains etcd, etcdctl and etcdutl, and services for a member, backups and a standby.\n\
                  It replaces the distribution's etcd package and copies its data first.\n\
-                 See /usr/share/doc/mainstay-etcd/docs/install.md."
+                 See /usr/share/doc/mainstay-etcd/docs/start/install.md."
             }
             Package::Client => "Contains etcdctl and etcdutl, and services for backups and a standby.",
         }

@@ -1,4 +1,4 @@
-//! `cargo xtask release`: the steps that turn a version tag into a published release. See docs/releasing.md.
+//! `cargo xtask release`: the steps that turn a version tag into a published release. See docs/internals/releasing.md.
 //!
 //! `build` and `pack` fill `target/publish`. Every later step first verifies the checksums there, and rebuilds none of
 //! its files, so what is published is what was tested.

@@ -11,7 +11,7 @@
 //! `new_pages.rs`, `alloc.rs`, `commit.rs`, `writeback.rs`, `db.rs` (how it is changed); `directory.rs` (gets without
 //! branch pages); `moves.rs`, `join.rs`, `pack.rs` (defragmentation); `walk.rs`, `check.rs` (what a valid file is);
 //! `bulk.rs` (whole files at once); `checksums/` (detecting corruption); `scan.rs`, `checkpoint/` (opening without
-//! reading every leaf); `salvage.rs` (corrupt files). The bytes are in `docs/formats/bolt.md`.
+//! reading every leaf); `salvage.rs` (corrupt files). The bytes are in `docs/internals/formats/bolt.md`.
 
 mod alloc;
 mod batch;

@@ -55,7 +55,7 @@ mod tests {
 
     use super::*;
 
-    /// `docs/flags.md` is generated from the table of flags: `UPDATE_EXPECT=1 cargo test -p config` rewrites
+    /// `docs/reference/flags.md` is generated from the table of flags: `UPDATE_EXPECT=1 cargo test -p config` rewrites
     /// it.
     #[test]
     fn the_page_of_flags_is_up_to_date() {
@@ -89,6 +89,6 @@ flag or variable applies unless the file has that key. Flags of older etcd relea
                 );
             }
         }
-        expect_test::expect_file!["../../../../docs/flags.md"].assert_eq(&page);
+        expect_test::expect_file!["../../../../docs/reference/flags.md"].assert_eq(&page);
     }
 }

@@ -1,4 +1,4 @@
-//! The copy on disk. The format is described in `docs/formats/flight-recorder.md`.
+//! The copy on disk. The format is described in `docs/internals/formats/flight-recorder.md`.
 //!
 //! Invariants:
 //! - The file is never synced, so that it does not compete with the WAL. Each record has its own checksum instead.

@@ -9,5 +9,5 @@
 #[cfg(not(all(target_os = "linux", target_pointer_width = "64")))]
 compile_error!(
     "Mainstay runs only on 64-bit Linux. To try it on macOS or Windows, run `docker compose up --wait` in \
-     deploy/compose. See \"Docker Compose\" in docs/install.md."
+     deploy/compose. See \"Docker Compose\" in docs/start/install.md."
 );

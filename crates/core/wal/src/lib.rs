@@ -3,7 +3,7 @@
 //! What it is: [`Wal`], the log open for writing; [`Replay`], what [`Wal::open`] has read from it;
 //! [`PrepareJob`], which zero-fills ahead of the log on another thread; [`snapshot_records`], [`read`] and
 //! [`verify`](verify()) for read-only access; [`snap`] for the snapshot files beside the log. The bytes are
-//! described in `docs/formats/wal.md` and `docs/formats/snap.md`.
+//! described in `docs/internals/formats/wal.md` and `docs/internals/formats/snap.md`.
 //!
 //! What it must not know: what an entry means, the database, peers, what time it is.
 //!

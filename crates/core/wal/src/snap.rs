@@ -1,5 +1,5 @@
 //! Snapshot files beside the log: `TERM-INDEX.snap` (raft's snapshot) and `INDEX.snap.db` (a database
-//! received from the leader, not yet in use). Names and formats are etcd's; see `docs/formats/snap.md`.
+//! received from the leader, not yet in use). Names and formats are etcd's; see `docs/internals/formats/snap.md`.
 //!
 //! # What counts
 //!

@@ -1,4 +1,4 @@
-# Alerts for etcd clusters, in jobs whose name contains "etcd". They are explained in docs/alerts.md.
+# Alerts for etcd clusters, in jobs whose name contains "etcd". They are explained in docs/reference/alerts.md.
 groups:
   - name: etcd
     rules:

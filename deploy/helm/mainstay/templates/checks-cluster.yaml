@@ -68,7 +68,7 @@ A removed member exits with 0 soon after each start, and the kubelet restarts it
 {{- $installed := dig "spec" "volumeClaimTemplates" (list dict) $current | first | dig "spec" "resources" "requests" "storage" "" }}
 {{- if and $installed (not .Values.restore.enabled) }}
 {{- if ne (include "mainstay.bytes" $installed) (include "mainstay.bytes" .Values.persistence.size) }}
-{{- fail (printf "persistence.size is %s, but the StatefulSet %s has %s, and Kubernetes cannot change that in place. Keep %s, or follow \"Resize the volumes\" in docs/helm.md" .Values.persistence.size $name $installed $installed) }}
+{{- fail (printf "persistence.size is %s, but the StatefulSet %s has %s, and Kubernetes cannot change that in place. Keep %s, or follow \"Resize the volumes\" in docs/deploy/helm.md" .Values.persistence.size $name $installed $installed) }}
 {{- end }}
 {{- end }}
 {{- end }}

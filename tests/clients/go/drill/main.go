@@ -1,4 +1,4 @@
-// The clients of `cargo xtask drill --compare`. See docs/drills.md.
+// The clients of `cargo xtask drill --compare`. See docs/internals/drills.md.
 //
 // The arguments are the members' addresses. Each line of the input names a workload and its size. The program prints
 // an empty line whenever it is ready for the next one, and its measurements as JSON once the input is closed.

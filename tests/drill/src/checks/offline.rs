@@ -113,7 +113,7 @@ impl World<'_> {
         self.start_new_cluster(*member, command, &printed)
     }
 
-    /// Without a quorum, the remaining advice needs a person's judgement. This follows `docs/recovery.md` instead: if
+    /// Without a quorum, the remaining advice needs a person's judgement. This follows `docs/fix/recovery.md` instead: if
     /// `etcdutl repair` accepts a member's files, the result must work.
     pub(super) fn recover_from_quorum_loss(&mut self) -> Checked {
         let mut members = self.members();

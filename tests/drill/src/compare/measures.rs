@@ -10,7 +10,7 @@ use crate::exemption::Exemption;
 use crate::plan::name;
 use crate::verdict::{Check, Checked};
 
-/// A count, a size in kB, or a time in milliseconds. Less is better. `docs/drills.md` describes each.
+/// A count, a size in kB, or a time in milliseconds. Less is better. `docs/internals/drills.md` describes each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Measure {
@@ -268,7 +268,7 @@ mod tests {
     fn the_manual_lists_every_measure_with_its_margin() {
         for measure in Measure::value_variants() {
             let row = format!("| `{}` | {} ", name(measure), measure.margin());
-            assert!(include_str!("../../../../docs/drills.md").contains(&row), "{row}");
+            assert!(include_str!("../../../../docs/internals/drills.md").contains(&row), "{row}");
         }
     }
 }

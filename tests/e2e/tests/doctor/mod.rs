@@ -161,8 +161,8 @@ fn every_remedy_is_executed() {
 
 #[test]
 fn every_finding_is_documented() {
-    let page = include_str!("../../../../docs/doctor.md");
+    let page = include_str!("../../../../docs/reference/doctor.md");
     for kind in listed_findings() {
-        assert!(page.contains(&format!("| `{kind}` |")), "docs/doctor.md lacks {kind}");
+        assert!(page.contains(&format!("| `{kind}` |")), "docs/reference/doctor.md lacks {kind}");
     }
 }

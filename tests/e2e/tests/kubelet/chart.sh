@@ -1,5 +1,5 @@
 #!/bin/bash
-# chart.sh SCENARIO BINARIES [UPSTREAM]: follows docs/helm.md, mistakes included. mod.rs describes the environment variables.
+# chart.sh SCENARIO BINARIES [UPSTREAM]: follows docs/deploy/helm.md, mistakes included. mod.rs describes the environment variables.
 # shellcheck source-path=SCRIPTDIR
 source "$(dirname "$0")/lib.sh"
 
@@ -8,7 +8,7 @@ readonly CHART=deploy/helm/mainstay
 login=()
 
 documented() {
-    block helm.md "$@" >block.sh
+    block deploy/helm.md "$@" >block.sh
     bash -ex block.sh
 }
 
@@ -494,7 +494,7 @@ scenario_takeover() {
         prints 'hook: pre-install,pre-upgrade' helm install mainstay "$chart" --values my-values.yaml --set fullnameOverride=old --dry-run=server
     done
     sed -i '/^tls:/d; /^extraArgs:/d' my-values.yaml
-    sed -n '/^fullnameOverride: OLD/,/^auth:/{s/OLD/old/;p}' "$PROJECT/docs/helm.md" >>my-values.yaml
+    sed -n '/^fullnameOverride: OLD/,/^auth:/{s/OLD/old/;p}' "$PROJECT/docs/deploy/helm.md" >>my-values.yaml
     documented 'Alternative: keep the volumes' 2 OLD=old
     await_data old-{0,1,2}
     prints Mainstay kubectl exec old-0 -- etcd --version

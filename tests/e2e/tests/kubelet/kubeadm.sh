@@ -1,5 +1,5 @@
 #!/bin/bash
-# kubeadm.sh SCENARIO BINARIES UPSTREAM_BINARIES: follows docs/kubernetes.md. The etcd image has the upstream binaries.
+# kubeadm.sh SCENARIO BINARIES UPSTREAM_BINARIES: follows docs/deploy/kubernetes.md. The etcd image has the upstream binaries.
 # shellcheck source-path=SCRIPTDIR
 source "$(dirname "$0")/lib.sh"
 
@@ -9,7 +9,7 @@ ln -s "$2"/etcd{,ctl,utl} .
 documented() {
     # The node has only root, and no sudo.
     echo 'sudo() { "$@"; }' >block.sh
-    block kubernetes.md "$@" >>block.sh
+    block deploy/kubernetes.md "$@" >>block.sh
     node exec bash -ex block.sh
 }
 
@@ -44,7 +44,7 @@ scenario_existing_node() {
     kubectl delete configmap precious
     node exec mv $MANIFESTS/{etcd,kube-apiserver}.yaml /etc/kubernetes
     eventually rejects 0 node exec pgrep -cx 'etcd|kube-apiserver'
-    block kubernetes.md 'Restore with a revision bump' 1 | sed 's/,cp2=[^ ]*//; s/cp1/node1/g; s/10.0.0.1/10.200.0.1/g; s/sudo //' >block.sh
+    block deploy/kubernetes.md 'Restore with a revision bump' 1 | sed 's/,cp2=[^ ]*//; s/cp1/node1/g; s/10.0.0.1/10.200.0.1/g; s/sudo //' >block.sh
     node exec bash -ex block.sh
     node exec mv /etc/kubernetes/{etcd,kube-apiserver}.yaml $MANIFESTS
     eventually kubectl get configmap precious

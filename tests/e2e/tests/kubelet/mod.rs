@@ -1,4 +1,4 @@
-//! The commands of `docs/helm.md` and `docs/kubernetes.md` on a real Kubernetes, and limits and console edits beside its
+//! The commands of `docs/deploy/helm.md` and `docs/deploy/kubernetes.md` on a real Kubernetes, and limits and console edits beside its
 //! API server. This suite is in the nightly set. `.ci/run` also runs the scenario of its first test.
 //!
 //! Each test starts a node of its own with `kube-node.sh`, which lists its requirements. The chart's tests can use an

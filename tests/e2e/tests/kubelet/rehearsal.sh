@@ -1,6 +1,6 @@
 #!/bin/bash
 # rehearsal.sh XTASK FIRST_DIST SECOND_DIST: publishes two releases to a registry on a node without a network, installs the
-# first, and upgrades to the second. See docs/releasing.md.
+# first, and upgrades to the second. See docs/internals/releasing.md.
 [[ $# == 3 ]] || { echo "Usage: rehearsal.sh XTASK FIRST_DIST SECOND_DIST" >&2; exit 2; }
 XTASK=$(realpath -e "$1") && FIRST=$(realpath -e "$2") && SECOND=$(realpath -e "$3") || exit 2
 # shellcheck source-path=SCRIPTDIR

@@ -1,4 +1,4 @@
-# Runs docs/disaster-recovery.md as printed, twice in a row. The application keeps its first certificate throughout.
+# Runs docs/fix/disaster-recovery.md as printed, twice in a row. The application keeps its first certificate throughout.
 . "$(dirname "$0")/lib.sh"
 
 app() { on "$1" ". app/client.env; ETCDCTL_ENDPOINTS=https://10.0.0.$1:2379 etcdctl --command-timeout 20s ${*:2}"; }
@@ -42,10 +42,10 @@ check_restored() {
 
 for n in 1 2 3; do on $n 'ln -s /run/dist/mainstay-etcd_*.deb .'; done
 for n in 1 2 3; do on $n 'systemctl set-environment ETCD_AUTOPILOT_PROMOTE_AFTER=1s'; done
-run_page production.md
+run_page deploy/production.md
 share app
-run_page disaster-recovery.md
-run_page disaster-recovery.md
+run_page fix/disaster-recovery.md
+run_page fix/disaster-recovery.md
 
 # The other two hosts are cut off during a restore, and come back with quorum. Then one of them loses its data.
 back_up_and_damage

@@ -13,7 +13,7 @@ set_quota() { sed -i "s/^ETCD_QUOTA_BACKEND_BYTES=.*/ETCD_QUOTA_BACKEND_BYTES=$2
 passes() { "$@" --dry-run | grep 'All checks have passed'; }
 # Runs the last shell task of the play for one host.
 last_task() {
-  sed -n '/ansible.builtin.reboot/,/^```/s/^        //p' "${repository:?}/docs/hosts.md" | sed "s|/etc/etcd|$1|g" | sh
+  sed -n '/ansible.builtin.reboot/,/^```/s/^        //p' "${repository:?}/docs/operate/hosts.md" | sed "s|/etc/etcd|$1|g" | sh
 }
 
 echo 'The limits come from the running members, even if the invitation is older.'

@@ -1,4 +1,4 @@
-# Runs docs/hosts.md as printed, on hosts that start with the tarball and mix IPv4 and IPv6.
+# Runs docs/operate/hosts.md as printed, on hosts that start with the tarball and mix IPv4 and IPv6.
 . "$(dirname "$0")/lib.sh"
 
 root() { on "$1" ". /etc/etcd/root.env; $2"; }
@@ -23,7 +23,7 @@ on 2 'rm /usr/local/bin/etcd*; systemctl start etcd-certs; systemctl is-enabled 
 
 process() { on 1 'systemctl show etcd --property MainPID'; }
 before=$(process)
-run_page hosts.md
+run_page operate/hosts.md
 check test "$(process)" != "$before"
 for n in 1 2; do on $n 'etcdctl certs check --address etcd.example.com'; done
 for unit in etcd etcd-certs.timer; do for state in enabled active; do check not on 3 "systemctl is-$state $unit"; done; done

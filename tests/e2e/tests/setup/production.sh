@@ -1,8 +1,8 @@
-# Runs docs/production.md and docs/certificates.md as printed, and then replaces the first host.
+# Runs docs/deploy/production.md and docs/operate/certificates.md as printed, and then replaces the first host.
 . "$(dirname "$0")/lib.sh"
 
 for n in 1 2 3; do on $n 'ln -s /run/dist/mainstay-etcd_*.deb .'; done
-run_page production.md
+run_page deploy/production.md
 # A restore by hand changes the cluster ID, which must not make a repeated join look like another setup.
 share backups
 for n in 1 2 3; do on $n 'systemctl stop etcd'; done
@@ -16,7 +16,7 @@ done
 eventually on 1 '. app/client.env; etcdctl get /app/color | grep blue'
 on 2 'cat > first.join' < cluster.join
 on 2 'etcdctl certs renew; etcdctl setup join first.join --address 10.0.0.2' < cluster.join.key
-run_page certificates.md
+run_page operate/certificates.md
 on 1 '. app/client.env; etcdctl put /app/color green'
 on 2 'etcdctl certs check; systemctl start etcd-certs; systemctl is-active etcd-certs.timer'
 for file in root.pem private/ca.key; do fails denied on 2 "setpriv --reuid etcd --regid etcd --clear-groups cat /etc/etcd/$file"; done

@@ -92,7 +92,7 @@ cp -r app leaked
 sed -i "s|$PWD/app/|$PWD/leaked/|" leaked/client.env
 watch leaked
 eventually sees leaked known
-sed -n '/^## After a leak/,/^## Keep/p' "$repository/docs/certificates.md" | sed -n '/^```sh/,/^```$/{/^```/!p}' |
+sed -n '/^## After a leak/,/^## Keep/p' "$repository/docs/operate/certificates.md" | sed -n '/^```sh/,/^```$/{/^```/!p}' |
   sed 's|/etc/etcd|m1|; s|certs issue|& --dir m1|' | bash -e
 with app-2/client.env put /app/key secret
 eventually grep 'canceled' leaked.seen

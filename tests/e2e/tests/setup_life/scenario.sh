@@ -59,13 +59,13 @@ backup_reaches() {
 }
 
 configure_backup() {
-  sed -n '/^```ini/,/^```$/{/```/!p}' "$PROJECT/docs/production.md" |
+  sed -n '/^```ini/,/^```$/{/```/!p}' "$PROJECT/docs/deploy/production.md" |
     sed "s|^ETCDCTL_ENDPOINTS=.*|ETCDCTL_ENDPOINTS=$(list_endpoints "$@")|" | on 4 'cat > /etc/default/etcd-backup; systemctl try-restart etcd-backup'
 }
 
 install_backup_certificate() {
   copy backup-client "$1" 4
-  manual 4 production.md Backups 2
+  manual 4 deploy/production.md Backups 2
 }
 
 has_expected_members() {
@@ -87,22 +87,22 @@ set_up() {
   local n
   touch key
   for n in 1 2 3 4; do tar c -C previous . | on $n 'tar x --no-overwrite-dir'; done
-  for n in 1 2 3; do manual $n production.md Install 1; done
-  manual 1 production.md 'Create the cluster' 1 "init=init --kubernetes --lifetime $LIFETIME"
+  for n in 1 2 3; do manual $n deploy/production.md Install 1; done
+  manual 1 deploy/production.md 'Create the cluster' 1 "init=init --kubernetes --lifetime $LIFETIME"
   keep_key
   copy cluster.join 1 2 3 5
-  for n in 2 3; do manual $n production.md 'Create the cluster' $n; done
-  for n in 1 2 3; do manual $n production.md 'Create the cluster' 4; done
-  manual 1 production.md 'Connect an application' 1
+  for n in 2 3; do manual $n deploy/production.md 'Create the cluster' $n; done
+  for n in 1 2 3; do manual $n deploy/production.md 'Create the cluster' 4; done
+  manual 1 deploy/production.md 'Connect an application' 1
   root 1 'etcdctl user add apiserver --no-password; etcdctl user grant-role apiserver root'
-  manual 1 certificates.md 'Issue a client certificate' 1 ' app= apiserver'
+  manual 1 operate/certificates.md 'Issue a client certificate' 1 ' app= apiserver'
   for n in app apiserver; do fetch_certificates 1 $n; done
 
-  manual 1 production.md Backups 1
+  manual 1 deploy/production.md Backups 1
   on 4 'apt install ./mainstay-client_*.deb'
   install_backup_certificate 1
   configure_backup 1 2 3
-  await manual 4 production.md Backups 3
+  await manual 4 deploy/production.md Backups 3
   list_endpoints 1 2 3 > endpoints
   start_clients
 }
@@ -117,9 +117,9 @@ upgrade() {
     if [ $n = 4 ]; then
       on 4 'apt install ./mainstay-client_*.deb'
     else
-      manual_says install.md 'unpack it with `dpkg -x`'
+      manual_says start/install.md 'unpack it with `dpkg -x`'
       on $n 'dpkg -x ./*.deb new'
-      manual $n install.md 'Upgrading Mainstay' 1 "NAME=etcd-${address[$n]}" 'etcdctl=new/usr/bin/etcdctl'
+      manual $n start/install.md 'Upgrading Mainstay' 1 "NAME=etcd-${address[$n]}" 'etcdctl=new/usr/bin/etcdctl'
       on $n 'rm -r new'
     fi
     on $n "[ \"\$(dpkg-query -Wf '\${Version}' $package)\" = \"\$(dpkg-deb -f ./*.deb Version)\" ]; systemctl is-active $unit"
@@ -130,9 +130,9 @@ upgrade() {
 # The invitation is from before the upgrade.
 add_host() {
   on 5 'ln -s /run/dist/mainstay-etcd_*.deb .'
-  manual 5 production.md Install 1
-  manual 5 production.md 'Create the cluster' 2 10.0.0.2=10.0.0.5
-  manual 5 production.md 'Create the cluster' 4
+  manual 5 deploy/production.md Install 1
+  manual 5 deploy/production.md 'Create the cluster' 2 10.0.0.2=10.0.0.5
+  manual 5 deploy/production.md 'Create the cluster' 4
   members=(1 2 3 5)
 }
 
@@ -140,13 +140,13 @@ add_host() {
 retire_host() {
   local id unit
   members=(2 3 5)
-  manual_says hosts.md 'Remove the host from the endpoints of your clients'
-  manual_says hosts.md 'kube-apiserver reads `--etcd-servers` only at startup'
+  manual_says operate/hosts.md 'Remove the host from the endpoints of your clients'
+  manual_says operate/hosts.md 'kube-apiserver reads `--etcd-servers` only at startup'
   change_endpoints "${members[@]}"
   configure_backup "${members[@]}"
   id=$(root 1 'etcdctl member list' | grep -F //10.0.0.1: | cut -d, -f1)
   await root 1 "etcdctl move-leader $id"
-  manual 1 hosts.md 'Retire a host' 1
+  manual 1 operate/hosts.md 'Retire a host' 1
   on 1 'test -s /var/lib/etcd/default/member/snap/db'
   for unit in etcd etcd-certs.timer; do check not on 1 "systemctl is-active $unit || systemctl is-enabled $unit"; done
 }
@@ -156,10 +156,10 @@ change_address() {
   local n
   on 3 'ip address del 10.0.0.3/24 dev eth0; ip address add 10.0.0.13/24 dev eth0'
   address[3]=10.0.0.13
-  manual 3 hosts.md "Change a host's address" 1
-  for n in 2 5; do manual $n hosts.md "Change a host's address" 2; done
+  manual 3 operate/hosts.md "Change a host's address" 1
+  for n in 2 5; do manual $n operate/hosts.md "Change a host's address" 2; done
   passed 'moved a host'
-  manual_says hosts.md 'give clients, load balancers, the backup service and Prometheus the new address'
+  manual_says operate/hosts.md 'give clients, load balancers, the backup service and Prometheus the new address'
   change_endpoints "${members[@]}"
   configure_backup "${members[@]}"
 }
@@ -169,13 +169,13 @@ served_certificate() {
 }
 serves_another_certificate() { local serial; serial=$(served_certificate "$1") && [ "$serial" != "$2" ]; }
 
-restart_members() { for host in "${members[@]}"; do manual "$host" hosts.md 'Restart or reboot a host' 1; done; }
+restart_members() { for host in "${members[@]}"; do manual "$host" operate/hosts.md 'Restart or reboot a host' 1; done; }
 
 renew() {
   local n serials=() processes=()
   for n in "${members[@]}"; do serials[n]=$(served_certificate "$n") processes[n]=$(process_of "$n" etcd); done
   for n in app apiserver; do
-    manual 2 certificates.md 'Issue a client certificate' 1 " app= $n"
+    manual 2 operate/certificates.md 'Issue a client certificate' 1 " app= $n"
     fetch_certificates 2 $n
   done
   for n in "${members[@]}"; do
@@ -184,7 +184,7 @@ renew() {
   done
 }
 
-rotation() { manual "$1" certificates.md 'Rotate the CA' "${@:2}"; }
+rotation() { manual "$1" operate/certificates.md 'Rotate the CA' "${@:2}"; }
 
 rotate_without_host_5() {
   local n
@@ -197,7 +197,7 @@ rotate_without_host_5() {
   rotation 3 2
   fails '"apiserver".* is connected with a certificate of the old CA' rotation 2 4
 
-  manual_says certificates.md 'Give every client new files, including `ca.crt`, and then restart it.'
+  manual_says operate/certificates.md 'Give every client new files, including `ca.crt`, and then restart it.'
   rotation 2 3
   rotation 2 3 ' app= apiserver'
   for n in app apiserver; do fetch_certificates 2 $n; done
@@ -224,13 +224,13 @@ rotate_without_host_5() {
     client_works app "$n"
     check not client_works old-app "$n"
   done
-  manual 2 production.md 'Save the CA key' 1
+  manual 2 deploy/production.md 'Save the CA key' 1
 }
 
 # client_works CERTIFICATES HOST
 client_works() { curl -fsS --noproxy '*' --cacert app/ca.crt --cert "$1/client.crt" --key "$1/client.key" "https://${address[$2]}:2379/version"; }
 
-restoration() { manual "$1" disaster-recovery.md 'Restore onto the old hosts' "${@:2}"; }
+restoration() { manual "$1" fix/disaster-recovery.md 'Restore onto the old hosts' "${@:2}"; }
 
 # Writes continue after the backup has stopped, so the clients have seen keys that the restore takes away.
 restore() {
@@ -240,7 +240,7 @@ restore() {
   on 4 'systemctl stop etcd-backup'
   passed 'stopped the backup'
   for n in go kubernetes; do before_restore[$n]=$(wc -l < $n/acknowledged); done
-  manual_says disaster-recovery.md 'kube-apiserver needs no restart'
+  manual_says fix/disaster-recovery.md 'kube-apiserver needs no restart'
   on 4 "tar c -C $REPOSITORY ." | on 2 'mkdir /backups; tar x -C /backups'
   for n in "${members[@]}"; do restoration "$n" 1; done
   restoration 2 2 10.0.0.1=10.0.0.2

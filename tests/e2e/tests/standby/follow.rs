@@ -163,7 +163,7 @@ fn promtool_accepts_the_metrics_and_each_alert_fires() {
     assert!(linted.status.success(), "{linted:?}");
 
     let read = |path: &str| std::fs::read_to_string(in_project(path)).expect("it exists");
-    let (rules, guide) = (read("deploy/prometheus/standby.rules.yaml"), read("docs/standby.md"));
+    let (rules, guide) = (read("deploy/prometheus/standby.rules.yaml"), read("docs/operate/standby.md"));
     for word in rules.split([' ', '{', '(', ')', '[']).filter(|word| word.starts_with("mainstay_")) {
         assert!(page.contains(&format!("# TYPE {word} ")), "{word} is not exported");
     }
@@ -171,7 +171,7 @@ fn promtool_accepts_the_metrics_and_each_alert_fires() {
         page.lines().filter_map(|line| line.strip_prefix("# TYPE mainstay_standby_")?.split(' ').next());
     let kinds = page.split('"').skip(1).step_by(2);
     for name in exported.chain(kinds) {
-        assert!(guide.contains(&format!("`{name}`")), "docs/standby.md lacks {name}");
+        assert!(guide.contains(&format!("`{name}`")), "docs/operate/standby.md lacks {name}");
     }
     let mut test = Command::new("promtool");
     test.args(["test", "rules", "standby.rules.test.yaml"]).current_dir(in_project("deploy/prometheus"));

@@ -185,7 +185,7 @@ impl World {
         let mut damage = wanted;
         match (wanted, earlier) {
             (Damage::BitFlip, _) if pages > 2 => {
-                // One page only: changes to several can be mistaken for another database (docs/formats/checksums.md).
+                // One page only: changes to several can be mistaken for another database (docs/internals/formats/checksums.md).
                 let (page, within) = (random.below(pages), random.pick(&[256, PAGE]));
                 for _ in 0..random.between(1, 4) {
                     let at = page * PAGE + random.below(within);

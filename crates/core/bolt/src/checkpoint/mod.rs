@@ -13,7 +13,7 @@
 //!    is first read.
 //! 4. No failure of this file is a failure of the database.
 //!
-//! Reading order: `format.rs`, `../scan.rs` (opening), `writer.rs`. See `docs/formats/index-checkpoint.md`.
+//! Reading order: `format.rs`, `../scan.rs` (opening), `writer.rs`. See `docs/internals/formats/index-checkpoint.md`.
 
 mod format;
 mod writer;

@@ -1,7 +1,7 @@
 //! The bytes of a checksum file: a header, a checkpoint with all checksums, and one record per later commit.
 //!
 //! Each record's CRC continues that of the record before it. Reading stops at the first record that does not match,
-//! so whatever a crash leaves of a file is a prefix of what was written. See `docs/formats/checksums.md`.
+//! so whatever a crash leaves of a file is a prefix of what was written. See `docs/internals/formats/checksums.md`.
 
 use std::path::{Path, PathBuf};
 

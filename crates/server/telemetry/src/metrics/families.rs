@@ -252,14 +252,14 @@ mod tests {
         }
     }
 
-    /// `UPDATE_EXPECT=1 cargo test -p telemetry` rewrites `docs/metrics.md`.
+    /// `UPDATE_EXPECT=1 cargo test -p telemetry` rewrites `docs/reference/metrics.md`.
     #[test]
     fn the_reference_is_up_to_date() {
         let mut page = "# Metrics
 
-This page is generated from the server's table of metrics. A member serves them at `/metrics`; [Monitoring](monitoring.md) says
+This page is generated from the server's table of metrics. A member serves them at `/metrics`; [Monitoring](../operate/monitoring.md) says
 which ones to watch. A metric with labels may be absent until it has a value. Histograms also have the label `le`.
-`etcdctl backup` has [its own metrics](backup.md#metrics-and-alerts).
+`etcdctl backup` has [its own metrics](../operate/backup.md#metrics-and-alerts).
 "
         .to_owned();
         for (is_own, heading, introduction) in [
@@ -279,6 +279,6 @@ which ones to watch. A metric with labels may be absent until it has a value. Hi
                 page += &format!("| `{name}` | {kind} | {} | {help} |\n", labels.join(", "));
             }
         }
-        expect_test::expect_file!["../../../../../docs/metrics.md"].assert_eq(&page);
+        expect_test::expect_file!["../../../../../docs/reference/metrics.md"].assert_eq(&page);
     }
 }

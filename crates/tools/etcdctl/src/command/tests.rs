@@ -160,5 +160,5 @@ prints the same. Commands that connect to a cluster also read each global flag f
 
 ";
     let page = introduction.to_owned() + &cli::reference(&TOOL);
-    expect_test::expect_file!["../../../../../docs/etcdctl.md"].assert_eq(&page);
+    expect_test::expect_file!["../../../../../docs/reference/etcdctl.md"].assert_eq(&page);
 }

@@ -71,6 +71,6 @@ mod tests {
 
 ";
         let page = introduction.to_owned() + &cli::reference(&super::TOOL);
-        expect_test::expect_file!["../../../../../docs/etcdutl.md"].assert_eq(&page);
+        expect_test::expect_file!["../../../../../docs/reference/etcdutl.md"].assert_eq(&page);
     }
 }
