@@ -6,6 +6,7 @@
 #![allow(clippy::disallowed_methods, reason = "processes are waited for")]
 
 mod addresses;
+mod advisories;
 mod audit;
 mod autopilot;
 mod backup;
