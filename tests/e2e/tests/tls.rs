@@ -280,13 +280,17 @@ fn both_ports_offer_the_post_quantum_key_exchange_and_the_classical_ones() {
     const X25519MLKEM768: u16 = 0x11ec;
     const X25519: u16 = 29;
     const P256: u16 = 23;
+    const P521: u16 = 25;
     let dir = scratch();
     let server = Server::on(dir.path(), "https", "https", &["--auto-tls".into(), "--peer-auto-tls".into()]);
     for port in [server.client, server.peer] {
-        let chosen =
-            [&[X25519MLKEM768, X25519][..], &[X25519], &[P256]].map(|offered| chosen_group(port, offered));
-        assert_eq!(chosen, [X25519MLKEM768, X25519, P256]);
+        let chosen = [&[X25519MLKEM768, X25519][..], &[X25519], &[P256], &[P521]]
+            .map(|offered| chosen_group(port, offered));
+        assert_eq!(chosen, [X25519MLKEM768, X25519, P256, P521]);
     }
+    let url = format!("https://127.0.0.1:{}/version", server.client);
+    let Some(version) = curl(&["--insecure", "--tlsv1.3", "--curves", "secp521r1", &url]) else { return };
+    assert!(version.contains("etcdserver"), "{version}");
 }
 
 /// curl, without which HTTP/2 cannot be asked for here.

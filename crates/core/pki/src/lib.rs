@@ -29,6 +29,7 @@ mod keys;
 pub mod leaf;
 pub mod own;
 mod p521;
+mod p521_exchange;
 mod pem;
 mod policy;
 mod provider;

@@ -10,11 +10,13 @@ use rustls::{CipherSuiteCommon, Error, SupportedCipherSuite, Tls12CipherSuite};
 
 use crate::hybrid::X25519MlKem768;
 use crate::keys;
+use crate::p521_exchange::Secp521r1;
 
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let ring = ring::default_provider();
     let cipher_suites = ring.cipher_suites.iter().copied().map(without_end).collect();
-    let kx_groups = [&[&X25519MlKem768 as &dyn SupportedKxGroup], &ring.kx_groups[..]].concat();
+    let kx_groups =
+        [&[&X25519MlKem768 as &dyn SupportedKxGroup], &ring.kx_groups[..], &[&Secp521r1]].concat();
     Arc::new(CryptoProvider { key_provider: &Keys, cipher_suites, kx_groups, ..ring })
 });
 
