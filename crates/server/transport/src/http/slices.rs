@@ -5,9 +5,10 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
 
 /// About a millisecond of encoding.
 const SLICE_BYTES: usize = 128 << 10;
@@ -22,6 +23,8 @@ struct Queue {
     is_scheduling: bool,
     /// At most one for each stream.
     waiting: VecDeque<oneshot::Sender<()>>,
+    /// Locked while another thread encodes a message for one of the streams.
+    offloaded: Arc<Mutex<()>>,
 }
 
 thread_local! {
@@ -55,6 +58,12 @@ impl Slices {
         QUEUE.with_borrow(|queue| queue.is_scheduling)
     }
 
+    /// Extends the slice while another thread encodes a message. Otherwise all streams would take their copy of a large
+    /// event at once, and wait with it.
+    pub async fn extend() -> OwnedMutexGuard<()> {
+        QUEUE.with_borrow(|queue| queue.offloaded.clone()).lock_owned().await
+    }
+
     /// Notes that a message of this length is about to be encoded.
     pub fn charge(bytes: usize) {
         QUEUE.with_borrow_mut(|queue| {
@@ -70,6 +79,7 @@ impl Slices {
 async fn schedule() {
     while Slices::is_crowded() {
         tokio::task::yield_now().await;
+        drop(Slices::extend().await);
         QUEUE.with_borrow_mut(|queue| {
             let streams = (SLICE_BYTES / queue.last_bytes.max(1)).clamp(1, STREAMS_PER_SLICE_MAX);
             (queue.spent_bytes, queue.is_scheduling) = (0, !queue.waiting.is_empty());

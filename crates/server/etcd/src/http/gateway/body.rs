@@ -21,6 +21,7 @@ use http_body_util::BodyExt;
 use hyper::body::Frame;
 use protojson::read;
 use protojson::write::{self, Style};
+use tokio::task::JoinHandle;
 use tokio::time::Sleep;
 use transport::http::slices::Slices;
 
@@ -162,12 +163,50 @@ impl Requests {
     }
 }
 
-/// A call whose answers are lines.
-pub(super) struct Lines {
-    call: Call,
+/// How the messages of a call become lines. A line is `None` if there is no memory for it.
+#[derive(Clone, Copy)]
+struct LineFormat {
     kind: &'static Message,
     is_stream: bool,
     is_watch: bool,
+}
+
+impl LineFormat {
+    fn text(self, message: &[u8]) -> Result<Vec<u8>, Status> {
+        let mut out = Vec::with_capacity(message.len() * 4 / 3 + 512);
+        if self.is_stream {
+            out.extend_from_slice(b"{\"result\":");
+            write::message(self.kind, message, Style::Line, &mut out)?;
+            out.push(b'}');
+        } else {
+            write::message(self.kind, message, Style::Whole, &mut out)?;
+        }
+        out.push(b'\n');
+        Ok(out)
+    }
+
+    fn line(self, text: Vec<u8>, unread: &Arc<Share>) -> Option<Bytes> {
+        if self.is_watch { unread.watch_part(text) } else { Some(unread.part(text)) }
+    }
+
+    /// Makes the text on another thread, because all other calls of this one would have to wait.
+    async fn large_line(self, message: Bytes, unread: Arc<Share>) -> Result<Option<Bytes>, Status> {
+        let _slice = Slices::extend().await;
+        // An event is a copy, and both it and its text must fit.
+        let charge = self.is_watch.then(|| unread.budget().try_charge(Use::Watches, 2 * message.len()));
+        if matches!(charge, Some(None)) {
+            return Ok(None);
+        }
+        let text = super::on_worker(move || self.text(&message)).await??;
+        drop(charge);
+        Ok(self.line(text, &unread))
+    }
+}
+
+/// A call whose answers are lines.
+pub(super) struct Lines {
+    call: Call,
+    format: LineFormat,
     errors: ErrorFormat,
     slices: Slices,
     requests: Option<(Body, Requests)>,
@@ -176,6 +215,8 @@ pub(super) struct Lines {
     limit: Option<Pin<Box<Sleep>>>,
     /// The first line, if it was taken before there was a body to put it in.
     first: Option<Bytes>,
+    /// The next line, while another thread makes it from a large message.
+    converting: Option<JoinHandle<Result<Option<Bytes>, Status>>>,
     is_over: bool,
 }
 
@@ -191,18 +232,20 @@ impl Lines {
     ) -> Lines {
         let kind = schema::message(row.response).expect("every method's messages are in the table");
         let limit = limit.map(|limit| Box::pin(tokio::time::sleep(limit)));
-        let (is_stream, unread) = (row.kind != Kind::Unary, unread.clone());
         Lines {
             call,
-            kind,
-            is_stream,
-            is_watch: row.method == Method::Watch,
+            format: LineFormat {
+                kind,
+                is_stream: row.kind != Kind::Unary,
+                is_watch: row.method == Method::Watch,
+            },
             errors,
             slices: Slices::default(),
             requests,
-            unread,
+            unread: unread.clone(),
             limit,
             first: None,
+            converting: None,
             is_over: false,
         }
     }
@@ -238,12 +281,7 @@ impl Lines {
             self.is_over = true;
             return Poll::Ready(Some(Err(super::too_late())));
         }
-        ready!(self.unread.poll_drained(cx));
-        if self.is_watch {
-            ready!(self.call.poll_slice(&mut self.slices, cx));
-        }
-        let line = ready!(self.call.poll_next(cx))
-            .and_then(|message| message.map(|message| self.line(&message)).transpose());
+        let line = ready!(self.poll_converted(cx));
         self.is_over = !matches!(line, Ok(Some(_)));
         Poll::Ready(line.transpose())
     }
@@ -253,38 +291,37 @@ impl Lines {
         std::future::poll_fn(|cx| self.poll_line(cx)).await
     }
 
-    fn line(&self, message: &[u8]) -> Result<Bytes, Status> {
-        if !self.is_watch {
-            return Ok(self.unread.part(self.text(message)?));
+    /// The line of the next message.
+    fn poll_converted(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+        if self.converting.is_none() {
+            ready!(self.unread.poll_drained(cx));
+            if self.format.is_watch {
+                ready!(self.call.poll_slice(&mut self.slices, cx));
+            }
+            let Some(message) = ready!(self.call.poll_next(cx))? else { return Poll::Ready(Ok(None)) };
+            if message.len() < super::LAZY_BYTES {
+                let line = self.format.line(self.format.text(&message)?, &self.unread);
+                return Poll::Ready(line.ok_or_else(|| self.exhausted()).map(Some));
+            }
+            // A task of its own finishes the line even if the client has stalled, so that other streams can share it.
+            let convert = self.format.large_line(message, self.unread.clone());
+            self.converting = Some(tokio::task::spawn_local(convert));
         }
-        let budget = self.unread.budget();
-        // The message is a copy, and both it and its text must fit.
-        let text = match message.len() {
-            ..super::LAZY_BYTES => Some(self.text(message)?),
-            len => budget.try_charge(Use::Watches, 2 * len).map(|_charge| self.text(message)).transpose()?,
-        };
-        text.and_then(|text| self.unread.watch_part(text)).ok_or_else(|| {
-            self.call.report_rejection(Use::Watches);
-            STREAMS_EXHAUSTED
-        })
+        let converted = ready!(Pin::new(self.converting.as_mut().expect("it was just set")).poll(cx));
+        self.converting = None;
+        let line = converted.map_err(|error| Status::new(Code::Internal, error.to_string()))??;
+        Poll::Ready(line.ok_or_else(|| self.exhausted()).map(Some))
     }
 
-    fn text(&self, message: &[u8]) -> Result<Vec<u8>, Status> {
-        let mut out = Vec::with_capacity(message.len() * 4 / 3 + 512);
-        if self.is_stream {
-            out.extend_from_slice(b"{\"result\":");
-            write::message(self.kind, message, Style::Line, &mut out)?;
-            out.push(b'}');
-        } else {
-            write::message(self.kind, message, Style::Whole, &mut out)?;
-        }
-        out.push(b'\n');
-        Ok(out)
+    fn exhausted(&self) -> Status {
+        self.call.report_rejection(Use::Watches);
+        STREAMS_EXHAUSTED
     }
 
     /// The line that tells an error.
     pub(super) fn error_line(&self, status: &Status) -> Bytes {
-        let mut out = if self.is_stream { self.errors.in_stream(status) } else { self.errors.whole(status) };
+        let mut out =
+            if self.format.is_stream { self.errors.in_stream(status) } else { self.errors.whole(status) };
         out.push(b'\n');
         out.into()
     }
