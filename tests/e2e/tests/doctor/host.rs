@@ -66,6 +66,22 @@ pub(crate) fn hang_disk(fixture: &Fixture, i: usize) -> Option<Process> {
     Some(strace)
 }
 
+/// A member waited for its sync forever, so only SIGKILL ended it.
+#[test]
+fn sigterm_ends_a_member_whose_disk_hangs() {
+    let mut fixture = Fixture::start(1, &[]);
+    let Some(hung) = hang_disk(&fixture, 0) else { return };
+    assert_ne!(fixture.shell(&format!("{} put key value --command-timeout=1s", fixture.etcdctl)).code, 0);
+    assert_eq!(fixture.shell(&format!("kill {}", fixture.members[0].pid())).code, 0);
+    let is_logged = || fixture.members[0].log().contains("the shutdown has not finished in time");
+    eventually(|| is_logged().then_some(()).ok_or_else(|| fixture.members[0].log()));
+    // The kernel reports the exit to the tracer first.
+    drop(hung);
+    assert_eq!(fixture.members[0].wait(harness::PATIENCE), Some(1));
+    fixture.restart(0, super::fixture::NO_FLAGS);
+    fixture.check_writes();
+}
+
 /// An idle cluster whose disks had all hung was reported as "all is well".
 pub(crate) fn hung_disks() {
     let mut fixture = Fixture::start(3, &[]);
