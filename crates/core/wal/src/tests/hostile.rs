@@ -116,7 +116,7 @@ fn a_record_that_claims_more_than_the_file_holds() {
             bytes[end..end + 8].copy_from_slice(&claimed.to_le_bytes());
         }));
         let disk = spoilt_disk(|bytes| bytes[..8].copy_from_slice(&claimed.to_le_bytes()));
-        assert!(crate::read(&disk, dir(), &beginning()).is_err() || claimed > 0);
+        assert!(crate::read(&disk, dir(), &beginning()).is_err(), "{claimed}");
         look(&disk);
     }
 }
