@@ -42,7 +42,7 @@ pub(crate) struct Dial {
 /// How much a server may send on one call before the caller reads it. A call transfers at most that much per round trip.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Window {
-    /// The most that Go's client allows. For a client that reads its few calls promptly.
+    /// The most that gRPC-Go allows. For a client that reads its few calls promptly.
     #[default]
     Largest,
     /// As much as the round trip of the TCP handshake requires. For a client whose calls may stall in large numbers.
@@ -72,7 +72,7 @@ const PLACES_MAX: u32 = 1 << 16;
 /// The limits of a [`Window`].
 const CALL_WINDOW_MIN: u32 = 1 << 20;
 const CALL_WINDOW_MAX: u32 = 16 << 20;
-/// The window of a whole connection. As in Go's client, responses that nobody reads do not hold up the others.
+/// The window of a whole connection. As in gRPC-Go, responses that nobody reads do not hold up the others.
 const CONNECTION_WINDOW: u32 = 1 << 30;
 const FRAME_DATA: u8 = 0;
 /// Type of the first frame from a server.

@@ -16,6 +16,7 @@
 //! 6. A directory that cannot be trusted is refused with an explanation. Nothing is guessed.
 
 mod alone;
+pub mod baseline;
 mod error;
 mod founding;
 mod joining;
@@ -86,6 +87,8 @@ pub struct Report {
     pub snapshot_index: u64,
     /// Index of a received database that has replaced the old one.
     pub swapped_database: Option<u64>,
+    /// Whether WAL segments before that snapshot were not read.
+    pub has_skipped_segments: bool,
     /// Whether the database was missing, and is rebuilt from the WAL.
     pub is_rebuilt: bool,
     /// The incomplete last write that was cut off the end of the log.
@@ -161,6 +164,7 @@ pub fn create(disk: &Arc<dyn Disk>, config: &Config, options: &StorageOptions) -
     if let Some(path) = snapshot_file_after(&**disk, config, 0)? {
         return Err(Error::SnapshotWithoutLog { path, wal_dir: config.wal_path() });
     }
+    let warnings = baseline::update(&**disk, config, &db, &store)?.into_iter().collect();
     db.save_checksums()?;
     let (wal, entries, hard_state) = founding.create_log(disk, config, options.wal)?;
     let start = Start {
@@ -177,6 +181,7 @@ pub fn create(disk: &Arc<dyn Disk>, config: &Config, options: &StorageOptions) -
         commit_index: start.hard_state.commit(),
         current_revision: restored.current_revision,
         cleaned,
+        warnings,
         ..Report::default()
     };
     let cluster = Cluster::new(founding.cluster_id, founding.local_id);
@@ -206,8 +211,8 @@ fn read_directory(
 ) -> Result<Recovered, Error> {
     report.cleaned = prepare_directories(&**disk, config)?;
     second_wal::check(&**disk, config)?;
-    let survey = wal::survey(&**disk, &config.wal_path())?;
-    let records = &survey.snapshots;
+    let survey = survey_wal(&**disk, config)?;
+    report.has_skipped_segments = survey.is_partial;
     let (mut db, keys) = open_database(disk, config, options, &survey, report)?;
     let (mut store, restored) = Store::restore_with(db.reader().view(), keys)?;
     report.consistent_index = restored.consistent_index;
@@ -215,7 +220,7 @@ fn read_directory(
     versions::check_storage(&store, config.version, report)?;
     check_log_end(&**disk, config, survey.highest_index, report)?;
 
-    let from = newest_covered(records, restored.consistent_index);
+    let from = newest_covered(&survey.snapshots, restored.consistent_index);
     report.snapshot_index = from.index();
     let (mut wal, mut replay) = Wal::open_with(disk, &config.wal_path(), &from, options.wal)?;
     report.log_repaired = replay.repaired.take();
@@ -230,7 +235,7 @@ fn read_directory(
 
     let mut cluster = Cluster::from_store(&store, cluster_id, member_id)?;
     if versions::is_before_3_6(&store) {
-        let covered = reconcile::Log { disk, config, records, from: &from, entries: &replay.entries };
+        let covered = reconcile::Log { disk, config, from: &from, entries: &replay.entries };
         let changes = covered.reconcile(&mut cluster, restored.consistent_index, report);
         report.reconciled = changes.len();
         for change in changes {
@@ -255,10 +260,20 @@ fn read_directory(
     }
     let start = start_of(&store, &cluster, &from, replay, restored.consistent_index)?;
     report.commit_index = start.hard_state.commit().max(start.applied);
+    report.warnings.extend(baseline::update(&**disk, config, &db, &store)?);
     // Only now, so that a start that fails leaves the checksums of the previous database.
     db.save_checksums()?;
     let report = Report::default();
     Ok(Recovered { wal, db, store, attachments: restored.attachments, cluster, learners, start, report })
+}
+
+/// Reads the WAL segments that the newest snapshot has not superseded. The scrubber verifies the others later.
+pub(crate) fn survey_wal(disk: &dyn Disk, config: &Config) -> Result<wal::Survey, Error> {
+    let dir = config.snap_dir();
+    let names = if disk.metadata(&dir)?.is_some() { disk.read_dir(&dir)? } else { Vec::new() };
+    let newest =
+        names.iter().filter_map(|name| wal::snap::parse_file_name(name)).map(|(_, index)| index).max();
+    Ok(wal::survey_from(disk, &config.wal_path(), newest.unwrap_or(0))?)
 }
 
 /// The outcomes of the entries that the database lacks. Like upstream, it rejects more learners than the limit allows,

@@ -129,7 +129,7 @@ impl Scrubber {
         Scrubber { interval_ns, due_ns, pass: None, reported: BTreeSet::new(), is_database_reported: false }
     }
 
-    /// Makes the first pass due at once, unless the scrubber is off. This is for a startup that has skipped pages.
+    /// Makes the first pass due at once, unless the scrubber is off. This is for a startup that has skipped data.
     pub fn begin_now(&mut self, now: Now) {
         if self.interval_ns > 0 {
             self.due_ns = now.mono_ns;

@@ -29,7 +29,7 @@ mod wal;
 
 pub use ahead::PrepareJob;
 pub use error::{Error, Result};
-pub use open::{Replay, Survey, is_zero, read, recorded_snapshots, snapshot_records, survey};
+pub use open::{Replay, Survey, is_zero, read, recorded_snapshots, snapshot_records, survey, survey_from};
 pub use purge::{Purge, purge};
 pub use repair::{Repair, copies};
 pub use segment::exists;

@@ -14,7 +14,7 @@ use crate::encoder::Encoder;
 use crate::reader::{LogReader, Source, open_sources};
 use crate::record::{Kind, Record};
 use crate::scrub::{End, LogEnd};
-use crate::segment;
+use crate::segment::{self, SegmentName};
 use crate::wal::Segment;
 use crate::{Error, Options, Repair, Result, Wal, repair};
 
@@ -250,10 +250,10 @@ pub fn snapshot_records(disk: &dyn Disk, dir: &Path) -> Result<Vec<walpb::Snapsh
     Ok(survey(disk, dir)?.snapshots)
 }
 
-/// What one read-only pass over all segments finds.
+/// What one read-only pass over the segments finds.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Survey {
-    /// As returned by [`snapshot_records`].
+    /// As returned by [`snapshot_records`], without those in skipped segments.
     pub snapshots: Vec<walpb::Snapshot>,
     /// The highest index of any entry or of these snapshots. The raft log ends at or below it.
     pub highest_index: u64,
@@ -261,6 +261,8 @@ pub struct Survey {
     pub last_segment: PathBuf,
     /// The offset at which its last valid record ends.
     pub end: u64,
+    /// Whether older segments were not read.
+    pub is_partial: bool,
 }
 
 /// Reads all segments without locking or changing them.
@@ -268,13 +270,33 @@ pub struct Survey {
 /// # Errors
 /// There is no WAL, or it is corrupt.
 pub fn survey(disk: &dyn Disk, dir: &Path) -> Result<Survey> {
-    let (Snapshots { mut records, commit, highest_entry, .. }, reader) = read_snapshots(disk, dir)?;
+    survey_of(disk, dir, &segment::list(disk, dir)?, 0)
+}
+
+/// As [`survey`], but skips the segments that the snapshot at `index` has superseded, if its record counts.
+///
+/// # Errors
+/// There is no WAL, or a segment that is read is corrupt.
+pub fn survey_from(disk: &dyn Disk, dir: &Path, index: u64) -> Result<Survey> {
+    let names = segment::list(disk, dir)?;
+    let skipped = names.iter().rposition(|name| name.index <= index).unwrap_or(0);
+    let found = survey_of(disk, dir, &names, skipped)?;
+    if found.is_partial && found.snapshots.iter().all(|record| record.index() < index) {
+        return survey_of(disk, dir, &names, 0);
+    }
+    Ok(found)
+}
+
+fn survey_of(disk: &dyn Disk, dir: &Path, names: &[SegmentName], skipped: usize) -> Result<Survey> {
+    let (Snapshots { mut records, commit, highest_entry, .. }, reader) =
+        read_snapshots(disk, dir, &names[skipped..])?;
     records.retain(|snapshot| snapshot.index.unwrap_or(0) <= commit);
     Ok(Survey {
         highest_index: records.iter().map(walpb::Snapshot::index).fold(highest_entry, u64::max),
         snapshots: records,
         last_segment: reader.source().path.clone(),
         end: reader.offset(),
+        is_partial: skipped > 0,
     })
 }
 
@@ -284,16 +306,15 @@ pub fn survey(disk: &dyn Disk, dir: &Path) -> Result<Survey> {
 /// # Errors
 /// There is no log, it is damaged, or it was changed in the meantime.
 pub fn recorded_snapshots(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>> {
-    let records = read_snapshots(disk, dir)?.0.records;
+    let records = read_snapshots(disk, dir, &segment::list(disk, dir)?)?.0.records;
     Ok(records.iter().map(|snapshot| snapshot.index.unwrap_or(0)).collect())
 }
 
-fn read_snapshots(disk: &dyn Disk, dir: &Path) -> Result<(Snapshots, LogReader)> {
-    let names = segment::list(disk, dir)?;
+fn read_snapshots(disk: &dyn Disk, dir: &Path, names: &[SegmentName]) -> Result<(Snapshots, LogReader)> {
     if names.is_empty() {
         return Err(Error::NotFound(dir.to_path_buf()));
     }
-    let mut reader = LogReader::new(open_sources(disk, dir, &names)?)?;
+    let mut reader = LogReader::new(open_sources(disk, dir, names)?)?;
     let mut snapshots = Snapshots::default();
     loop {
         let taken = match reader.next() {

@@ -220,7 +220,7 @@ fn run_until_stopped(
         tls::say_starting("starting with client TLS", info, config, logger);
     }
     let local = tokio::task::LocalSet::new();
-    local.spawn_local(chores::scrub::run(shared.clone(), lanes.wal.end(), lanes.db.skipped_pages()));
+    local.spawn_local(chores::scrub::run(shared.clone(), lanes.wal.end(), lanes.has_unverified_data));
     local.spawn_local(chores::checkpoint::run(shared.clone()));
     if shared.has_skipped_values {
         chores::warm_up::spawn(shared);
@@ -298,6 +298,8 @@ struct Lanes {
     db: bolt::Db,
     /// Index of the newest snapshot on disk.
     snapshot_index: u64,
+    /// Whether the start has skipped pages or WAL segments.
+    has_unverified_data: bool,
 }
 
 impl Lanes {
@@ -361,8 +363,10 @@ fn open(opening: &Opening<'_>, start: Instant) -> Result<(Lanes, Supervisor, Aut
     lines::say_member(config, logger, &recovered.report, &version, applier.cluster());
     let snapshot_index = recovered.report.snapshot_index;
     let (wal, db) = (recovered.wal, recovered.db);
+    let has_unverified_data = db.skipped_pages() > 0 || recovered.report.has_skipped_segments;
     memory::give_back(true);
-    Ok((Lanes { cluster_id, member_id, applier, node, wal, db, snapshot_index }, supervisor, auth))
+    let lanes = Lanes { cluster_id, member_id, applier, node, wal, db, snapshot_index, has_unverified_data };
+    Ok((lanes, supervisor, auth))
 }
 
 fn new_supervisor(opening: &Opening<'_>, recovered: &bootstrap::Recovered, start: Instant) -> Supervisor {
@@ -474,6 +478,7 @@ async fn serve(
 ) -> Stop {
     let logger = &shared.logger;
     signals.end(&shared.supervision.is_signalled);
+    signals::limit_shutdown(logger, Duration::from_nanos(shared.core.request_timeout_ns()));
     let peers: Vec<String> = listeners.peer.iter().map(|listening| listening.listener.address()).collect();
     for listener in listeners.peer {
         shared.transport.spawn(http::accept_peers(listener, shared.clone()));

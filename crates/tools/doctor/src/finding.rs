@@ -104,6 +104,7 @@ kinds! {
     NoFsync = "no-fsync", "Members run with --unsafe-no-fsync";
     Growth = "growth", "A database will reach its quota within a week";
     Fragmented = "fragmented", "Most of a database file is free space";
+    OldWalCorrupt = "old-wal-corrupt", "A WAL segment that the member no longer needs is corrupt";
     Repaired = "repaired", "A member has repaired itself and kept the corrupt files";
     Learner = "learner", "A member is a learner";
     Even = "even", "The number of voting members is even";

@@ -91,6 +91,8 @@ pub(crate) struct RepairStatus {
     pub(crate) archived: Option<Vec<ArchivedFiles>>,
     /// Databases that differed from those of other members when a snapshot from the leader replaced them.
     pub(crate) divergent: Option<Vec<ArchivedFiles>>,
+    /// The newest corrupt WAL segment among those that a snapshot has superseded.
+    pub(crate) corrupt_old_segment: Option<String>,
 }
 
 /// The files that one repair has replaced.

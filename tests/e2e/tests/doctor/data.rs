@@ -157,6 +157,32 @@ pub(crate) fn corrupt_database() {
     fixture.assert_clean();
 }
 
+pub(crate) fn corrupt_old_segment() {
+    let mut fixture = Fixture::start(1, &["--snapshot-count=5"]);
+    assert!(fixture.fill(0, [0; 80], 1 << 20));
+    let data_dir = fixture.members[0].data_dir().to_owned();
+    let first = data_dir.join("member/wal/0000000000000000-0000000000000000.wal");
+    fixture.write(0, 12);
+    fixture.members[0].stop();
+    let segment = std::fs::File::options().write(true).open(&first).expect("the first segment exists");
+    std::os::unix::fs::FileExt::write_all_at(&segment, b"corrupt", 500_000).expect("it is writable");
+    let check =
+        harness::run(&ours().etcdutl.expect("it is built"), &["check", &data_dir.to_string_lossy()]).ok();
+    assert!(check.contains("Upstream etcd does not start"), "{check}");
+
+    fixture.restart(0, NO_FLAGS);
+    let finding = fixture.finding("old-wal-corrupt").says("upstream etcd cannot open");
+    fixture.resolve_with(&finding, 0, |fixture| {
+        std::fs::rename(&first, fixture.scratch().join("segment")).expect("it can be moved");
+    });
+    if let Some(upstream) = harness::go_release("3.7") {
+        fixture.members[0].stop();
+        fixture.members[0].swap(&upstream, Options::default());
+        fixture.restart(0, NO_FLAGS);
+        fixture.check_writes();
+    }
+}
+
 fn raise_corrupt_alarm(fixture: &Fixture, i: usize) {
     let request = pb::AlarmRequest {
         action: pb::alarm_request::AlarmAction::Activate as i32,

@@ -54,6 +54,7 @@ const SCENARIOS: &[(&str, fn())] = scenarios![
     data::differing_data_under_a_shared_name,
     data::corrupt_alarm,
     data::corrupt_database,
+    data::corrupt_old_segment,
     data::unfinished_upgrade_and_downgrade,
     links::stale_peer_url,
     members::growing_cluster,

@@ -6,9 +6,8 @@
 //! 2. No snapshot record has term 1. A restore writes such a record, and the restored keys are in no entry.
 //! 3. The WAL shows no sign of having lost its end. Normally the database reveals that.
 //! 4. The WAL shows which learners were accepted (`apply/learners.rs`).
-//!
-//! A database that was placed by hand can hold data that is in no entry. A running member can still detect that, by
-//! comparing a replay with its open database.
+//! 5. A replay matches the database as it was when another program last wrote it (`baseline.rs`). One that was copied
+//!    in by hand can hold data that is in no entry.
 //!
 //! The database is built under a temporary name up to the newest snapshot, so an interrupted rebuild starts over.
 //! The entries after that snapshot are applied as at any other start.
@@ -24,6 +23,7 @@ use disk::{Disk, OpenMode};
 use mvcc::{CompactionProgress, RangeEnd, RangeQuery, Store};
 use prost::Message;
 
+use super::baseline::{self, Match};
 use super::{Error, open_and_read, snapshot_file_after};
 use crate::apply::learners::{LearnerOutcomes, MembershipReplay};
 use crate::apply::{Applier, Settings};
@@ -45,6 +45,7 @@ const COMPACTION_STEP: usize = 10_000;
 const READ_BYTES: u64 = 1 << 20;
 
 /// All entries of a member, from the first one.
+#[derive(Clone)]
 pub(crate) struct History {
     metadata: Metadata,
     entries: Vec<raftpb::Entry>,
@@ -97,14 +98,30 @@ pub(crate) fn history(
     config: &Config,
     survey: &wal::Survey,
 ) -> Result<Option<History>, Error> {
-    let replay = match wal::read(disk, &config.wal_path(), &walpb::Snapshot::default()) {
-        Ok(replay) => replay,
-        // The survey has read every record, so this is a gap: a purged segment or a snapshot from a leader.
+    let Some(history) = contiguous_history(disk, config, survey)? else { return Ok(None) };
+    Ok((baseline::compare(disk, config, &history)? == Match::Same).then_some(history))
+}
+
+/// As [`history`], without the comparison with the baseline.
+pub(super) fn contiguous_history(
+    disk: &dyn Disk,
+    config: &Config,
+    survey: &wal::Survey,
+) -> Result<Option<History>, Error> {
+    let dir = config.wal_path();
+    let read = wal::read(disk, &dir, &walpb::Snapshot::default()).and_then(|replay| {
+        let records =
+            if survey.is_partial { wal::snapshot_records(disk, &dir)? } else { survey.snapshots.clone() };
+        Ok((replay, records))
+    });
+    let (replay, records) = match read {
+        Ok(read) => read,
+        // A segment is purged or corrupt, or a snapshot from a leader has left a gap.
         Err(error) if error.is_data_fault() => return Ok(None),
         Err(error) => return Err(error.into()),
     };
     let mut newest = 0;
-    for record in survey.snapshots.iter().filter(|record| record.index() > 0) {
+    for record in records.iter().filter(|record| record.index() > 0) {
         let entry = usize::try_from(record.index() - 1).ok().and_then(|at| replay.entries.get(at));
         if record.term() <= BOOTSTRAP_TERM || entry.is_none_or(|entry| entry.term() != record.term()) {
             return Ok(None);
@@ -115,7 +132,7 @@ pub(crate) fn history(
     // This includes the entries after the commit index, which a crash may have left behind the applied index.
     let entries = replay.entries.iter().map(Into::into);
     let empty = Cluster::new(metadata.cluster_id(), metadata.node_id());
-    let membership = MembershipReplay::new(&empty, entries, &survey.snapshots, config.max_learners);
+    let membership = MembershipReplay::new(&empty, entries, &records, config.max_learners);
     if membership.is_ambiguous {
         return Ok(None);
     }
@@ -154,14 +171,24 @@ pub(crate) fn build(
 /// Whether the history leads to the keys, users and leases of a running member. This writes no file. It needs about as
 /// much memory as the entries, which it frees as it applies them.
 pub(crate) fn reproduces(config: &Config, history: History, live: &Published) -> Result<bool, Error> {
+    let (_db, applier) = replay_in_memory(config, history, live.applied)?;
+    Ok(Summary::of(&applier.publish())? == Summary::of(live)?)
+}
+
+/// Applies the entries up to `index`, without writing a file.
+pub(super) fn replay_in_memory(
+    config: &Config,
+    history: History,
+    index: u64,
+) -> Result<(Db, Applier), Error> {
     let memory: Arc<dyn Disk> = Arc::new(disk::mem::MemDisk::new());
     let options = super::StorageOptions::default().db;
-    let (_db, mut applier) =
+    let (db, mut applier) =
         empty_member(&memory, Path::new("/db"), &options, config, (&history.metadata, history.learners))?;
-    for entry in history.entries.into_iter().take_while(|entry| entry.index() <= live.applied) {
+    for entry in history.entries.into_iter().take_while(|entry| entry.index() <= index) {
         apply(&mut applier, entry)?;
     }
-    Ok(Summary::of(&applier.publish())? == Summary::of(live)?)
+    Ok((db, applier))
 }
 
 /// What two states have in common if they hold the same data. Unlike `HashKV`, it does not depend on which release has

@@ -28,7 +28,6 @@ use crate::side::SideChange;
 pub(super) struct Log<'a> {
     pub(super) disk: &'a Arc<dyn Disk>,
     pub(super) config: &'a Config,
-    pub(super) records: &'a [walpb::Snapshot],
     /// The record that the log was opened at, and the entries after it.
     pub(super) from: &'a walpb::Snapshot,
     pub(super) entries: &'a [raftpb::Entry],
@@ -68,12 +67,21 @@ impl Log<'_> {
         cluster.reconcile(&truth)
     }
 
+    /// The snapshot at which the WAL was opened, or else an older one, which takes a pass over all segments to find.
+    fn newest_snapshot(&self) -> wal::Result<Option<raftpb::Snapshot>> {
+        let (disk, dir) = (&**self.disk, self.config.snap_dir());
+        let newest = wal::snap::load_newest(disk, &dir, Some(std::slice::from_ref(self.from)))?;
+        if newest.is_some() || self.from.index() == 0 {
+            return Ok(newest);
+        }
+        let mut records = wal::snapshot_records(disk, &self.config.wal_path())?;
+        records.retain(|record| record.index() <= self.from.index());
+        wal::snap::load_newest(disk, &dir, Some(&records))
+    }
+
     /// The membership in the v2 store as of `applied`. `cluster` is that in the database.
     fn base(&self, cluster: &Cluster, applied: u64, report: &mut Report) -> Option<V2Membership> {
-        let known: Vec<walpb::Snapshot> =
-            self.records.iter().filter(|record| record.index() <= self.from.index()).cloned().collect();
-        let found = wal::snap::load_newest(&**self.disk, &self.config.snap_dir(), Some(&known));
-        let snapshot = found.unwrap_or_else(|error| {
+        let snapshot = self.newest_snapshot().unwrap_or_else(|error| {
             report.warnings.push(format!("snapshot files cannot be read: {error}"));
             None
         });

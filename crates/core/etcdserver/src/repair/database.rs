@@ -84,7 +84,7 @@ impl Repair {
         options: &StorageOptions,
         now: Now,
     ) -> Result<Repair, Error> {
-        let survey = wal::survey(&**disk, &config.wal_path())?;
+        let survey = bootstrap::survey_wal(&**disk, config)?;
         if !is_wal_intact(&**disk, config, &survey)? && !Fault::RepairTrustsWal.is_on() {
             return Err(Refusal::WalNotIntact.into());
         }

@@ -72,7 +72,7 @@ pub fn diagnose(disk: &dyn Disk, config: &Config, symptom: Symptom<'_>) -> disk:
 
 /// Whether the WAL of a running member could rebuild its database. This reads all segments.
 ///
-/// A corrupt database cannot be compared with the result, and is archived. A deleted one is gone after the restart, so
+/// A corrupt database is compared only through its baseline, and is archived. A deleted one is gone after the restart, so
 /// the WAL must reproduce `live`, and pass every check of the next start.
 pub fn wal_can_rebuild(
     disk: &dyn Disk,
@@ -83,7 +83,7 @@ pub fn wal_can_rebuild(
     if !Provenance::load(disk, config)?.allows_rebuild() {
         return Ok(false);
     }
-    let survey = wal::survey(disk, &config.wal_path())?;
+    let survey = bootstrap::survey_wal(disk, config)?;
     match topic {
         Topic::Corruption => Ok(rebuild::history(disk, config, &survey)?.is_some()),
         Topic::LostFiles => rebuild::complete_history(disk, config, &survey)?

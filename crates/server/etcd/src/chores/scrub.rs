@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use etcdserver::scrub::{Files, Finding, Scrubber, Step};
+use etcdserver::scrub::{FileKind, Files, Finding, Scrubber, Step};
 use wal::scrub::LogEnd;
 
 use crate::member::handle::Shared;
@@ -15,11 +15,11 @@ const POLL: Duration = Duration::from_secs(1);
 /// How long ordinary reads rely on the verification of a page. Verifying it for each would multiply the cost of a range.
 const VERIFICATION_LIFETIME: Duration = Duration::from_secs(10);
 
-/// Runs for as long as the process does. `skipped_pages` are the pages of the database that startup has not verified.
-pub(crate) async fn run(shared: Arc<Shared>, wal_end: LogEnd, skipped_pages: u64) {
+/// Runs for as long as the process does. It begins at once if startup has not verified all data.
+pub(crate) async fn run(shared: Arc<Shared>, wal_end: LogEnd, has_unverified_data: bool) {
     let interval_ns = u64::try_from(shared.config.special.scrub_interval.as_nanos()).unwrap_or(u64::MAX);
     let mut scrubber = Scrubber::new(interval_ns, shared.core.seed, shared.now());
-    if skipped_pages > 0 {
+    if has_unverified_data {
         scrubber.begin_now(shared.now());
     }
     let mut expired = Instant::now();
@@ -72,6 +72,11 @@ fn report(shared: &Shared, finding: &Finding) {
         ("error", (&finding.detail).into()),
     ];
     if finding.is_obsolete {
+        if finding.kind == FileKind::Wal {
+            shared.repairs.note_corrupt_old_segment(&finding.path);
+            let remedy = "Before you swap back to upstream etcd, move this segment and all older ones away";
+            fields.push(("remedy", remedy.into()));
+        }
         return shared.logger.warn("found corruption in an obsolete file; no data is affected", &fields);
     }
     shared.metrics.scrub.corrupt_files[finding.kind as usize].add(1);

@@ -102,12 +102,17 @@ fn links(shared: &Shared) -> Vec<Value> {
 /// The state of repairs. The text of a finding is only logged, because it may name a key.
 async fn repair(shared: &Shared) -> Value {
     let (disk, core) = (shared.disk.clone(), shared.core.clone());
+    let old_segment = shared.repairs.corrupt_old_segment();
     let list = move || -> disk::Result<_> {
+        let old_segment = match old_segment {
+            Some(path) => disk.metadata(&path)?.map(|_| absolute(&path)),
+            None => None,
+        };
         let mut entries = Archive::of(&*disk, &core).entries()?;
         if let Some(wal_dir) = &core.wal_dir {
             entries.extend(Archive::in_wal_dir(&*disk, wal_dir).entries()?);
         }
-        Ok((entries, Archive::of_divergent(&*disk, &core).entries()?))
+        Ok(((entries, Archive::of_divergent(&*disk, &core).entries()?), old_segment))
     };
     // Null if the disk is stalled or failing, which must not hide the rest of the status.
     let entries = if shared.disk_health.stalled_for() < DISK_TIMEOUT {
@@ -117,6 +122,7 @@ async fn repair(shared: &Shared) -> Value {
         // Each request would block one more worker.
         None
     };
+    let (entries, old_segment) = entries.unzip();
     let (archived, divergent) = entries.unzip();
     let describe_all = |entries: Vec<Entry>| {
         let describe = |entry: &Entry| json!({ "path": absolute(&entry.path), "unix_seconds": entry.unix_seconds, "bytes": entry.bytes });
@@ -132,6 +138,7 @@ async fn repair(shared: &Shared) -> Value {
         "postponed": status.delay.map(|delay| delay.to_string()),
         "archived": archived.map(describe_all),
         "divergent": divergent.map(describe_all),
+        "corrupt_old_segment": old_segment.flatten(),
     })
 }
 

@@ -1,6 +1,7 @@
 //! The steps of repairs as log messages and metrics, the state of a repair at startup, and what this member reports to
 //! its peers. The supervisor decides when a running member stops for a repair.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -78,6 +79,8 @@ pub(crate) struct Repairs {
     has_autopilot: bool,
     /// Why the repair at startup waits, if it does.
     delay: Mutex<Option<Delay>>,
+    /// The newest superseded WAL segment that was found corrupt. It may have been purged since.
+    corrupt_old_segment: Mutex<Option<PathBuf>>,
     /// Held while this member sends its database to another one.
     pub(crate) sending: Arc<Semaphore>,
 }
@@ -92,12 +95,23 @@ impl Repairs {
         Repairs {
             logger: logger.clone(),
             steps: Default::default(),
+            corrupt_old_segment: Mutex::default(),
             refusal: Mutex::new(refusal),
             configured: refusal,
             has_autopilot: may_replace(config),
             delay: Mutex::new(None),
             sending: Arc::new(Semaphore::new(1)),
         }
+    }
+
+    pub(crate) fn note_corrupt_old_segment(&self, path: &Path) {
+        let mut newest = self.corrupt_old_segment.lock();
+        // The names of segments sort by age.
+        *newest = newest.take().max(Some(path.to_owned()));
+    }
+
+    pub(crate) fn corrupt_old_segment(&self) -> Option<PathBuf> {
+        self.corrupt_old_segment.lock().clone()
     }
 
     /// Counts a step that an earlier process has logged.

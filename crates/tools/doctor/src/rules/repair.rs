@@ -10,8 +10,12 @@ use crate::report::count;
 
 pub(super) fn check(cluster: &Cluster, Responder { member, seen }: Responder<'_>) -> Vec<Finding> {
     let Some(status) = seen.pages.mainstay.as_ref().map(|own| &own.repair) else { return Vec::new() };
-    let findings =
-        [status.corrupt.then(|| corrupt(cluster, member, status)), replaced(status), repaired(status)];
+    let findings = [
+        status.corrupt.then(|| corrupt(cluster, member, status)),
+        old_segment(status),
+        replaced(status),
+        repaired(status),
+    ];
     findings.into_iter().flatten().map(|finding| finding.about(member)).collect()
 }
 
@@ -41,6 +45,18 @@ fn corrupt(cluster: &Cluster, member: &Member, status: &RepairStatus) -> Finding
          the steps to rebuild the cluster from it.",
     );
     finding.remedy_if("Only if no intact member can start or catch up:", lacks_source.then_some(rebuild))
+}
+
+fn old_segment(status: &RepairStatus) -> Option<Finding> {
+    let path = status.corrupt_old_segment.as_ref()?;
+    let what = format!(
+        "its WAL segment {path} is corrupt. No data is affected, but until the segment is purged, upstream etcd \
+         cannot open this data directory, and a lost database cannot be rebuilt from the WAL"
+    );
+    let move_away = Step::manual("Move that segment and all older ones out of the WAL directory.");
+    let finding =
+        Finding::new(Severity::Warning, Kind::OldWalCorrupt, what).advice("Check its disk for errors.");
+    Some(finding.remedy_if("Before you swap back to upstream etcd:", [move_away]))
 }
 
 /// The members agree afterwards, so nothing else shows that the cluster may have lost the data that the operator wants.

@@ -8,6 +8,7 @@ use bolt::{Db, View};
 use cli::Exit;
 use disk::Disk;
 use disk::mem::MemDisk;
+use etcdserver::bootstrap::baseline::{self, Match};
 
 use super::database::{self, Condition, Database};
 use super::{Diagnosis, Directory, Loss, align, salvage};
@@ -64,6 +65,14 @@ impl Base {
     }
 }
 
+/// Whether the server has recorded a state of the database to which the WAL does not lead.
+fn was_copied_in(directory: &Directory) -> Result<bool, Exit> {
+    if directory.log.segments.is_empty() {
+        return Ok(false);
+    }
+    Ok(baseline::check(&*disk(), &directory.config).map_err(Exit::error)? == Some(Match::OtherHistory))
+}
+
 /// All bases that the directory and the user's snapshot offer. Of equally good ones, the first is preferred.
 pub(super) fn candidates(
     directory: &Directory,
@@ -76,6 +85,8 @@ pub(super) fn candidates(
     let mut empty = Base::empty()?;
     if directory.log.is_restored {
         (empty.losses, empty.lost_changes) = (vec![Loss::RestoredKeys], u64::from(u32::MAX));
+    } else if own.is_none() && was_copied_in(directory)? {
+        (empty.losses, empty.lost_changes) = (vec![Loss::CopiedKeys], u64::from(u32::MAX));
     }
     bases.push(empty);
     for name in directory.snap_names.iter().filter(|name| wal::snap::parse_db_file_name(name).is_some()) {

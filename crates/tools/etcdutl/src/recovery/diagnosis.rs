@@ -1,9 +1,12 @@
 //! The findings about a data directory.
 
+use std::path::Path;
+
 use cli::Exit;
 use cli::progress::Busy;
 use etcdserver::membership::Member;
 use wal::salvage::End;
+use wal::segment::SegmentName;
 
 use super::database::Condition;
 use super::start::{self, Failure, Start};
@@ -57,6 +60,13 @@ pub(crate) struct Finding {
     pub(crate) kind: Kind,
     pub(crate) severity: Severity,
     pub(crate) message: String,
+}
+
+/// Whether a start skips this segment. If that is unknown, it counts as needed.
+fn is_superseded(dir: &Path, segment: &Path, start: &Start) -> bool {
+    let Start::Succeeds { snapshot_index, .. } = start else { return false };
+    let name = segment.file_name().and_then(|name| SegmentName::parse(name.to_str()?));
+    name.is_some_and(|name| wal::segment::is_obsolete(&*disk(), dir, name, *snapshot_index).unwrap_or(false))
 }
 
 /// What is wrong with a data directory.
@@ -162,9 +172,19 @@ impl Diagnosis {
             let message = format!("the WAL ends at entry {last}, but a snapshot was taken at entry {known}");
             self.error(Kind::WalTruncated, message);
         }
-        let Some(first) = log.damage.first() else { return };
+        let (superseded, damage): (Vec<_>, Vec<_>) =
+            log.damage.iter().partition(|place| is_superseded(&dir, &place.path, start));
+        if let Some(newest) = superseded.last() {
+            let message = format!(
+                "{} is corrupt, but a start does not need it. Upstream etcd does not start until this segment and \
+                 all older ones are purged or moved out of the directory",
+                newest.path.display()
+            );
+            self.note(Kind::WalCorrupt, message);
+        }
+        let Some(first) = damage.first() else { return };
         let place = format!("{} at byte {}: {}", first.path.display(), first.offset, first.what);
-        let places = match log.damage.len() {
+        let places = match damage.len() {
             1 => place,
             count => format!("{place} (the first of {count} unreadable places)"),
         };

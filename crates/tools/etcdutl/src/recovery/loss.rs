@@ -21,6 +21,8 @@ pub(crate) enum Loss {
     /// The end of the WAL is lost or may be.
     Tail,
     RestoredKeys,
+    /// The database was copied into the directory, so its data is in no entry.
+    CopiedKeys,
     /// Ranges of revisions whose records are unreadable.
     Revisions(Vec<(i64, i64)>),
     /// Unreadable pages before the compact revision, where gaps between revisions are normal.
@@ -87,6 +89,9 @@ impl fmt::Display for Loss {
             ),
             Loss::RestoredKeys => {
                 f.write_str("all keys, users and leases of the snapshot from which this cluster was restored")
+            }
+            Loss::CopiedKeys => {
+                f.write_str("all keys, users and leases of a database that was copied into this directory")
             }
             Loss::Revisions(gaps) => write!(f, "revisions {}, which are in unreadable pages: {EFFECT}", ranges(gaps)),
             Loss::CompactedPages => f.write_str(

@@ -139,7 +139,7 @@ impl Plan {
         let limits = losses.iter().filter_map(|loss| match loss {
             Loss::Revisions(gaps) => gaps.first().map(|(first, _)| first - 1),
             Loss::NewestPages { revision } => Some(*revision),
-            Loss::CompactedPages | Loss::RestoredKeys => Some(0),
+            Loss::CompactedPages | Loss::RestoredKeys | Loss::CopiedKeys => Some(0),
             _ => None,
         });
         let members = members(directory, &replayed, base, !losses.is_empty());
@@ -242,8 +242,9 @@ impl Plan {
 
     /// Whether a snapshot from a backup could reduce the loss.
     pub(crate) fn may_gain_from_snapshot(&self) -> bool {
-        let is_in_base =
-            |loss: &Loss| matches!(loss, Loss::Entries(_) | Loss::RestoredKeys | Loss::UnverifiedPages);
+        let is_in_base = |loss: &Loss| {
+            matches!(loss, Loss::Entries(_) | Loss::RestoredKeys | Loss::CopiedKeys | Loss::UnverifiedPages)
+        };
         self.losses.iter().any(is_in_base) && !matches!(self.origin, Origin::File(_))
     }
 

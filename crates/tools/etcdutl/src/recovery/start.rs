@@ -18,6 +18,8 @@ pub(super) enum Start {
     Succeeds {
         /// The index of the last entry that the member would have.
         last_index: u64,
+        /// The index of the snapshot at which it would open the WAL.
+        snapshot_index: u64,
         members: Vec<Member>,
     },
     Fails(Failure),
@@ -41,12 +43,13 @@ pub(super) fn rehearse(config: &Config) -> Result<Start, Exit> {
         Err(error) => return Err(Exit::error(error)),
     };
     let last_index = recovered.start.log_start.0 + recovered.start.entries.len() as u64;
+    let snapshot_index = recovered.report.snapshot_index;
     let members = recovered.cluster.members().cloned().collect();
     if let Err(error) = Node::new(config, recovered.start, Now::default()) {
         return Ok(Start::Fails(Failure::Wal(error.to_string())));
     }
     Ok(match Applier::new(Settings::new(config), recovered.store, recovered.attachments, recovered.cluster) {
-        Ok(_) => Start::Succeeds { last_index, members },
+        Ok(_) => Start::Succeeds { last_index, snapshot_index, members },
         Err(error) => Start::Fails(Failure::Database(error.to_string())),
     })
 }

@@ -130,3 +130,66 @@ fn a_failed_start_keeps_the_entries_after_a_hole_in_the_wal() {
     assert!(matches!(error_of(&disk, &named("server")), Error::LogBehindDatabase { .. }));
     assert!(contents() == damaged);
 }
+
+/// Two clusters with the same flags have the same ids, so one starts with the other's database. After that file was
+/// deleted or corrupted, the member rebuilt it from its own WAL, and silently served other keys.
+#[test]
+fn a_database_that_was_copied_in_is_not_rebuilt() {
+    use crate::bootstrap::baseline::{Match, check};
+
+    let config = named("server");
+    for (prefix, value_len, expected) in
+        [("other", 10, Match::OtherHistory), ("key", 11, Match::OtherValues), ("key", 10, Match::Same)]
+    {
+        let (own, other) = (stopped(&config, 10), MemDisk::new());
+        let mut machine = start(&other, &config);
+        (0..20).for_each(|i| assert!(machine.put(&format!("{prefix}{i}"), &"v".repeat(value_len)).unwrap()));
+        machine.commit().unwrap();
+        let file = other.open(Path::new(DB), OpenMode::Read, 0).unwrap();
+        let mut bytes = vec![0; file.len().unwrap() as usize];
+        file.read_exact_at(&mut bytes, 0).unwrap();
+        own.remove_dir_all(&config.derived_dir()).unwrap();
+        own.open(Path::new(DB), OpenMode::Truncate, 0o600).unwrap().write_all_at(&bytes, 0).unwrap();
+        let mut disk = own;
+        for _start in 0..2 {
+            let mut machine = start(&disk, &config);
+            assert!(machine.put("later", "value").unwrap() && machine.get(&format!("{prefix}0")).is_some());
+            machine.commit().unwrap();
+            disk = disk.snapshot_after_kill();
+        }
+        assert_eq!(check(&disk, &config).unwrap(), Some(expected));
+
+        let corrupt = disk.snapshot_after_kill();
+        corrupt.open(Path::new(DB), OpenMode::ReadWrite, 0).unwrap().write_all_at(&[0xaa; 8192], 0).unwrap();
+        let (corrupt, now): (Arc<dyn Disk>, _) = (Arc::new(corrupt), crate::Now::default());
+        let rebuilt = crate::repair::Repair::begin(&corrupt, &config, &options(), now).unwrap().rebuild(now);
+        assert_eq!(rebuilt.unwrap().is_some(), expected == Match::Same);
+        let deleted = without_database(disk);
+        if expected == Match::Same {
+            assert_eq!(start(&deleted, &config).applier.store().view().live_keys(), 31);
+        } else {
+            assert!(matches!(error_of(&deleted, &config), Error::DatabaseMissing(_)));
+        }
+    }
+}
+
+#[test]
+fn a_corrupt_segment_before_the_newest_snapshot_stops_a_rebuild_but_no_start() {
+    let config = snapshotting();
+    let disk = stopped(&config, 20_000);
+    let rebuilt = start(&without_database(disk.snapshot_after_kill()), &config);
+    assert!(rebuilt.report.has_skipped_segments && rebuilt.report.is_rebuilt);
+
+    let first = config.wal_path().join(format!("{0:016x}-{0:016x}.wal", 0));
+    disk.open(&first, OpenMode::ReadWrite, 0).unwrap().write_all_at(b"corrupt", 10_000).unwrap();
+    assert!(wal::survey(&disk, &config.wal_path()).unwrap_err().is_data_fault());
+    error_of(&without_database(disk.snapshot_after_kill()), &config);
+    assert_eq!(start(&disk.snapshot_after_kill(), &config).applier.store().view().live_keys(), 30);
+
+    // A crash can leave a `.snap` file without its record. The WAL must then be searched for an older snapshot.
+    let unrecorded = stopped(&config, 20_000);
+    let stray = config.snap_dir().join(wal::snap::file_name(2, survey(&unrecorded).highest_index));
+    unrecorded.open(&stray, OpenMode::Truncate, 0o600).unwrap();
+    let report = start(&unrecorded, &config).report;
+    assert!(!report.has_skipped_segments && report.snapshot_index > 0, "{report:?}");
+}
