@@ -2,7 +2,7 @@
 // words such as "no" and "not", and finds nothing if one word of a pasted error is missing from the manual.
 //
 // This is BM25 over mdBook's sections, with bonuses for headings and for words in the query's order.
-// `cargo xtask site` defines GUIDES, the pages that docs/README.md lists as tutorials and how-to guides.
+// `cargo xtask site` defines GUIDES, the pages that docs/README.md lists under a task, not as references.
 (() => {
     'use strict';
 
@@ -47,11 +47,11 @@
 
     // `name` is the query if it looks like a flag, a variable or a metric.
     function pageWeight({ page, doc }, name) {
-        const isReference = /^docs\/(flags|metrics|etcdctl|etcdutl)\./.test(page);
+        const isReference = /^docs\/reference\/(flags|metrics|etcdctl|etcdutl)\./.test(page);
         if (name && isReference && doc.body.includes(name)) return page.includes('/etcd') ? 2 : 4;
         if (page === 'docs/fix/troubleshooting.html') return 1.15;
         if (GUIDES.includes(page) && page.startsWith('docs/')) return 1;
-        const isBackground = /^(ARCHITECTURE|CONTRIBUTING|docs\/(README|differences|drills|simulator|releasing|formats))/;
+        const isBackground = /^(ARCHITECTURE|CONTRIBUTING|docs\/(README|reference\/differences))/;
         return isBackground.test(page) ? 0.25 : 0.5;
     }
 

@@ -41,7 +41,10 @@ fn searches_lead_to_their_answers_within_three_results() {
         browser.sees("#mdbook-searchresults-header", &format!("for '{query}'"));
         let results = browser.script(FIRST_RESULTS, "").unwrap();
         let is_found = targets.split(" | ").any(|target| results.contains(&format!("/docs/{target}")));
-        if !is_found || results.lines().next().is_some_and(|first| first.contains("/differences.html")) {
+        if !is_found
+            || results.contains("/internals/")
+            || results.lines().next().is_some_and(|first| first.contains("/differences.html"))
+        {
             misses += &format!("{line}\n{results}\n\n");
         }
     }
@@ -60,6 +63,9 @@ fn no_code_block_or_table_is_clipped() {
         "{}: {pages}",
         book.display()
     );
+    let shown = "return [...document.querySelectorAll('#mdbook-sidebar a')].filter((link) => link.offsetParent).join(' ')";
+    let shown = browser.script(shown, "").unwrap();
+    assert!(shown.contains("/docs/fix/") && !shown.contains("/internals/"), "{shown}");
     let mut clipped = String::new();
     for page in pages.lines() {
         browser.open(page);

@@ -1,6 +1,6 @@
 //! Every row of the tables under `tests/data/parity` is asked of the real programs, Go's and ours: flags, gates, endpoints,
 //! metrics, calls, commands of the tools, and the words of messages and errors. A row whose answers differ has its reason
-//! in docs/reference/differences.md.
+//! in the two pages of differences.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,8 +13,11 @@ use parity::http::{port_of, request};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic_prost::ProstCodec;
 
-const COMPAT: &str =
-    concat!(include_str!("../../../COMPAT.md"), include_str!("../../../docs/reference/differences.md"));
+const COMPAT: &str = concat!(
+    include_str!("../../../COMPAT.md"),
+    include_str!("../../../docs/reference/differences.md"),
+    include_str!("../../../docs/internals/differences.md")
+);
 
 /// Rows that differ: table, how their names begin, and the words of those pages that give the reason.
 const ON_PURPOSE: &[(&str, &str, &str)] = &[

@@ -26,7 +26,7 @@ fn main() -> ExitCode {
     let mut words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     if let ["--mutant", name, ..] = words[..] {
         if !choose(name) {
-            eprintln!("sim: there is no mutant {name:?}; docs/internals/simulator.md lists them");
+            eprintln!("sim: there is no mutant {name:?}; the crate `planted` lists them");
             return ExitCode::from(2);
         }
         words.drain(..2);

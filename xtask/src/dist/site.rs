@@ -22,13 +22,18 @@ no-section-label = true
 smart-punctuation = false
 print.enable = false
 additional-css = ["manual.css"]
+
+[output.html.search.chapter]
+"docs/internals".enable = false
 "#;
 const STYLE: &str = include_str!("../../site/manual.css");
 const RANKING: &str = include_str!("../../site/ranking.js");
 /// In the head, the ranking is in place before a URL with `?search=` starts a search.
 const HEAD: &str = r#"<script src="{{ path_to_root }}ranking.js"></script>"#;
 /// The parts of the navigation whose pages come first in search results.
-const GUIDE_PARTS: [&str; 2] = ["Tutorial\n", "How-to guides\n"];
+const GUIDE_PARTS: [&str; 5] = ["Start\n", "Migrate\n", "Deploy\n", "Operate\n", "Fix\n"];
+/// mdBook renders only the pages in its navigation, so the style sheet hides these.
+const INTERNALS: &str = "](internals/";
 
 pub(crate) fn run() -> Result<()> {
     for tool in ["mdbook", "lychee"] {
@@ -91,6 +96,7 @@ fn summary(index: &str) -> String {
             summary += &format!("\n# {part}\n\n");
         }
         let group = line.split('[').next().unwrap_or_default().trim_matches(['|', '-', ':', ' ']);
+        let group = if line.contains(INTERNALS) { "" } else { group };
         let indent = if group.is_empty() { "" } else { "  " };
         for (position, Link { text, path }) in links(line).enumerate() {
             if position == 0 && !group.is_empty() {
