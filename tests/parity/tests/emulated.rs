@@ -130,6 +130,9 @@ fn json_errors(t: &Target, minor: &str, report: &mut Report) {
         report
             .push(format!("{path} {status} {:?}", ["error", "code", "message"].map(|field| json.get(field))));
     }
+    for (path, body) in [("/v3/lease/leases", "null"), ("/v3/kv/put", r#"{"key": "YQ==", "value": "eA==\n"}"#)] {
+        report.push(format!("{body} {}", post(path, body).0));
+    }
     for (path, body) in [
         ("/v3/auth/user/add", r#"{"name": "root", "options": {"no_password": true}}"#),
         ("/v3/auth/role/add", r#"{"name": "root"}"#),
@@ -199,4 +202,26 @@ fn a_member_that_speaks_as_3_6_reports_as_3_6() {
 #[test]
 fn a_member_that_speaks_as_3_5_reports_as_3_5() {
     same_reports("3.5.35", "3.5", "");
+}
+
+/// Only `Unavailable` makes a client of 3.5 try its next endpoint, and only `FailedPrecondition` a later one.
+#[test]
+fn clients_of_every_release_pass_over_a_learner_that_speaks_as_3_5() {
+    let scratch = tempfile::tempdir().unwrap();
+    let emulate = "--emulated-version=3.5";
+    let cluster = harness::Cluster::start(&[&ours()], scratch.path(), &[emulate]);
+    let mut learner = harness::Member::place(&ours(), &scratch.path().join("learner"), Default::default());
+    let added = cluster.retry(&["member", "add", "l", "--learner", "--peer-urls", &learner.peer_url()]);
+    let members = added.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER=")).unwrap();
+    let members = format!("--initial-cluster={}", members.trim_matches('"'));
+    learner.set_flags([emulate, "--name=l", "--initial-cluster-state=existing", &members].map(String::from).into());
+    learner.launch();
+    let status = ["endpoint", "status", "--endpoints", &learner.endpoint()].map(String::from);
+    cluster.until("the learner serves", |_| run(&ours().etcdctl, &status.each_ref().map(String::as_str)).code == 0);
+    let endpoints = format!("--endpoints={},{}", learner.endpoint(), cluster.member(0).endpoint());
+    for release in ["3.5", "3.6", "3.7"].into_iter().filter_map(go_release) {
+        for _attempt in 0..12 {
+            assert_eq!(run(&release.etcdctl, &[&endpoints, "put", "key", "value"]).ok(), "OK\n");
+        }
+    }
 }

@@ -32,13 +32,30 @@ enum Fault {
     Depth,
 }
 
+/// Which release's JSON is accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dialect {
+    /// Also a request of `null`, and padded base64 with line breaks, as `base64` prints it.
+    Before36,
+    /// That of 3.6 and later.
+    Current,
+}
+
 /// Reads the first value in `text` as a message of this kind; white space alone is an empty message. The
 /// error is Go's.
 pub fn message(kind: &Message, text: &[u8]) -> Result<Vec<u8>, String> {
+    message_in(Dialect::Current, kind, text)
+}
+
+/// As [`message`], for the given release.
+pub fn message_in(dialect: Dialect, kind: &Message, text: &[u8]) -> Result<Vec<u8>, String> {
     let start = text.iter().position(|byte| !matches!(byte, b' ' | b'\t' | b'\r' | b'\n'));
     let Some(start) = start else { return Ok(Vec::new()) };
     let text = &text[start..];
-    let mut reader = Reader { text, at: 0, out: Vec::with_capacity(text.len()) };
+    if dialect == Dialect::Before36 && text.trim_ascii_end() == b"null" {
+        return Ok(Vec::new());
+    }
+    let mut reader = Reader { dialect, text, at: 0, out: Vec::with_capacity(text.len()) };
     match reader.message(kind, DEPTH_MAX) {
         Ok(()) => Ok(reader.out),
         Err(fault) => Err(syntax::fault(text).unwrap_or_else(|| explain(text, fault))),
@@ -62,6 +79,7 @@ fn explain(text: &[u8], fault: Fault) -> String {
 
 /// Reads JSON into the bytes of a message.
 struct Reader<'a> {
+    dialect: Dialect,
     text: &'a [u8],
     at: usize,
     out: Vec<u8>,
@@ -201,7 +219,7 @@ impl<'a> Reader<'a> {
             self.at = at;
             let text = self.string()?;
             let bytes = match field.kind {
-                Kind::Bytes => Cow::Owned(decode_base64(text.as_bytes()).ok_or_else(refused)?),
+                Kind::Bytes => Cow::Owned(self.dialect.bytes(&text).ok_or_else(refused)?),
                 _ => Cow::Borrowed(text.as_bytes()),
             };
             if is_kept || !bytes.is_empty() {
@@ -382,6 +400,15 @@ static PADDED: [GeneralPurpose; 2] = [
 ];
 static BARE: [GeneralPurpose; 2] =
     [engine(&STANDARD, DecodePaddingMode::RequireNone), engine(&URL_SAFE, DecodePaddingMode::RequireNone)];
+
+impl Dialect {
+    fn bytes(self, text: &str) -> Option<Vec<u8>> {
+        decode_base64(text.as_bytes()).or_else(|| match self {
+            Dialect::Before36 => decode_base64(text.replace(['\r', '\n'], "").as_bytes()),
+            Dialect::Current => None,
+        })
+    }
+}
 
 /// Decodes base64 as Go does: the characters decide on the alphabet, the length on padding, and line ends may
 /// be anywhere.

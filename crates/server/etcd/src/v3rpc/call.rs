@@ -43,7 +43,25 @@ pub(super) struct Call {
     pub(super) stage: Stage,
     /// It must end when there is no leader.
     pub(super) with_leader: bool,
-    has_invalid_version: bool,
+    client: ClientVersion,
+}
+
+/// What `client-api-version` says, which only etcd's own client sends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ClientVersion {
+    Invalid,
+    Before36,
+    Other,
+}
+
+impl ClientVersion {
+    fn of(meta: &Metadata) -> ClientVersion {
+        match meta.client_api_version() {
+            Some(b"3.4" | b"3.5") => ClientVersion::Before36,
+            Some(version) if str::from_utf8(version).is_err() => ClientVersion::Invalid,
+            _ => ClientVersion::Other,
+        }
+    }
 }
 
 /// The first wait that a call has not passed.
@@ -59,7 +77,7 @@ pub(super) enum Stage {
 impl Call {
     /// A request on an open watch stream, for when its limit has been paid.
     pub(super) fn paid_watcher(id: u32) -> Call {
-        Call { id, method: Method::Watch, stage: Stage::Paid, with_leader: false, has_invalid_version: false }
+        Call { id, method: Method::Watch, stage: Stage::Paid, with_leader: false, client: ClientVersion::Other }
     }
 
     fn is_stream(self) -> bool {
@@ -142,10 +160,8 @@ impl Handler<'_> {
         let message = message.unwrap_or_default();
         self.count_request(method, message.len());
         self.audit_call(replies, id, method, message);
-        let has_invalid_version =
-            meta.client_api_version().is_some_and(|version| str::from_utf8(version).is_err());
-        let call =
-            Call { id, method, stage: Stage::New, with_leader: meta.has_leader(), has_invalid_version };
+        let client = ClientVersion::of(meta);
+        let call = Call { id, method, stage: Stage::New, with_leader: meta.has_leader(), client };
         self.run(replies, call, message);
     }
 
@@ -215,10 +231,15 @@ impl Handler<'_> {
             let serializable = row.on_learner == OnLearner::Serializable
                 && Range::parse(message).is_ok_and(|range| range.serializable);
             if row.on_learner != OnLearner::Yes && !serializable {
-                return Err(ErrorCode::NotSupportedForLearner.into());
+                let mut status = Status::from(ErrorCode::NotSupportedForLearner);
+                // A client tries another endpoint only after the code of its own release, and 3.6 has changed it.
+                if call.client == ClientVersion::Before36 && self.services.shared.config.emulated_minor < 6 {
+                    status.code = api::error::Code::Unavailable.number();
+                }
+                return Err(status);
             }
         }
-        if call.has_invalid_version {
+        if call.client == ClientVersion::Invalid {
             return Err(ErrorCode::InvalidClientApiVersion.into());
         }
         if call.with_leader && state.role.leader == 0 {

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use gotext::syntax::Scanner;
 use http_body_util::BodyExt;
 use hyper::body::Frame;
-use protojson::read;
+use protojson::read::{self, Dialect};
 use protojson::write::{self, Style};
 use tokio::task::JoinHandle;
 use tokio::time::Sleep;
@@ -27,7 +27,7 @@ use transport::http::slices::Slices;
 
 use super::errors::ErrorFormat;
 use crate::http::Share;
-use crate::member::inside::Call;
+use crate::member::inside::{Call, Caller};
 
 /// Requests of a stream that are passed on before other work has its turn.
 const REQUESTS_PER_TURN: usize = 64;
@@ -89,11 +89,12 @@ pub(super) struct Requests {
     seen: usize,
     scanner: Scanner,
     max: usize,
+    dialect: Dialect,
     is_over: bool,
 }
 
 impl Requests {
-    pub(super) fn new(row: &Row, max: usize) -> Requests {
+    pub(super) fn new(caller: &Caller, row: &Row) -> Requests {
         let kind = schema::message(row.request).expect("every method's messages are in the table");
         Requests {
             kind,
@@ -101,7 +102,8 @@ impl Requests {
             start: 0,
             seen: 0,
             scanner: Scanner::default(),
-            max,
+            max: super::text_max(caller),
+            dialect: super::dialect(caller),
             is_over: false,
         }
     }
@@ -126,7 +128,7 @@ impl Requests {
             match self.scanner.feed(&self.text[self.seen..]) {
                 Ok(Some(len)) => {
                     let end = self.seen + len;
-                    let message = read::message(self.kind, &self.text[self.start..end]);
+                    let message = read::message_in(self.dialect, self.kind, &self.text[self.start..end]);
                     (self.start, self.seen) = (end, end);
                     self.scanner = Scanner::default();
                     match message {
@@ -148,7 +150,7 @@ impl Requests {
     pub(super) fn finish(&mut self, call: &Call) {
         if !self.is_over
             && matches!(self.scanner.finish(), Some(Ok(())))
-            && let Ok(message) = read::message(self.kind, &self.text[self.start..])
+            && let Ok(message) = read::message_in(self.dialect, self.kind, &self.text[self.start..])
         {
             call.give(message.into());
         }

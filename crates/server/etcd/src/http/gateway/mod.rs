@@ -28,7 +28,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use grpc::Metadata;
 use protojson::parts::Parts;
-use protojson::read;
+use protojson::read::{self, Dialect};
 use protojson::write::{self, Style};
 
 use super::{Arrival, Share, field, set, typed};
@@ -121,12 +121,16 @@ fn text_max(caller: &Caller) -> usize {
 
 async fn request_message(caller: &Caller, row: &Row, body: Body) -> Result<Bytes, Status> {
     let text = body::whole(body, text_max(caller)).await?;
-    message(row, &text)
+    message(caller, row, &text)
 }
 
-fn message(row: &Row, text: &[u8]) -> Result<Bytes, Status> {
+fn dialect(caller: &Caller) -> Dialect {
+    if caller.shared.config.emulated_minor < 6 { Dialect::Before36 } else { Dialect::Current }
+}
+
+fn message(caller: &Caller, row: &Row, text: &[u8]) -> Result<Bytes, Status> {
     let kind = schema::message(row.request).expect("every method's messages are in the table");
-    read::message(kind, text).map(Bytes::from).map_err(|words| Status::new(Code::InvalidArgument, words))
+    read::message_in(dialect(caller), kind, text).map(Bytes::from).map_err(|words| Status::new(Code::InvalidArgument, words))
 }
 
 async fn unary(
@@ -190,7 +194,7 @@ async fn stream(
     let errors = ErrorFormat::of(&caller.shared);
     let mut lines = if row.kind == Kind::BidiStream {
         let call = caller.open(row.method, meta, Bytes::new());
-        Lines::new(row, call, Some((body, Requests::new(row, text_max(caller)))), limit, unread, errors)
+        Lines::new(row, call, Some((body, Requests::new(caller, row))), limit, unread, errors)
     } else {
         let message = request_message(caller, row, body).await?;
         Lines::new(row, caller.open(row.method, meta, message), None, limit, unread, errors)

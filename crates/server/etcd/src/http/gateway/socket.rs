@@ -160,13 +160,13 @@ async fn relay(
     unread: &Arc<Share>,
 ) -> CloseCode {
     let (call, mut requests) = if row.kind == Kind::BidiStream {
-        (caller.open(row.method, meta, Bytes::new()), Some(Requests::new(row, text_max(caller))))
+        (caller.open(row.method, meta, Bytes::new()), Some(Requests::new(caller, row)))
     } else {
         let text = match next(socket).await {
             Ok(text) => text,
             Err(code) => return code,
         };
-        match super::message(row, &text) {
+        match super::message(caller, row, &text) {
             Ok(message) => (caller.open(row.method, meta, message), None),
             Err(status) => return refuse(socket, ErrorFormat::of(&caller.shared), &status).await,
         }
