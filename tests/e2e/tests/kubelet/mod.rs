@@ -6,7 +6,7 @@
 //! `MAINSTAY_IMAGE` to the `REPOSITORY:TAG` to test, which must also have `kubectl`. They then work in a new namespace.
 //! `KUBECONFIG` is never used.
 //!
-//! Reading order: `lib.sh`, then the scenarios in `chart.sh`, `kubeadm.sh` and `apiserver.sh`.
+//! Reading order: `lib.sh`, then the scenarios in `chart.sh`, `kubeadm.sh`, `events.sh` and `apiserver.sh`.
 
 use std::path::Path;
 use std::process::Command;
@@ -124,6 +124,15 @@ fn kubeadm_switches_a_node_restores_it_and_switches_back() {
 #[test]
 fn kubeadm_creates_nodes_that_upstream_etcd_can_take_over() {
     kubeadm("new_nodes");
+}
+
+/// Follows `docs/migrate/kubernetes-events.md`.
+#[test]
+fn events_move_to_a_cluster_of_their_own_and_back() {
+    let Some(upstream) = go_release("3.6") else { return };
+    if can_start_node() {
+        run("events.sh", "round_trip", &[ours(), upstream]);
+    }
 }
 
 #[test]
