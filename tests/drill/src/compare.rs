@@ -1,13 +1,15 @@
 //! `--compare`: runs a sequence on Mainstay and on upstream etcd at the same time, and compares what clients experience.
 //!
-//! Reading order: `generate.rs`, `measures.rs`, and for the process of one side `side.rs`, `clients.rs`, `faults.rs` and
-//! `excuses.rs`.
+//! Reading order: `generate.rs`, `measures.rs`, and for the process of one side `side.rs`, `clients.rs`, `link.rs`,
+//! `proxy.rs`, `faults.rs` and `excuses.rs`.
 
 mod clients;
 mod excuses;
 mod faults;
 pub(crate) mod generate;
+mod link;
 mod measures;
+mod proxy;
 pub(crate) mod side;
 
 use std::path::{Path, PathBuf};

@@ -179,13 +179,9 @@ impl Machine {
         self.url(2379)
     }
 
-    pub(crate) fn host_name(&self) -> String {
-        format!("{}.drill.test", self.name)
-    }
-
     pub(crate) fn peer_url(&self) -> String {
         let url = self.url(2380);
-        if self.has(Setting::Names) { url.replace(&self.address, &self.host_name()) } else { url }
+        if self.has(Setting::Names) { url.replace(&self.address, &host_name(&self.name)) } else { url }
     }
 
     /// Where the deployment sends its probes.
@@ -308,6 +304,10 @@ impl Machine {
             environment: environment.into_iter().map(|(name, value)| (name.into(), value.into())).collect(),
         }
     }
+}
+
+pub(crate) fn host_name(member: &str) -> String {
+    format!("{member}.drill.test")
 }
 
 /// An earlier step, or the member, may already have removed a file.

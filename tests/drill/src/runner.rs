@@ -184,7 +184,9 @@ pub(crate) fn execute(job: &Path) {
         Fabric::with(MACHINES, move |fabric| finish(&sites::run(&job, &plan, fabric)));
         return;
     }
-    Fabric::with(MACHINES, move |fabric| match World::new(&job, &plan, fabric) {
+    // The clients of a comparison can have a room too.
+    let rooms = MACHINES + usize::from(job.clients.is_some());
+    Fabric::with(rooms, move |fabric| match World::new(&job, &plan, fabric) {
         Ok(mut world) => match &job.clients {
             Some(program) => finish(&compare::side::run(&mut world, program)),
             None if plan.has(Setting::Stress) => finish(&stress::run(&mut world)),

@@ -9,14 +9,14 @@ use client::TlsSettings;
 use harness::{Authority, CLIENT, Killed, LOOPBACK, Output, Owner, PATIENCE};
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
-use crate::machine::{Machine, Release};
+use crate::machine::{Machine, Release, host_name};
 use crate::plan::Setting;
 use crate::verdict::{Check, Checked};
 use crate::world::World;
 
 pub(crate) const ROOT_PASSWORD: &str = "drill";
 
-/// Two CAs that everybody trusts, as in the middle of a CA rotation, and the root user's certificate.
+/// Two CAs that everybody trusts, as in the middle of a CA rotation, and the clients' certificates.
 pub(crate) struct Pki {
     pub(crate) dir: PathBuf,
     authorities: [Authority; 2],
@@ -29,13 +29,16 @@ impl Pki {
         let trusted = [std::fs::read(authorities[0].cert())?, std::fs::read(authorities[1].cert())?];
         std::fs::write(dir.join("trusted.pem"), trusted.concat())?;
         authorities[0].sign("root", CLIENT);
+        // Without a common name, only a password identifies the user. `grpc-proxy` and the JSON gateway require that.
+        authorities[0].sign("app", Owner { name: "", ..CLIENT });
         Ok(Pki { dir: dir.to_owned(), authorities, issued: 0 })
     }
 
     /// Replaces a member's certificate and key.
     pub(crate) fn issue(&mut self, name: &str, address: &str) {
         self.issued += 1;
-        let owner = Owner { name, hosts: &[address, "127.0.0.1"], serial: self.issued as u64, ..LOOPBACK };
+        let hosts = &[address, "127.0.0.1", &host_name(name)];
+        let owner = Owner { name, hosts, serial: self.issued as u64, ..LOOPBACK };
         self.authorities[self.issued % 2].sign(name, owner);
     }
 

@@ -20,10 +20,12 @@ const SEQUENCES: [&str; 6] = [
      replace:2 wait",
 ];
 /// No watcher races with a compaction in these, and no load comes near a limit.
-const COMPARED_SEQUENCES: [&str; 3] = [
+const COMPARED_SEQUENCES: [&str; 4] = [
     "--replay=voters=3 +names stop-dns kill:1 idle@4943 blip:1@126",
     "--replay=voters=1 contend@2 watchers@497 bulk-load@4022 drop-caches poll mirror@2262",
     "--replay=voters=3 +peer-3.6 blip:0@254 idle@1601 blip:0@254 idle@1032 blip:0@254 idle@1773 blip:0@254",
+    "--replay=voters=1 +auth +gzip bulk-load@300 delay-clients@40 limit-clients@20 new-watches ctl-calls go-list@1 \
+     json-list@1 proxy-list@1 proxy-put@1 ctl-list@1 ctl-put@1 ctl-save@1",
 ];
 
 /// Our binaries, of which one is replaced by a shell script. `$real` is the original.
@@ -50,8 +52,8 @@ fn fixed_sequences_are_clean() {
 /// Compares only what timing cannot affect.
 fn compare(arguments: &[&str]) -> Option<(i32, String)> {
     go_release("3.6")?;
-    if run(Path::new("sh"), &["-c", "command -v go && command -v nft"]).code != 0 {
-        skip("comparisons need Go and nftables");
+    if run(Path::new("sh"), &["-c", "command -v go && command -v nft && : <>/dev/net/tun"]).code != 0 {
+        skip("comparisons need Go, nftables and /dev/net/tun");
         return None;
     }
     drill(&[&["--compare", "--untimed", "--shrink=0", "--jobs=2"], arguments].concat())

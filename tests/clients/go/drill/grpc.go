@@ -1,24 +1,63 @@
 package main
 
 import (
+	"cmp"
+	"compress/flate"
 	"context"
 	"errors"
 	"iter"
+	"strings"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/encoding/gzip"
+	"google.golang.org/grpc/status"
 )
 
 // A goConnection is the official client, with its default retries and load balancing.
 type goConnection struct{ *clientv3.Client }
 
-func dialGo(rate link, members ...string) goConnection {
-	options := []grpc.DialOption{grpc.WithContextDialer(rate.dial)}
-	client, err := clientv3.New(clientv3.Config{Endpoints: members, Logger: zap.NewNop(), DialOptions: options})
-	check(err)
-	return goConnection{client}
+func init() {
+	// All clients share one thread, which the default level would keep busy. Servers choose their own level.
+	check(gzip.SetLevel(flate.BestSpeed))
+}
+
+// connect waits for a member only if it has to log in.
+func connect(rate link, user string, members ...string) (goConnection, error) {
+	config := clientv3.Config{Endpoints: members, Logger: zap.NewNop(), TLS: tlsFor(members[0])}
+	config.DialOptions = []grpc.DialOption{grpc.WithContextDialer(rate.dial)}
+	if *usesGzip {
+		config.DialOptions = append(config.DialOptions, grpc.WithDefaultCallOptions(grpc.UseCompressor(gzip.Name)))
+	}
+	if *password != "" {
+		config.Username, config.Password, config.DialTimeout = user, *password, heavyLimit
+	}
+	client, err := clientv3.New(config)
+	return goConnection{client}, err
+}
+
+func dialGo(rate link, members ...string) (via goConnection) {
+	check(retry(setupLimit, func(context.Context) (err error) {
+		via, err = connect(rate, appUser, members...)
+		return err
+	}))
+	return via
+}
+
+// createWatch adds a watch to the stream that the client's other watches keep open, and cancels it once it is created.
+func (c goConnection) createWatch(ctx context.Context, key string) error {
+	response, isOpen := <-c.Watch(ctx, key, clientv3.WithCreatedNotify())
+	switch {
+	case !isOpen:
+		return cmp.Or(ctx.Err(), errors.New("the watch was closed"))
+	case response.Err() != nil && strings.HasPrefix(response.Err().Error(), "rpc error:"):
+		// The server has put its status into the reason for the cancellation.
+		return status.Error(codes.FailedPrecondition, response.Err().Error())
+	}
+	return response.Err()
 }
 
 // withOwnStreams shares the TCP connections, but not the streams for watches and keepalives.

@@ -2,9 +2,10 @@ package main
 
 import (
 	"context"
+	"encoding/hex"
 	"fmt"
+	"math/rand/v2"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -14,6 +15,7 @@ import (
 const (
 	heavyLimit = 15 * time.Second
 	batchKeys  = 100
+	batchValue = 1000
 	// The default of --max-request-bytes, less the key and the framing.
 	largestValue      = 1536<<10 - 256
 	congested    link = 300_000
@@ -32,7 +34,27 @@ var workloads = map[string]func(r *run, recorder *recorder, size int){
 	"mirror":       (*run).mirror,
 	"poll":         (*run).poll,
 	"contend":      (*run).contend,
+	"new-watches":  (*run).newWatches,
+	"ctl-calls":    (*run).ctlCalls,
+	// The drill sends these before the first step, and before the last.
+	"begin":           (*run).begin,
+	"await-transfers": func(r *run, _ *recorder, _ int) { r.transfers.Wait() },
 }
+
+// The source of all large values. gzip halves it, whereas a repeated letter would take neither CPU time nor bandwidth.
+var filler = func() string {
+	random := make([]byte, largestValue/2)
+	_, err := rand.NewChaCha8([32]byte{}).Read(random)
+	check(err)
+	return hex.EncodeToString(random)
+}()
+
+var batchValues = func() (values []string) {
+	for i := range batchKeys {
+		values = append(values, filler[i*batchValue:][:batchValue])
+	}
+	return values
+}()
 
 func concurrently(count int, work func(i int)) {
 	var group sync.WaitGroup
@@ -57,18 +79,17 @@ func (r *run) largeKey(i int) string {
 }
 
 func (r *run) largePuts(recorder *recorder, count int) {
-	value := strings.Repeat("x", largestValue)
 	concurrently(count, func(i int) {
 		r.bulkWrite(recorder, func(ctx context.Context) (int64, error) {
-			return r.shared.put(ctx, r.largeKey(i), value[i%4*largestValue/5:], 0)
+			return r.shared.put(ctx, r.largeKey(i), filler[i%4*largestValue/5:], 0)
 		})
 	})
 }
 
 func (r *run) putBatch(ctx context.Context, prefix string) (int64, error) {
 	var puts []clientv3.Op
-	for i := range batchKeys {
-		puts = append(puts, clientv3.OpPut(fmt.Sprint(prefix, i), strings.Repeat("x", 1000)))
+	for i, value := range batchValues {
+		puts = append(puts, clientv3.OpPut(fmt.Sprint(prefix, i), value))
 	}
 	response, err := r.shared.Txn(ctx).Then(puts...).Commit()
 	if err != nil {
@@ -149,6 +170,26 @@ func (r *run) manyWatchers(recorder *recorder, count int) {
 			// Each follows one of the clients with a single endpoint.
 			r.watch(recorder, via, r.clients[i%len(r.members)].feed, watchOptions{prevKV: i%2 == 0})
 		}
+	}
+}
+
+// newWatches makes the steady Go clients create further watches until the end of the run. A member without a quorum can
+// create one, so a success does not end the client's wait.
+func (r *run) newWatches(_ *recorder, _ int) {
+	for _, c := range r.clients {
+		if _, isGo := c.connections[0].(goConnection); !isGo {
+			continue
+		}
+		r.calls.Go(func() {
+			for n := 0; sleep(r.active, time.Second); n++ {
+				ctx, cancel := context.WithTimeout(r.ctx, callLimit)
+				sent, via := time.Now(), c.connections[n%len(c.connections)].(goConnection)
+				if err := via.createWatch(ctx, "unwritten"); err != nil {
+					c.fail("new watch", sent, err)
+				}
+				cancel()
+			}
+		})
 	}
 }
 

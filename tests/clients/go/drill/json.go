@@ -10,17 +10,21 @@ import (
 	"log"
 	"net"
 	"net/http"
+	"strings"
+	"sync/atomic"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
 
-// A jsonConnection uses the JSON API. It keeps its TCP connection open, and retries no call.
+// A jsonConnection uses the JSON API. It keeps its TCP connection open, and repeats a call only after a new login.
 type jsonConnection struct {
 	client  *http.Client
 	address string
+	token   *atomic.Pointer[string]
 }
 
 type object = map[string]any
@@ -47,12 +51,14 @@ type jsonResponse struct {
 	Result  *jsonResponse
 	Code    codes.Code
 	Message string
+	Token   string
 }
 
 func dialJSON(rate link, address string) jsonConnection {
 	dial := func(ctx context.Context, _, address string) (net.Conn, error) { return rate.dial(ctx, address) }
 	transport := &http.Transport{DialContext: dial, MaxIdleConnsPerHost: 1, ReadBufferSize: 64 << 10}
-	return jsonConnection{&http.Client{Transport: transport}, address}
+	transport.TLSClientConfig = tlsFor(address)
+	return jsonConnection{&http.Client{Transport: transport}, address, new(atomic.Pointer[string])}
 }
 
 func keyRange(prefix string) object {
@@ -60,11 +66,36 @@ func keyRange(prefix string) object {
 }
 
 func (c jsonConnection) post(ctx context.Context, path string, header http.Header, messages ...object) (io.ReadCloser, error) {
+	if *password == "" {
+		return c.send(ctx, path, header, messages...)
+	}
+	if token := c.token.Load(); token != nil {
+		header.Set("Authorization", *token)
+		body, err := c.send(ctx, path, header.Clone(), messages...)
+		// The lock service returns this error with another code.
+		if err == nil || !strings.Contains(err.Error(), rpctypes.ErrInvalidAuthToken.Error()) {
+			return body, err
+		}
+	}
+	body, err := c.send(ctx, "auth/authenticate", http.Header{}, object{"name": appUser, "password": *password})
+	var login jsonResponse
+	if err == nil {
+		err = decode(body, &login)
+	}
+	if err != nil {
+		return nil, err
+	}
+	c.token.Store(&login.Token)
+	header.Set("Authorization", login.Token)
+	return c.send(ctx, path, header, messages...)
+}
+
+func (c jsonConnection) send(ctx context.Context, path string, header http.Header, messages ...object) (io.ReadCloser, error) {
 	var body bytes.Buffer
 	for _, message := range messages {
 		check(json.NewEncoder(&body).Encode(message))
 	}
-	request, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+c.address+"/v3/"+path, &body)
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, urlOf(c.address)+"/v3/"+path, &body)
 	check(err)
 	request.Header = header
 	response, err := c.client.Do(request)

@@ -27,6 +27,9 @@ const (
 	eventDelay    measure = "event-delay"
 	lostLeases    measure = "lost-leases"
 	leaseOverrun  measure = "lease-overrun"
+
+	failedTransfers measure = "failed-transfers"
+	transferTime    measure = "transfer-time"
 )
 
 var errWrong = errors.New("wrong answer")

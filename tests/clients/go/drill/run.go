@@ -28,13 +28,17 @@ type run struct {
 	members   []string
 	recorders map[string]*recorder
 	clients   []*client
+	scan      *client
 	watchers  []*watcher
 	calls     sync.WaitGroup
+	transfers sync.WaitGroup
 	// Cancelled when no more calls are to be sent.
 	active    context.Context
 	stopCalls context.CancelFunc
 	// For the setup, the workloads and the evaluation.
 	shared goConnection
+	// For the transfers, if there is a proxy.
+	viaProxy goConnection
 	// The keys of the client with all endpoints, which every client watches, and those of the workloads.
 	watched, bulk *feed
 	fixed, listed map[string]string
@@ -79,6 +83,9 @@ func dialAll(members []string) goConnection {
 
 func start(members []string) *run {
 	r := &run{ctx: context.Background(), members: members, recorders: map[string]*recorder{}}
+	if *password != "" {
+		check(retry(setupLimit, func(ctx context.Context) error { return addAppUser(ctx, members) }))
+	}
 	r.shared, r.bulk = dialAll(members), newFeed("bulk/")
 	check(retry(setupLimit, r.writeFixtures))
 	all, balancer := dialAll(members), balance(members)
@@ -89,17 +96,31 @@ func start(members []string) *run {
 	}
 	r.watched = r.addClient("go-all", 130*time.Millisecond, viaGo...).feed
 	r.addClient("json", 290*time.Millisecond, viaJSON...)
+	if *proxyAddress != "" {
+		r.viaProxy = dialAll([]string{*proxyAddress})
+		r.addClient("proxy", 370*time.Millisecond, dialGo(unlimited, *proxyAddress))
+	}
 	for _, c := range r.clients {
 		c.prepare()
 	}
+	r.scan = &client{recorder: r.recorder("scan"), run: r, interval: time.Second}
+	r.scan.connections = []connection{dialGo(unlimited, members...)}
+	return r
+}
+
+// begin starts what is measured. The setup before it can take very different times on the two sides.
+func (r *run) begin(*recorder, int) {
+	check(retry(setupLimit, func(ctx context.Context) (err error) {
+		r.longLease.requested = time.Now()
+		r.longLease.id, err = r.shared.grant(ctx, longTTL)
+		return err
+	}))
+	r.newestLease.Store(&r.longLease)
 	r.active, r.stopCalls = context.WithCancel(r.ctx)
 	for _, c := range r.clients {
 		r.calls.Go(func() { c.keepBusy(r.active) })
 	}
-	scan := &client{recorder: r.recorder("scan"), run: r, interval: time.Second}
-	scan.connections = []connection{dialGo(unlimited, members...)}
-	r.calls.Go(func() { scan.keepScanning(r.active) })
-	return r
+	r.calls.Go(func() { r.scan.keepScanning(r.active) })
 }
 
 func (r *run) writeFixtures(ctx context.Context) error {
@@ -110,12 +131,10 @@ func (r *run) writeFixtures(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.fixed, r.firstRevision, r.longLease.requested = fixed.values, fixed.revision, time.Now()
+	r.fixed, r.firstRevision = fixed.values, fixed.revision
 	r.listed = maps.Clone(r.fixed)
 	maps.DeleteFunc(r.listed, func(key, _ string) bool { return !strings.HasPrefix(key, listedPrefix) })
-	r.longLease.id, err = r.shared.grant(ctx, longTTL)
-	r.newestLease.Store(&r.longLease)
-	return err
+	return nil
 }
 
 func (r *run) finish() []sample {

@@ -7,11 +7,15 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-use harness::Killed;
+use harness::{Killed, Room};
 
-use crate::plan::{Step, name};
+use super::generate::has_proxy;
+use super::proxy;
+use crate::plan::Setting;
+use crate::tools::ROOT_PASSWORD;
 use crate::verdict::{Check, Checked};
 use crate::volume::run;
+use crate::world::{SCRATCH, World};
 
 pub(super) fn build() -> Checked<PathBuf> {
     let program = std::env::current_exe()?.with_file_name("drill-clients");
@@ -24,27 +28,43 @@ pub(super) fn build() -> Checked<PathBuf> {
     }
 }
 
-pub(super) struct Clients {
-    process: Killed,
-    lines: Receiver<io::Result<String>>,
+/// Starts the clients, at the bridge unless they have a room.
+pub(super) fn start(program: &Path, world: &World<'_>, room: Option<&Room>) -> io::Result<Program> {
+    let (mut command, plan) = (Command::new(program), world.plan);
+    command.arg("-etcdctl").arg(world.job.releases.binaries(world.newest_release()).etcdctl);
+    command.args(["-scratch", SCRATCH]);
+    if let Some(pki) = &world.pki {
+        command.arg("-pki").arg(&pki.dir);
+    }
+    command.args(plan.has(Setting::Auth).then(|| format!("-password={ROOT_PASSWORD}")));
+    command.args(plan.has(Setting::Gzip).then_some("-gzip"));
+    command.args(has_proxy(plan).then(|| format!("-proxy={}", proxy::ADDRESS)));
+    command.args(world.members().into_iter().map(|i| world.machines[i].process.endpoint()));
+    room.inspect(|room| room.run_in(&mut command));
+    Program::start(command, "clients.log")
 }
 
-impl Clients {
-    pub(super) fn start(program: &Path, endpoints: impl Iterator<Item = String>) -> io::Result<Clients> {
-        let mut command = Command::new(program);
+/// A process of the Go program. It prints a line when it has started, and one for each line of its input.
+pub(super) struct Program {
+    process: Killed,
+    lines: Receiver<io::Result<String>>,
+    log: &'static str,
+}
+
+impl Program {
+    pub(super) fn start(mut command: Command, log: &'static str) -> io::Result<Program> {
         // Both variables save CPU time.
-        command.args(endpoints).envs([("GOMAXPROCS", "1"), ("GOGC", "400")]);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(File::create("clients.log")?);
+        command.envs([("GOMAXPROCS", "1"), ("GOGC", "400")]);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(File::create(log)?);
         let mut process = Killed(command.spawn()?);
         let output = BufReader::new(process.0.stdout.take().expect("the output is a pipe"));
         let (sender, lines) = mpsc::sync_channel(1);
         std::thread::spawn(move || output.lines().try_for_each(|line| sender.send(line)));
-        Ok(Clients { process, lines })
+        Ok(Program { process, lines, log })
     }
 
-    pub(super) fn start_workload(&mut self, step: &Step) -> io::Result<()> {
-        let input = self.process.0.stdin.as_mut().expect("no step follows the report");
-        writeln!(input, "{} {}", name(&step.action), step.seed)
+    pub(super) fn send(&mut self, line: &str) -> io::Result<()> {
+        writeln!(self.process.0.stdin.as_mut().expect("no step follows the report"), "{line}")
     }
 
     pub(super) fn request_report(&mut self) {
@@ -56,7 +76,7 @@ impl Clients {
             Ok(line) => Ok(Some(line?)),
             Err(RecvTimeoutError::Timeout) => Ok(None),
             Err(RecvTimeoutError::Disconnected) => {
-                Check::Setup.fail("the clients have exited; see clients.log")
+                Check::Setup.fail(format!("the clients have exited; see {}", self.log))
             }
         }
     }

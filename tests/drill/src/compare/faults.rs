@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use harness::{Fabric, Manner, Names, Record};
 
+use crate::machine::host_name;
 use crate::plan::Setting;
 use crate::verdict::{Check, Checked};
 use crate::volume::run;
 use crate::world::{SCRATCH, World};
 
 /// The address of the fabric's bridge, where the clients and the DNS server are.
-const BRIDGE: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 254);
+pub(super) const BRIDGE: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 254);
 const CGROUPS: &str = "/sys/fs/cgroup";
 
 /// Whom a member cannot reach.
@@ -107,7 +108,7 @@ fn serve_names(world: &World<'_>) -> Checked<Names> {
         return Check::Setup.fail("cannot mount a private /etc/resolv.conf");
     };
     let records = world.machines.iter().map(|machine| {
-        Record::Address(machine.host_name(), machine.address.parse().expect("the fabric uses IPv4"))
+        Record::Address(host_name(&machine.name), machine.address.parse().expect("the fabric uses IPv4"))
     });
     names.know(&records.collect::<Vec<_>>());
     Ok(names)

@@ -1,4 +1,5 @@
 //! Generates a short sequence for a comparison: perhaps a lasting mild fault, and then one or two episodes.
+//! How the clients connect is chosen independently of those.
 //!
 //! A measure covers the entire run, so in a long sequence the worst fault would hide the others.
 
@@ -9,13 +10,18 @@ use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 
-use super::side::HASH_CHECK_SECONDS;
+use super::side::{HASH_CHECK_SECONDS, LARGE_PUT_MEAN_KB, UPLOAD_KB};
 use crate::plan::Action::{self, *};
 use crate::plan::{Plan, Setting, Step, name};
 
 /// The steps that the clients perform.
-pub(super) const WORKLOADS: &[Action] =
-    &[LargePuts, BulkLoad, BulkDelete, Lists, SlowLists, Watchers, SlowFanOut, Mirror, Poll, Contend];
+pub(super) const WORKLOADS: &[Action] = &[
+    LargePuts, BulkLoad, BulkDelete, Lists, SlowLists, Watchers, SlowFanOut, Mirror, Poll, Contend,
+    NewWatches, CtlCalls,
+];
+/// Large calls that continue during the following steps.
+pub(super) const TRANSFERS: &[Action] = &[GoList, JsonList, ProxyList, ProxyPut, CtlList, CtlPut, CtlSave];
+pub(super) const LINK_FAULTS: &[Action] = &[DelayClients, LimitClients];
 pub(super) const HICCUPS: &[Action] = &[Stall, Blip, Unplug];
 /// An action that is listed twice is twice as likely.
 const CONDITIONS: &[Action] = &[LimitBandwidth, LimitBandwidth, LosePackets, SlowSyncs, StopDns];
@@ -23,17 +29,34 @@ const OUTAGES: &[Action] = &[Kill, Pause, Isolate, Cut, FillDisk, FillDisk, Hang
 const DAMAGE: &[Action] =
     &[ChangeValue, ChangeHistory, ChangeHistory, BadBlock, ChangeUnchecked, LoseDb, DeleteDb];
 const PROCEDURES: &[Action] = &[Restart, Compact, Defrag, MoveLeader];
-const OWN_STEPS: &[&[Action]] = &[WORKLOADS, HICCUPS, CONDITIONS, &[LimitMemory, Idle, Recover]];
+const OWN_STEPS: &[&[Action]] =
+    &[WORKLOADS, TRANSFERS, LINK_FAULTS, HICCUPS, CONDITIONS, &[LimitMemory, Idle, Recover]];
 const SHARED_STEPS: &[&[Action]] =
     &[OUTAGES, DAMAGE, PROCEDURES, &[Heal, Age, StallLog, DropCaches, Save, AddLearner, Remove]];
-const SETTINGS: &[Setting] =
-    &[Setting::Restored, Setting::Names, Setting::SmallMemory, Setting::Peer35, Setting::Peer36];
+const SETTINGS: &[Setting] = &[
+    Setting::Restored,
+    Setting::Names,
+    Setting::SmallMemory,
+    Setting::Peer35,
+    Setting::Peer36,
+    Setting::Gzip,
+    Setting::Proxy,
+];
+const SHARED_SETTINGS: &[Setting] = &[Setting::SnapshotCount, Setting::Tls, Setting::Auth];
+/// Limits on the data of a transfer. Writing it takes most of the CPU time.
+const SINGLE_MEMBER_KB: u64 = 45_000;
+const CLUSTER_KB: u64 = 9000;
+const SMALL_KEYS_MAX: u64 = 12_000;
+
+pub(super) fn has_proxy(plan: &Plan) -> bool {
+    plan.has(Setting::Proxy) || plan.has_step(ProxyList) || plan.has_step(ProxyPut)
+}
 
 /// A setting or step that only ordinary drills have.
 pub(super) fn unsupported(plan: &Plan) -> Option<String> {
     let known = [OWN_STEPS, SHARED_STEPS].concat().concat();
     let step = plan.steps.iter().find(|step| !known.contains(&step.action)).map(Step::to_string);
-    let known = [SETTINGS, &[Setting::SnapshotCount]].concat();
+    let known = [SETTINGS, SHARED_SETTINGS].concat();
     step.or_else(|| plan.settings.iter().find(|setting| !known.contains(setting)).map(name))
 }
 
@@ -57,11 +80,13 @@ pub(crate) fn plan(seed: u64) -> Plan {
     };
     let mut generator =
         Generator { random, plan: Plan { voters, settings: BTreeSet::new(), steps: Vec::new() } };
-    if voters == 1 {
-        generator.single_member();
-    } else {
-        generator.cluster();
+    match generator.random.random_range(0..100) {
+        0..35 => generator.transfers(),
+        _ if voters == 1 => generator.single_member(),
+        35..45 => generator.running_member_falls_behind(),
+        _ => generator.cluster(),
     }
+    generator.vary_clients();
     generator.plan
 }
 
@@ -73,6 +98,81 @@ impl Generator {
     /// Each order of magnitude is equally likely.
     fn size(&mut self, range: Range<u64>) -> u64 {
         (range.start as f64 * (range.end as f64 / range.start as f64).powf(self.random.random())) as u64
+    }
+
+    /// Its steps come first, so that they apply to the entire sequence.
+    fn vary_clients(&mut self) {
+        let has_link = LINK_FAULTS.iter().any(|action| self.plan.has_step(*action));
+        // Chance decides which member has the proxy's streams, and thus whether such a fault hits them.
+        let has_faulty_member = [OUTAGES, HICCUPS, DAMAGE].concat().iter().any(|it| self.plan.has_step(*it));
+        let episodes = std::mem::take(&mut self.plan.steps);
+        let security =
+            self.pick(&[None, None, None, Some(Setting::Tls), Some(Setting::Auth), Some(Setting::Auth)]);
+        self.plan.settings.extend(security);
+        self.plan.settings.extend(self.random.random_bool(0.2).then_some(Setting::Gzip));
+        self.plan
+            .settings
+            .extend((!has_faulty_member && self.random.random_bool(0.2)).then_some(Setting::Proxy));
+        // A watch stream keeps the token with which it was opened.
+        let new_watches = if security == Some(Setting::Auth) { 0.8 } else { 0.1 };
+        let delay = if has_link { 0.0 } else { 0.15 };
+        for (action, probability) in [(DelayClients, delay), (NewWatches, new_watches), (CtlCalls, 0.12)] {
+            if self.random.random_bool(probability) {
+                self.push(action);
+            }
+        }
+        self.plan.steps.extend(episodes);
+    }
+
+    /// Large calls cross a distant or slow link, and a procedure may meet them.
+    fn transfers(&mut self) {
+        let faults = self.pick(&[&[DelayClients][..], &[LimitClients], LINK_FAULTS]);
+        // Distance alone slows down only a lot of data, which a single member stores at the least cost.
+        if faults == [DelayClients] && self.random.random_bool(0.7) {
+            self.plan.voters = 1;
+        }
+        faults.iter().for_each(|fault| self.push(*fault));
+        let link = std::mem::take(&mut self.plan.steps);
+        let size_of = |action| link.iter().find(|step| step.action == action).map(|step| step.seed);
+        let (millis, most) =
+            (self.size(3000..9000), if self.plan.voters == 1 { SINGLE_MEMBER_KB } else { CLUSTER_KB });
+        let kilobytes = size_of(LimitClients).map_or(most, |megabits| (megabits * millis / 8).min(most));
+        // The data is written before the link slows down.
+        if kilobytes > SMALL_KEYS_MAX || self.random.random() {
+            self.push_sized(LargePuts, Vec::new(), kilobytes.div_ceil(LARGE_PUT_MEAN_KB));
+        } else {
+            self.push_sized(BulkLoad, Vec::new(), kilobytes);
+        }
+        self.plan.steps.extend(link.iter().cloned());
+        let (member, kinds) =
+            (self.random.random_range(0..self.plan.voters), self.random.random_range(1..=2));
+        for &action in TRANSFERS.choose_multiple(&mut self.random, kinds) {
+            let count = match action {
+                ProxyPut => kilobytes.div_ceil(UPLOAD_KB).min(8),
+                _ if kilobytes > CLUSTER_KB => 1,
+                _ => self.size(1..4),
+            };
+            let members = if matches!(action, ProxyList | ProxyPut) { Vec::new() } else { vec![member] };
+            self.push_sized(action, members, count);
+        }
+        if self.random.random_bool(0.6) {
+            // A connection with TLS and a login takes five round trips.
+            let connected = 5 * size_of(DelayClients).unwrap_or(0);
+            self.idle(connected + 700..connected + 2000);
+            let action = self.pick(&[Restart, Restart, Restart, Defrag, Compact]);
+            self.push_sized(action, if action == Compact { Vec::new() } else { vec![member] }, 0);
+        }
+    }
+
+    /// The member keeps its clients' connections while it comes to need a snapshot.
+    fn running_member_falls_behind(&mut self) {
+        self.plan.settings.insert(Setting::SnapshotCount);
+        self.push_one_of(&[Pause, Isolate]);
+        // Until its peers' connections time out, they would deliver the entries later.
+        self.idle(5500..7000);
+        self.push(Age);
+        self.push(Recover);
+        self.idle(2000..4000);
     }
 
     /// Heavy use costs the least CPU time here.
@@ -195,7 +295,11 @@ impl Generator {
 
     fn idle(&mut self, millis: Range<u64>) {
         let seed = self.size(millis);
-        self.plan.steps.push(Step { seed, ..Step::new(Idle, Vec::new()) });
+        self.push_sized(Idle, Vec::new(), seed);
+    }
+
+    fn push_sized(&mut self, action: Action, members: Vec<usize>, seed: u64) {
+        self.plan.steps.push(Step { seed, ..Step::new(action, members) });
     }
 
     fn push_one_of(&mut self, actions: &[Action]) -> Action {
@@ -212,7 +316,7 @@ impl Generator {
                 Vec::new()
             }
             AddLearner => vec![voters],
-            _ if WORKLOADS.contains(&action) => Vec::new(),
+            _ if WORKLOADS.contains(&action) || LINK_FAULTS.contains(&action) => Vec::new(),
             SlowSyncs | LosePackets | Restart if self.random.random() => Vec::new(),
             Cut => vec![member, (member + 1) % voters],
             MoveLeader => vec![1],
@@ -221,6 +325,8 @@ impl Generator {
         let seed = match action {
             Stall | Blip | Unplug => self.size(100..3000),
             LimitBandwidth => self.size(15..100),
+            DelayClients => self.random.random_range(20..=300),
+            LimitClients => self.size(3..40),
             LosePackets => self.size(1..6),
             SlowSyncs => self.size(5..100),
             LimitMemory => self.pick(&[512, 1024, 2048]),
@@ -234,7 +340,7 @@ impl Generator {
             _ => 0,
         };
         self.plan.settings.extend((action == StopDns).then_some(Setting::Names));
-        self.plan.steps.push(Step { seed, ..Step::new(action, members) });
+        self.push_sized(action, members, seed);
     }
 }
 
@@ -248,6 +354,17 @@ mod tests {
         let found =
             (0..30_000).map(actions).find(|all| all.starts_with(&[StopDns, ChangeUnchecked, Compact]));
         assert_eq!(found.unwrap()[3..], [Idle, Heal, Idle]);
+    }
+
+    #[test]
+    fn a_few_hundred_seeds_use_every_kind_of_client() {
+        let plans: Vec<Plan> = (0..300).map(plan).collect();
+        for action in [TRANSFERS, LINK_FAULTS, &[NewWatches, CtlCalls]].concat() {
+            assert!(plans.iter().any(|plan| plan.has_step(action)), "{action:?}");
+        }
+        for setting in [Setting::Tls, Setting::Auth, Setting::Gzip, Setting::Proxy] {
+            assert!(plans.iter().any(|plan| plan.has(setting)), "{setting:?}");
+        }
     }
 
     #[test]

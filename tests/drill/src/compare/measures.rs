@@ -26,10 +26,10 @@ pub(super) enum Measure {
     LeaseOverrun,
     Elections,
     PeerTraffic,
+    FailedTransfers,
+    TransferTime,
 }
 
-/// A value is clearly worse if it exceeds this many times upstream's by more than the measure's margin.
-const FACTOR: u64 = 2;
 /// The client whose writes all steady clients watch, and the deadline of its calls.
 const WATCHED_CLIENT: &str = "go-all";
 const DEADLINE_MS: u64 = 2500;
@@ -40,14 +40,20 @@ impl Measure {
         match self {
             Self::FailedCalls => 4,
             Self::LongestWait | Self::EventDelay => 700,
+            Self::TransferTime => 1500,
             Self::LeaseOverrun => 2000,
             Self::PeerTraffic => 4000,
             _ => 0,
         }
     }
 
+    /// How far a value may exceed upstream's, apart from the margin. A time that the link decides varies less.
+    fn slack(self, upstream: u64) -> u64 {
+        if self == Self::TransferTime { upstream / 2 } else { upstream }
+    }
+
     fn is_time(self) -> bool {
-        matches!(self, Self::LongestWait | Self::EventDelay | Self::LeaseOverrun)
+        matches!(self, Self::LongestWait | Self::EventDelay | Self::LeaseOverrun | Self::TransferTime)
     }
 
     pub(super) fn depends_on_timing(self) -> bool {
@@ -131,14 +137,19 @@ impl Experience {
         for (client, readings) in &self.0 {
             for (&measure, ours) in readings.iter().filter(|(_, reading)| reading.exemption.is_none()) {
                 let theirs = upstream.value(client, measure);
-                // An event that upstream has lost has no delay there, although a late one is better.
-                let has_more_events = measure == Measure::EventDelay
-                    && self.value(client, Measure::MissedEvents)
-                        < upstream.value(client, Measure::MissedEvents);
+                // What upstream has lost has no duration there, although late is better than never.
+                let is_incomparable = match measure {
+                    Measure::EventDelay => {
+                        self.value(client, Measure::MissedEvents)
+                            < upstream.value(client, Measure::MissedEvents)
+                    }
+                    Measure::TransferTime => upstream.value(client, Measure::FailedTransfers) > 0,
+                    _ => false,
+                };
                 let head_start =
                     if measure == Measure::EventDelay { self.head_start_ms(upstream, client) } else { 0 };
-                let tolerated = theirs + head_start.max((FACTOR - 1) * theirs) + measure.margin();
-                if ours.value > tolerated && !has_more_events {
+                let tolerated = theirs + head_start.max(measure.slack(theirs)) + measure.margin();
+                if ours.value > tolerated && !is_incomparable {
                     let (client, example) = (client.clone(), ours.example.clone());
                     findings.push(Finding {
                         client,
@@ -217,6 +228,18 @@ mod tests {
         assert_eq!(missed.worse_than(&late).len(), 1);
         late.add("json", Measure::MissedEvents, Reading { value: 2, ..Reading::default() });
         assert_eq!(late.worse_than(&missed).len(), 1);
+    }
+
+    #[test]
+    fn a_transfer_may_take_half_as_long_again_unless_upstream_fails() {
+        assert!(findings(Measure::TransferTime, &[7500], &[4000]).is_empty());
+        assert_eq!(findings(Measure::TransferTime, &[7501], &[4000]).len(), 1);
+        let (slow, failed) = (
+            experience(Measure::TransferTime, &[9000], None),
+            experience(Measure::FailedTransfers, &[1], None),
+        );
+        assert!(slow.worse_than(&failed).is_empty());
+        assert_eq!(failed.worse_than(&slow).len(), 1);
     }
 
     #[test]

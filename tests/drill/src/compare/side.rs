@@ -8,11 +8,13 @@ use api::etcdserverpb as pb;
 use harness::{Manner, PATIENCE};
 
 use super::SIDES;
-use super::clients::Clients;
+use super::clients::{self, Program};
 use super::excuses::{Excuse, Sample, Scope, Second};
 use super::faults::{MemoryLimit, Network, Unreachable};
-use super::generate::{HICCUPS, WORKLOADS};
+use super::generate::{HICCUPS, LINK_FAULTS, TRANSFERS, WORKLOADS, has_proxy};
+use super::link::{Link, Shape};
 use super::measures::{Experience, Measure, Reading};
+use super::proxy::Proxy;
 use crate::exemption::Exemption;
 use crate::machine::{Machine, Release};
 use crate::plan::Action::{self, *};
@@ -26,7 +28,8 @@ const POLL: Duration = Duration::from_millis(100);
 const WARM_UP: Duration = Duration::from_secs(2);
 /// After the last step, the clients go on for as long as an election can take.
 const COOL_DOWN: Duration = Duration::from_secs(2);
-const LARGE_PUT_MEAN_KB: u64 = 1100;
+pub(super) const LARGE_PUT_MEAN_KB: u64 = 1100;
+pub(super) const UPLOAD_KB: u64 = 1000;
 const SMALL_MEMORY_MIB: u64 = 128;
 /// A member first compares hashes a minute after its start, and confirms a difference within seconds.
 pub(super) const HASH_CHECK_SECONDS: u64 = 70;
@@ -35,7 +38,10 @@ const SCRUB_SECONDS: u64 = 24 * 3600;
 
 struct Side<'a, 'b> {
     world: &'b mut World<'a>,
-    clients: Clients,
+    clients: Program,
+    /// Only in sequences that change it. Otherwise the clients are at the bridge.
+    link: Option<Link>,
+    proxy: Option<Proxy>,
     network: Network<'a>,
     memory: MemoryLimit,
     /// The machine that each member number of a step stands for.
@@ -62,15 +68,17 @@ pub(crate) fn run(world: &mut World<'_>, program: &Path) -> Checked<Experience> 
         world.save_first_backup()?;
         world.perform(&Step::new(Restore, Vec::new()))?;
     }
-    // The clients of both sides start together. If the other side fails, it reports that itself.
-    std::fs::write("ready", "")?;
-    world
-        .wait(PATIENCE, |_| Ok(SIDES.iter().all(|side| Path::new("..").join(side).join("ready").exists())))?;
+    let has_link = LINK_FAULTS.iter().any(|action| world.plan.has_step(*action));
+    let link = has_link.then(|| Link::new(program, world.fabric)).transpose()?;
+    let room = link.as_ref().map(|link| &link.room);
+    let proxy = has_proxy(world.plan).then(|| Proxy::start(world, room)).transpose()?;
     let machines = world.members();
-    let clients = Clients::start(program, machines.iter().map(|i| world.machines[*i].process.endpoint()))?;
+    let clients = clients::start(program, world, room)?;
     Side {
         world,
         clients,
+        link,
+        proxy,
         network,
         memory,
         machines,
@@ -98,6 +106,7 @@ fn bulk_traffic_kb(plan: &Plan) -> u64 {
     let size = |step: &Step| match step.action {
         BulkLoad => step.seed,
         LargePuts => step.seed * LARGE_PUT_MEAN_KB,
+        ProxyPut | CtlPut => step.seed * UPLOAD_KB,
         _ => 0,
     };
     if plan.voters == 1 { 0 } else { plan.steps.iter().map(size).sum::<u64>() * plan.voters as u64 }
@@ -110,11 +119,19 @@ fn leads(status: &pb::StatusResponse) -> bool {
 impl Side<'_, '_> {
     fn run(mut self) -> Checked<Experience> {
         self.await_clients()?;
+        // The clients of both sides start together. If the other side fails, it reports that itself.
+        std::fs::write("ready", "")?;
+        self.world.wait(PATIENCE, |_| {
+            Ok(SIDES.iter().all(|side| Path::new("..").join(side).join("ready").exists()))
+        })?;
+        self.instruct_clients("begin", 0, &self.machines.clone())?;
         self.idle(WARM_UP)?;
         let (first_term, first_bytes) = (self.term(), Network::peer_bytes()?);
         for step in &self.world.plan.steps {
             self.perform(step)?;
         }
+        // `heal` would speed up their link.
+        self.instruct_clients("await-transfers", 0, &self.machines.clone())?;
         self.perform(&Step::new(Heal, Vec::new()))?;
         self.idle(COOL_DOWN)?;
         let last_term = self.term();
@@ -296,12 +313,17 @@ impl Side<'_, '_> {
             SlowSyncs => each.for_each(|i| self.world.machines[i].volume.delay_syncs(time)),
             StopDns => self.network.set_dns(Manner::Silence),
             LimitMemory => self.memory.set(step.seed)?,
+            DelayClients => self.change_link(|shape| shape.round_trip = time)?,
+            LimitClients => self.change_link(|shape| shape.megabits = step.seed)?,
             Heal => {
+                self.change_link(|shape| *shape = Shape::default())?;
                 self.network.heal()?;
                 self.world.machines.iter().for_each(|machine| machine.volume.delay_syncs(Duration::ZERO));
                 self.world.heal()?;
             }
-            action if WORKLOADS.contains(&action) => self.run_workload(step)?,
+            action if WORKLOADS.contains(&action) || TRANSFERS.contains(&action) => {
+                self.run_workload(step, &targets)?;
+            }
             _ => self.world.perform(&Step { members: targets, ..step.clone() })?,
         }
         Ok(())
@@ -313,10 +335,20 @@ impl Side<'_, '_> {
         self.world.perform(&Step { members: vec![i], ..step.clone() })
     }
 
-    fn run_workload(&mut self, step: &Step) -> Checked {
+    fn change_link(&mut self, change: impl FnOnce(&mut Shape)) -> Checked {
+        self.link.as_mut().map_or(Ok(()), |link| link.change(change))
+    }
+
+    fn instruct_clients(&mut self, workload: &str, size: u64, targets: &[usize]) -> Checked {
+        let endpoints: Vec<String> =
+            targets.iter().map(|i| self.world.machines[*i].process.endpoint()).collect();
+        self.clients.send(&format!("{workload} {size} {}", endpoints.join(",")))?;
+        self.await_clients().map(drop)
+    }
+
+    fn run_workload(&mut self, step: &Step, targets: &[usize]) -> Checked {
         let started = Instant::now();
-        self.clients.start_workload(step)?;
-        self.await_clients()?;
+        self.instruct_clients(&name(&step.action), step.seed, targets)?;
         match (step.action, &mut self.mirrored_write_ms) {
             (Mirror, total @ None) => *total = Some(0),
             (LargePuts | BulkLoad, Some(total)) => *total += started.elapsed().as_millis() as u64,
@@ -334,6 +366,7 @@ impl Side<'_, '_> {
 
     fn supervise(&mut self) -> Checked {
         self.world.supervise()?;
+        self.proxy.as_mut().map_or(Ok(()), Proxy::check_running)?;
         self.expire_excuses();
         for i in self.world.select(Machine::can_respond) {
             if self.memory.is_exceeded_by(self.world.machines[i].process.pid())? {
