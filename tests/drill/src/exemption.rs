@@ -22,6 +22,7 @@ pub(crate) enum Exemption {
     Differs,
     FullDisk,
     NeededWhileFull,
+    Draining,
     OtherVoters,
 }
 
@@ -55,6 +56,7 @@ impl Exemption {
                 Meaningless("when a full disk stops a member depends on the free pages in its file")
             }
             Self::NeededWhileFull => Listed("A full disk, without such a quorum"),
+            Self::Draining => Listed("Shutdown while clients watch"),
         }
     }
 }

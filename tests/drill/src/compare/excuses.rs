@@ -5,8 +5,10 @@ use std::time::SystemTime;
 use api::ErrorCode;
 use serde::Deserialize;
 
+use super::generate::TRANSFERS;
 use super::measures::Measure;
 use crate::exemption::Exemption;
+use crate::plan::name;
 
 /// Clients reconnect with a backoff, and members check their disks and alarms periodically.
 const RECOVERY_SECONDS: u64 = 5;
@@ -48,6 +50,7 @@ pub(super) enum Scope {
     /// The client that knows only the faulty member.
     OwnClient,
     AllClients,
+    AllButTransfers,
     /// An old revision shares its page with keys that only this client reads.
     Scan,
     /// A new leader renews every lease.
@@ -70,6 +73,7 @@ impl Excuse {
             _ if matches!(sample.measure, Measure::WrongAnswers | Measure::PlantedValues) => false,
             Scope::OwnClient => sample.only_endpoint() == Some(self.machine),
             Scope::AllClients => true,
+            Scope::AllButTransfers => TRANSFERS.iter().all(|action| name(action) != sample.client),
             Scope::Scan => sample.client == "scan",
             Scope::LeaseOverrun => sample.measure == Measure::LeaseOverrun,
             Scope::NoSpaceErrors => {
@@ -113,6 +117,8 @@ mod tests {
     fn an_exemption_covers_only_affected_calls() {
         assert!(!excuse(Scope::OwnClient).covers(&sample("go-one-2", Measure::FailedCalls, 15)));
         assert!(!excuse(Scope::AllClients).covers(&sample("json", Measure::WrongAnswers, 15)));
+        assert!(excuse(Scope::AllButTransfers).covers(&sample("json", Measure::FailedCalls, 15)));
+        assert!(!excuse(Scope::AllButTransfers).covers(&sample("json-list", Measure::FailedTransfers, 15)));
         let mut rejected = sample("json", Measure::RejectedCalls, 15);
         assert!(!excuse(Scope::NoSpaceErrors).covers(&rejected));
         rejected.example += ErrorCode::NoSpace.message();

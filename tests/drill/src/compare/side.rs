@@ -49,6 +49,8 @@ struct Side<'a, 'b> {
     /// The machines that a step has stopped or damaged.
     faulted: BTreeSet<usize>,
     excuses: Vec<Excuse>,
+    /// The machines that may be serving a transfer.
+    transferring: BTreeSet<usize>,
     /// When the last value that a step has changed must have been detected.
     detection_due: Option<Second>,
     /// The duration of the bulk writes since the first `mirror` step, if there was one.
@@ -84,6 +86,7 @@ pub(crate) fn run(world: &mut World<'_>, program: &Path) -> Checked<Experience> 
         machines,
         faulted: BTreeSet::new(),
         excuses: Vec::new(),
+        transferring: BTreeSet::new(),
         detection_due: None,
         mirrored_write_ms: None,
         leader_restarts: 0,
@@ -218,7 +221,7 @@ impl Side<'_, '_> {
         for excuse in self.excuses.iter_mut().filter(|excuse| excuse.ended.is_none()) {
             let machine = &self.world.machines[excuse.machine];
             let is_intact = match excuse.exemption {
-                Exemption::FullDisk | Exemption::NeededWhileFull => true,
+                Exemption::FullDisk | Exemption::NeededWhileFull | Exemption::Draining => true,
                 _ => machine.log().rfind("repaired the database") >= Some(machine.log_len_before_damage),
             };
             // A longer wait would stretch the steps of this side only.
@@ -332,6 +335,10 @@ impl Side<'_, '_> {
     fn restart(&mut self, step: &Step, i: usize) -> Checked {
         let is_leader = self.status(i).is_some_and(|status| leads(&status));
         self.leader_restarts += u64::from(is_leader);
+        if self.transferring.remove(&i) {
+            let scope = if self.world.voters() == [i] { Scope::AllButTransfers } else { Scope::OwnClient };
+            self.excuse(Exemption::Draining, i, scope);
+        }
         self.world.perform(&Step { members: vec![i], ..step.clone() })
     }
 
@@ -349,6 +356,9 @@ impl Side<'_, '_> {
     fn run_workload(&mut self, step: &Step, targets: &[usize]) -> Checked {
         let started = Instant::now();
         self.instruct_clients(&name(&step.action), step.seed, targets)?;
+        if TRANSFERS.contains(&step.action) {
+            self.transferring.extend(targets);
+        }
         match (step.action, &mut self.mirrored_write_ms) {
             (Mirror, total @ None) => *total = Some(0),
             (LargePuts | BulkLoad, Some(total)) => *total += started.elapsed().as_millis() as u64,
