@@ -156,12 +156,22 @@ impl Generator {
             self.push_sized(action, members, count);
         }
         if self.random.random_bool(0.6) {
-            // A connection with TLS and a login takes five round trips.
-            let connected = 5 * size_of(DelayClients).unwrap_or(0);
-            self.idle(connected + 700..connected + 2000);
-            let action = self.pick(&[Restart, Restart, Restart, Defrag, Compact]);
-            self.push_sized(action, if action == Compact { Vec::new() } else { vec![member] }, 0);
+            // Base64 adds a third.
+            let sent = if self.plan.has_step(JsonList) { kilobytes * 4 / 3 } else { kilobytes };
+            let millis = size_of(LimitClients).map_or(0, |megabits| sent * 8 / megabits);
+            // A connection with TLS and a login takes five round trips. A member that is stopped waits for 7 seconds,
+            // so a transfer that still needs longer would fail on both sides.
+            self.interrupt_transfers(
+                member,
+                5 * size_of(DelayClients).unwrap_or(0) + millis.saturating_sub(3000),
+            );
         }
+    }
+
+    fn interrupt_transfers(&mut self, member: usize, earliest: u64) {
+        self.idle(earliest + 700..earliest + 2000);
+        let action = self.pick(&[Restart, Restart, Restart, Defrag, Compact]);
+        self.push_sized(action, if action == Compact { Vec::new() } else { vec![member] }, 0);
     }
 
     /// The member keeps its clients' connections while it comes to need a snapshot.
