@@ -1,5 +1,5 @@
 //! `cargo xtask dist`: makes the tarball of a release, laid out like etcd's own, the container image,
-//! packages for Debian and Red Hat, a list of the dependencies, and the checksums of all these files.
+//! packages for Debian and Red Hat, the debug symbols, a list of the dependencies, and the checksums of all these files.
 //!
 //! ```text
 //! etcd-v3.7.5-linux-amd64/
@@ -23,6 +23,7 @@ mod release;
 mod rpm;
 mod sbom;
 pub(crate) mod site;
+mod symbols;
 mod target;
 
 use std::path::{Path, PathBuf};
@@ -63,10 +64,12 @@ pub(crate) fn build() -> Result<PathBuf> {
 fn build_with(target: Target, mut flags: Vec<String>) -> Result<PathBuf> {
     flags.extend(std::env::var("RUSTFLAGS").unwrap_or_default().split_whitespace().map(str::to_owned));
     flags.extend(STATIC.iter().chain(target.rustflags).map(ToString::to_string));
+    flags.extend(symbols::rustflags());
     // Naming the target keeps these flags away from build scripts, which are not linked statically.
     target
         .with_linker(Cmd::cargo(["build", "--profile", "dist", "--bins", "--target", &target.triple()]))?
         .args(PROGRAMS.iter().flat_map(|p| ["--package", p]))
+        .args(symbols::cargo_flags())
         .env("CARGO_ENCODED_RUSTFLAGS", &flags.join("\u{1f}"))
         .run()?;
     Ok(target_dir().join(target.triple()).join("dist"))
@@ -96,9 +99,6 @@ fn pack_all(builds: &[(Target, PathBuf)], purpose: Purpose) -> Result<PathBuf> {
         for program in PROGRAMS {
             copy(&programs.join(program), &staged(*target).join(program))?;
         }
-        if purpose == Purpose::Tests {
-            Cmd::new("strip").dir(&staged(*target)).args(PROGRAMS).run()?;
-        }
         releases.push(Release { purpose, ..Release::of_checkout(*target)? });
     }
     remove_previous_release(&built)?;
@@ -106,6 +106,7 @@ fn pack_all(builds: &[(Target, PathBuf)], purpose: Purpose) -> Result<PathBuf> {
     for release in &releases {
         let (folder, dependencies) = (built.join(release.name()), dependencies::list(release.target)?);
         std::fs::rename(staged(release.target), &folder).doing(folder.display())?;
+        made.extend(symbols::split(&built, &folder, release)?);
         made.extend([tarball(&built, &folder, release)?, sbom::write(&built, release, &dependencies)?]);
         made.extend(packages::make(&built, &native, release, &dependencies)?);
     }
@@ -166,17 +167,21 @@ fn tarball(built: &Path, folder: &Path, release: &Release) -> Result<PathBuf> {
     copy_tree(&root().join("deploy"), &folder.join("deploy"))?;
     std::os::unix::fs::symlink("docs", folder.join("Documentation")).doing("Documentation")?;
 
-    // The same commit gives the same bytes: files are sorted, owned by user 0, and dated by the commit.
-    let name = release.name();
-    let tarball = format!("{name}.tar.gz");
+    let tarball = built.join(format!("{}.tar.gz", release.name()));
+    archive(built, &[release.name()], &tarball, release)?;
+    Ok(tarball)
+}
+
+/// The same commit gives the same bytes: files are sorted, owned by user 0, and dated by the commit.
+fn archive(directory: &Path, members: &[String], path: &Path, release: &Release) -> Result<()> {
     Cmd::new("tar")
-        .dir(built)
+        .dir(directory)
         .args(["--sort=name", "--owner=0", "--group=0", "--numeric-owner"])
         .args([format!("--mtime=@{}", release.seconds)])
         .args([format!("--use-compress-program=gzip {}", release.purpose.gzip_flags())])
-        .args(["-cf", &tarball, &name])
-        .run()?;
-    Ok(built.join(tarball))
+        .args([Path::new("-cf"), path])
+        .args(members)
+        .run()
 }
 
 fn empty_directory(path: &Path) -> Result<()> {

@@ -48,7 +48,7 @@ usage: cargo xtask VERB
                    with --compare, check that clients do no worse than with upstream etcd
   fuzz [ARGS]      fuzz the parsers of external input with AFL++: [--minutes N] [TARGET...] (default: an hour each)
   profile          record a profile of the release binaries for profile-guided optimization
-  dist             build the tarball, container image, SBOM and packages of a release, in target/dist
+  dist             build the tarball, container image, SBOM, packages and debug symbols of a release, in target/dist
   dist --target TRIPLE
                    also cross-compile for aarch64-unknown-linux-gnu or x86_64-unknown-linux-gnu
   dist --binaries DIR

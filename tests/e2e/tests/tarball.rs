@@ -81,6 +81,37 @@ fn release_binaries_need_no_libraries() {
     run_in_empty_root(|_| {});
 }
 
+#[test]
+fn stripped_binaries_have_matching_debug_symbols() {
+    let Some(tarball) = tarball() else { return };
+    let name = tarball.file_name().expect("it is a file").to_string_lossy();
+    let platform = &name[name.find("-linux-").expect("it names its platform")..];
+    let archive =
+        format!("mainstay-v{}{}", env!("CARGO_PKG_VERSION"), platform.replace(".tar", ".debug.tar"));
+    let scratch = tempfile::tempdir().expect("scratch is writable");
+    let root = root_of(&tarball, scratch.path());
+    let text = |path: &Path| path.to_string_lossy().into_owned();
+    run(Path::new("tar"), &["-xzf", &text(&tarball.with_file_name(archive)), "-C", &text(&root)]).ok();
+
+    let readelf =
+        |flag: &str, file: &str| run(Path::new("readelf"), &["-W", flag, &text(&root.join(file))]).ok();
+    let build_id = |file: &str| {
+        let notes = readelf("--notes", file);
+        let id = notes.split_once("Build ID: ").and_then(|(_, rest)| rest.split_whitespace().next());
+        id.expect("it has a build id").to_owned()
+    };
+    for program in ["etcd", "etcdctl", "etcdutl"] {
+        let sections = readelf("--sections", program);
+        assert!(!sections.contains(".symtab") && !sections.contains(".debug_info"), "{sections}");
+        let (id, link) = (build_id(program), format!("{program}.debug"));
+        assert!(readelf("--string-dump=.gnu_debuglink", program).contains(&link));
+        for symbols in [link, format!(".build-id/{}/{}.debug", &id[..2], &id[2..])] {
+            assert_eq!(build_id(&symbols), id);
+            assert!(readelf("--sections", &symbols).contains(".symtab"), "{symbols}");
+        }
+    }
+}
+
 fn run_in_empty_root(prepare: fn(&Path)) {
     let Some(tarball) = tarball() else { return };
     if ran_in_a_namespace() {

@@ -15,7 +15,7 @@ pub(super) const MAINSTAY: &str = env!("CARGO_PKG_VERSION");
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     Distribution,
-    /// The binaries are large development builds, so they are stripped and barely compressed.
+    /// The binaries are large development builds, so they are barely compressed.
     Tests,
 }
 
