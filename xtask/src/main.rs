@@ -5,6 +5,7 @@
     reason = "chores run on the developer's machine"
 )]
 
+mod conformance;
 mod dist;
 mod drill;
 mod fuzz;
@@ -46,6 +47,9 @@ usage: cargo xtask VERB
   sim [ARGS]       run the simulator: --seed N, --seeds A..B, --mutants, --mutant NAME --seed N
   drill [ARGS]     run random procedures and faults on real binaries: --seed N, --seeds A..B, --replay SEQUENCE;
                    with --compare, check that clients do no worse than with upstream etcd
+  conformance [ARGS]
+                   run etcd's own test suites on Mainstay and on upstream etcd, and write docs/reference/conformance.md;
+                   needs Go and namespaces (see `cargo xtask conformance --help`)
   fuzz [ARGS]      fuzz the parsers of external input with AFL++: [--minutes N] [TARGET...] (default: an hour each)
   profile          record a profile of the release binaries for profile-guided optimization
   dist             build the tarball, container image, SBOM, packages and debug symbols of a release, in target/dist
@@ -74,6 +78,10 @@ fn main() -> ExitCode {
         ("instructions", arguments) => instructions(arguments),
         ("sim", arguments) => sim(arguments),
         ("drill", arguments) => drill::run(arguments),
+        ("conformance", arguments) => conformance::run(arguments),
+        (conformance::sandbox::WITHOUT_FAILPOINTS, [program, arguments @ ..]) => {
+            conformance::sandbox::without_failpoints(program, arguments)
+        }
         ("fuzz", arguments) => fuzz::run(arguments),
         ("profile", []) => dist::profile::record(),
         ("dist", []) => dist::Target::host().and_then(dist::run),

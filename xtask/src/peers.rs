@@ -103,7 +103,7 @@ pub(crate) fn ensure(version: &str) -> Result<()> {
     build(peer, &folder)
 }
 
-fn need_go() -> Result<()> {
+pub(crate) fn need_go() -> Result<()> {
     Cmd::new("go").args(["version"]).output().map(drop).map_err(|_| Failure::new("Go is not installed"))
 }
 
