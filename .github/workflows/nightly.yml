@@ -89,6 +89,30 @@ jobs:
           name: comparison-logs
           path: target/drills
 
+  # Upstream's side runs too, to show whether a failure is due to the runner, and which cases only Mainstay skips.
+  conformance:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-go@v5
+        with:
+          go-version: stable
+          cache: false
+      - run: rustup default 1.95
+      - uses: Swatinem/rust-cache@v2
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - run: cargo xtask conformance --fresh --jobs 3
+      - if: ${{ !cancelled() }}
+        run: git diff -- README.md docs/reference/conformance.md
+      - if: failure()
+        run: tar -czf conformance-logs.tar.gz --exclude=bin -C target conformance
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: conformance-logs
+          path: conformance-logs.tar.gz
+
   # The project's own node needs cgroup v1, which these runners lack, so the tests of kubeadm and its API server do not run here.
   chart:
     runs-on: ubuntu-24.04
