@@ -364,6 +364,8 @@ async fn follow_cluster(proxy: Rc<Proxy>, interval: Duration) {
         let endpoints: Vec<String> = serving.flat_map(|member| member.client_ur_ls).collect();
         if !endpoints.is_empty() && endpoints != client.endpoints() {
             client.set_endpoints(&endpoints);
+            let fields = [("endpoints", endpoints.into())];
+            proxy.logger.named("client", Level::Info, "set etcd endpoints by autoSync", &fields);
         }
     }
 }
