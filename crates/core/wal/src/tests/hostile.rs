@@ -116,7 +116,11 @@ fn a_record_that_claims_more_than_the_file_holds() {
             bytes[end..end + 8].copy_from_slice(&claimed.to_le_bytes());
         }));
         let disk = spoilt_disk(|bytes| bytes[..8].copy_from_slice(&claimed.to_le_bytes()));
-        assert!(crate::read(&disk, dir(), &beginning()).is_err(), "{claimed}");
+        // In the last segment, it cannot be told apart from a torn write.
+        assert_eq!(
+            crate::read(&disk, dir(), &beginning()).unwrap().repaired.map(|torn| torn.offset),
+            Some(0)
+        );
         look(&disk);
     }
 }
