@@ -130,7 +130,9 @@ fn json_errors(t: &Target, minor: &str, report: &mut Report) {
         report
             .push(format!("{path} {status} {:?}", ["error", "code", "message"].map(|field| json.get(field))));
     }
-    for (path, body) in [("/v3/lease/leases", "null"), ("/v3/kv/put", r#"{"key": "YQ==", "value": "eA==\n"}"#)] {
+    for (path, body) in
+        [("/v3/lease/leases", "null"), ("/v3/kv/put", r#"{"key": "YQ==", "value": "eA==\n"}"#)]
+    {
         report.push(format!("{body} {}", post(path, body).0));
     }
     for (path, body) in [
@@ -214,10 +216,14 @@ fn clients_of_every_release_pass_over_a_learner_that_speaks_as_3_5() {
     let added = cluster.retry(&["member", "add", "l", "--learner", "--peer-urls", &learner.peer_url()]);
     let members = added.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER=")).unwrap();
     let members = format!("--initial-cluster={}", members.trim_matches('"'));
-    learner.set_flags([emulate, "--name=l", "--initial-cluster-state=existing", &members].map(String::from).into());
+    learner.set_flags(
+        [emulate, "--name=l", "--initial-cluster-state=existing", &members].map(String::from).into(),
+    );
     learner.launch();
     let status = ["endpoint", "status", "--endpoints", &learner.endpoint()].map(String::from);
-    cluster.until("the learner serves", |_| run(&ours().etcdctl, &status.each_ref().map(String::as_str)).code == 0);
+    cluster.until("the learner serves", |_| {
+        run(&ours().etcdctl, &status.each_ref().map(String::as_str)).code == 0
+    });
     let endpoints = format!("--endpoints={},{}", learner.endpoint(), cluster.member(0).endpoint());
     for release in ["3.5", "3.6", "3.7"].into_iter().filter_map(go_release) {
         for _attempt in 0..12 {

@@ -77,7 +77,13 @@ pub(super) enum Stage {
 impl Call {
     /// A request on an open watch stream, for when its limit has been paid.
     pub(super) fn paid_watcher(id: u32) -> Call {
-        Call { id, method: Method::Watch, stage: Stage::Paid, with_leader: false, client: ClientVersion::Other }
+        Call {
+            id,
+            method: Method::Watch,
+            stage: Stage::Paid,
+            with_leader: false,
+            client: ClientVersion::Other,
+        }
     }
 
     fn is_stream(self) -> bool {

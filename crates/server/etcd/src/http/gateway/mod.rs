@@ -130,7 +130,9 @@ fn dialect(caller: &Caller) -> Dialect {
 
 fn message(caller: &Caller, row: &Row, text: &[u8]) -> Result<Bytes, Status> {
     let kind = schema::message(row.request).expect("every method's messages are in the table");
-    read::message_in(dialect(caller), kind, text).map(Bytes::from).map_err(|words| Status::new(Code::InvalidArgument, words))
+    read::message_in(dialect(caller), kind, text)
+        .map(Bytes::from)
+        .map_err(|words| Status::new(Code::InvalidArgument, words))
 }
 
 async fn unary(
