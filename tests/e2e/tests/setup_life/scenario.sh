@@ -117,7 +117,7 @@ upgrade() {
     if [ $n = 4 ]; then
       on 4 'apt install ./mainstay-client_*.deb'
     else
-      manual_says start/install.md 'unpack it with `dpkg -x`'
+      manual_says start/install.md '`dpkg -x FILE.deb DIR`'
       on $n 'dpkg -x ./*.deb new'
       manual $n start/install.md 'Upgrading Mainstay' 1 "NAME=etcd-${address[$n]}" 'etcdctl=new/usr/bin/etcdctl'
       on $n 'rm -r new'
