@@ -57,11 +57,13 @@ fn assert_reports(report: &str, words: &str) {
 fn the_user_of_the_service_must_reach_the_key() {
     let (it, start) = (Scratch::new(), format!("ExecStart=/usr/bin/etcd {FLAGS}"));
     assert!(it.check_unit(&start).contains("No problems found"));
-    it.write("etcd.service.d/user.conf", "[Service]\nUser=nobody");
-    assert_reports(&it.check_unit(&start), "error: the user nobody cannot read");
+    // Some build systems run tests as `nobody`, who then owns the files.
+    let other = if rustix::process::getuid().as_raw() == 65534 { "daemon" } else { "nobody" };
+    it.write("etcd.service.d/user.conf", &format!("[Service]\nUser={other}"));
+    assert_reports(&it.check_unit(&start), &format!("error: the user {other} cannot read"));
     it.set_mode("member.pem", 0o644);
     it.set_mode("", 0o700);
-    assert_reports(&it.check_unit(&start), "error: the user nobody cannot read");
+    assert_reports(&it.check_unit(&start), &format!("error: the user {other} cannot read"));
     it.write("etcd.service.d/user.conf", "[Service]\nUser=no-such-user");
     assert_reports(&it.check_unit(&start), "not checked: whether no-such-user can read");
     assert_reports(
