@@ -129,6 +129,27 @@ fn a_stop_waits_for_a_response_that_is_read_slowly() {
     assert_eq!(member.wait(PATIENCE), Some(0));
 }
 
+/// A stopping member cut off a put that a slow link was still delivering.
+#[test]
+fn a_stop_waits_for_a_request_that_is_sent_slowly() {
+    let scratch = scratch();
+    let mut member = Member::start(&ours(), &scratch.path().join("member"), Options::default());
+    let json = format!(r#"{{"key":"YQ==","value":"{}"}}"#, "A".repeat(1_000_000));
+    let mut put = connect(member.endpoint());
+    write!(put, "POST /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", json.len())
+        .unwrap();
+    for (n, part) in json.as_bytes().chunks(50_000).enumerate() {
+        put.write_all(part).expect("the member keeps reading");
+        if n == 6 {
+            member.signal(libc::SIGTERM);
+        }
+        // The pauses stand for a link of 4 Mbit/s.
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    assert!(answer(put).contains(r#""revision":"2""#));
+    assert_eq!(member.wait(PATIENCE), Some(0));
+}
+
 /// A put that waits for a leader must end with its client, who may have made another one through the next member.
 #[test]
 fn a_put_that_was_given_up_is_not_made_later() {

@@ -18,7 +18,7 @@ use crate::mail::CONNECTIONS_MAX;
 const LOOK: Duration = Duration::from_millis(5);
 /// How long to wait for a client that has all of its responses, but does not disconnect.
 const PATIENCE: Duration = Duration::from_millis(500);
-/// How long responses that the kernel holds may make no progress. It covers repeated losses on a distant link.
+/// How long an upload, or responses that the kernel holds, may make no progress. It covers repeated losses on a distant link.
 const STALL_MAX: Duration = Duration::from_secs(2);
 /// More than the frames that announce the end of a connection.
 const GOODBYE_BYTES: usize = 256;
@@ -45,7 +45,17 @@ impl Thread {
             (Instant::now() + shared.request_timeout(), shared.was_removed())
         };
         let closing = Status::new(Code::Unavailable, "transport is closing");
-        while self.end_calls(&closing, Waiting::is_endless) && !was_removed && Instant::now() < deadline {
+        let mut uploads = (0, Instant::now());
+        loop {
+            let is_busy = self.end_calls(&closing, Waiting::is_endless);
+            let received = self.upload_progress();
+            if received != uploads.0 {
+                uploads = (received, Instant::now());
+            }
+            let is_uploading = received > 0 && uploads.1.elapsed() < STALL_MAX;
+            if !(is_busy || is_uploading) || was_removed || Instant::now() >= deadline {
+                break;
+            }
             tokio::time::sleep(LOOK).await;
         }
         // Upstream stops a removed member's server before its listeners, so pending requests get the server's error.
@@ -69,6 +79,13 @@ impl Thread {
                 return;
             }
         }
+    }
+
+    /// A number that changes while requests arrive in parts, and is 0 if none is incomplete.
+    fn upload_progress(&self) -> u64 {
+        let holders = super::memory::holders(&mut self.connections.borrow_mut().clients);
+        let uploads = holders.iter().filter(|it| it.purpose == budget::Use::Requests && it.held > 0);
+        uploads.map(|it| it.held as u64 + it.transferred).sum()
     }
 
     fn has_unsent_responses(&self) -> bool {
