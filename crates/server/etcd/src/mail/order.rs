@@ -84,6 +84,9 @@ pub(crate) struct Ready {
     pub(crate) admission: Admission,
 }
 
+/// So little needs no time slice, and must not wait behind the large events of other clients.
+const UNSLICED_BYTES: usize = 4 << 10;
+
 /// Whether a pipe may be filled. A message waits for its time slice on the connection, where it is still shared.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Admission {
@@ -96,10 +99,12 @@ pub(crate) enum Admission {
 
 impl Pipe {
     /// Takes over messages of the call while there is room. Returns whether its end is known.
-    fn fill(&self, mut take: impl FnMut() -> Taken) -> bool {
+    fn fill(&self, queued_bytes: usize, mut take: impl FnMut() -> Taken) -> bool {
         let mut ready = self.ready.lock();
         if ready.waker.is_some() && ready.admission != Admission::Unlimited {
-            let may_fill = ready.admission == Admission::Granted || !Slices::is_crowded();
+            let may_fill = queued_bytes <= UNSLICED_BYTES
+                || ready.admission == Admission::Granted
+                || !Slices::is_crowded();
             ready.admission = if may_fill { Admission::IfUncrowded } else { Admission::Needed };
             ready.waker.take_if(|_| !may_fill).into_iter().for_each(Waker::wake);
         }
@@ -157,6 +162,7 @@ impl Pipes {
         connection.take_changed(&mut self.changed);
         for call in self.changed.drain(..) {
             let Some(pipe) = self.open.get(&call) else { continue };
+            let queued_bytes = connection.replies().buffered(call);
             let take = || {
                 let taken = connection.take(call);
                 if let (Taken::Message(message), Some(source)) = (&taken, pipe.source.get()) {
@@ -164,7 +170,7 @@ impl Pipes {
                 }
                 taken
             };
-            if pipe.fill(take) {
+            if pipe.fill(queued_bytes, take) {
                 self.open.remove(&call);
             } else if connection.replies().buffered(call) == 0
                 && let Taken::End(code, text) = connection.take(call)
