@@ -117,14 +117,18 @@ impl Scrub {
                 return Err(Error::corrupt(&self.path(name), records_end, what));
             }
         }
-        // Zeros in place of its last records look like the end of a segment. Only the next one reveals them.
-        match previous.filter(|previous| previous.name.sequence + 1 == name.sequence) {
-            Some(previous) if first_crc != Some(previous.crc) => {
-                let what = "the records end here, but the next segment continues after later ones";
-                Err(Error::corrupt(&self.path(previous.name), previous.records_end, what))
+        let Some(previous) = previous else { return Ok(bytes) };
+        let (path, is_adjacent) = (self.path(previous.name), previous.name.sequence + 1 == name.sequence);
+        let what = match is_adjacent {
+            // Zeros in place of its last records look like the end of a segment. Only the next one reveals them.
+            true if first_crc != Some(previous.crc) => {
+                "the records end here, but the next segment continues after later ones"
             }
-            _ => Ok(bytes),
-        }
+            // A purge removes the oldest segment first.
+            false if disk.metadata(&path)?.is_some() => "the segment after this one is missing",
+            _ => return Ok(bytes),
+        };
+        Err(Error::corrupt(&path, previous.records_end, what))
     }
 
     fn path(&self, name: SegmentName) -> PathBuf {

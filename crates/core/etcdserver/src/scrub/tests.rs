@@ -178,6 +178,15 @@ fn assert_each_file_is_reported(corrupt: fn(&Fixture, &Path, u64)) {
     assert_eq!(fixture.findings(), []);
 }
 
+/// A start skips such segments, so nothing showed that upstream etcd could no longer open the directory.
+#[test]
+fn a_gap_between_old_segments_is_found() {
+    let mut fixture = Fixture::new();
+    let segments = fixture.segments();
+    fixture.disk.remove_file(&segments[1]).unwrap();
+    assert_eq!(fixture.findings(), [(FileKind::Wal, segments[0].clone(), true)]);
+}
+
 /// A lost write leaves zeros, which a start takes for the end of the segment.
 #[test]
 fn a_lost_write_at_the_end_of_a_segment_is_found() {

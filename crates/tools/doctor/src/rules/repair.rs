@@ -50,7 +50,7 @@ fn corrupt(cluster: &Cluster, member: &Member, status: &RepairStatus) -> Finding
 fn old_segment(status: &RepairStatus) -> Option<Finding> {
     let path = status.corrupt_old_segment.as_ref()?;
     let what = format!(
-        "its WAL segment {path} is corrupt. No data is affected, but until the segment is purged, upstream etcd \
+        "its WAL segment {path} is corrupt, or the next one is missing. No data is affected, but until the segment is purged, upstream etcd \
          cannot open this data directory, and a lost database cannot be rebuilt from the WAL"
     );
     let move_away = Step::manual("Move that segment and all older ones out of the WAL directory.");
