@@ -103,6 +103,8 @@ pub struct Report {
     pub cleaned: Vec<String>,
     /// Number of uncommitted entries that were cut off because the member continues alone.
     pub cut_entries: usize,
+    /// A baseline that the process must write once the disk allows it.
+    pub unwritten_baseline: Option<baseline::Baseline>,
     /// Things that an operator should know.
     pub warnings: Vec<String>,
 }
@@ -164,7 +166,8 @@ pub fn create(disk: &Arc<dyn Disk>, config: &Config, options: &StorageOptions) -
     if let Some(path) = snapshot_file_after(&**disk, config, 0)? {
         return Err(Error::SnapshotWithoutLog { path, wal_dir: config.wal_path() });
     }
-    let warnings = baseline::update(&**disk, config, &db, &store)?.into_iter().collect();
+    let mut report = Report { is_new: true, ..Report::default() };
+    baseline::update(&**disk, config, (&db, &store), &mut report)?;
     db.save_checksums()?;
     let (wal, entries, hard_state) = founding.create_log(disk, config, options.wal)?;
     let start = Start {
@@ -175,14 +178,12 @@ pub fn create(disk: &Arc<dyn Disk>, config: &Config, options: &StorageOptions) -
         ..Start::default()
     };
     let report = Report {
-        is_new: true,
         member_id: founding.local_id,
         cluster_id: founding.cluster_id,
         commit_index: start.hard_state.commit(),
         current_revision: restored.current_revision,
         cleaned,
-        warnings,
-        ..Report::default()
+        ..report
     };
     let cluster = Cluster::new(founding.cluster_id, founding.local_id);
     let learners = LearnerOutcomes::default();
@@ -260,7 +261,7 @@ fn read_directory(
     }
     let start = start_of(&store, &cluster, &from, replay, restored.consistent_index)?;
     report.commit_index = start.hard_state.commit().max(start.applied);
-    report.warnings.extend(baseline::update(&**disk, config, &db, &store)?);
+    baseline::update(&**disk, config, (&db, &store), report)?;
     // Only now, so that a start that fails leaves the checksums of the previous database.
     db.save_checksums()?;
     let report = Report::default();

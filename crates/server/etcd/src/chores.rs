@@ -16,6 +16,7 @@ use api::error::ErrorCode;
 use api::etcdserverpb as pb;
 use config::AutoCompaction;
 use etcdserver::apply::policy::field;
+use etcdserver::bootstrap::baseline::Baseline;
 use etcdserver::effect::Proposal;
 use etcdserver::limits::Buffers;
 use prost::Message;
@@ -36,6 +37,20 @@ const GIVE_BACK_ROUNDS: u64 = 5;
 /// How long a proposed compaction may take to be applied, and how often that is checked.
 const COMPACTION_WAIT: Duration = Duration::from_secs(5);
 const COMPACTION_POLL: Duration = Duration::from_millis(5);
+/// Time between two attempts to write the baseline.
+const BASELINE_RETRY: Duration = Duration::from_secs(1);
+
+/// Writes the baseline that the start could not, as on a full disk. The start has logged the error.
+pub(crate) async fn write_baseline(shared: Arc<Shared>, baseline: Baseline) {
+    loop {
+        tokio::time::sleep(BASELINE_RETRY).await;
+        let (shared, baseline) = (shared.clone(), baseline.clone());
+        let stored = tokio::task::spawn_blocking(move || baseline.store(&*shared.disk, &shared.core)).await;
+        if !matches!(stored, Ok(Err(_))) {
+            return;
+        }
+    }
+}
 
 /// Adapts the memory budget to the limit and to the memory in use, and returns what a burst no longer needs to the system.
 pub(crate) async fn follow_memory(shared: Arc<Shared>) {

@@ -222,6 +222,9 @@ fn run_until_stopped(
     let local = tokio::task::LocalSet::new();
     local.spawn_local(chores::scrub::run(shared.clone(), lanes.wal.end(), lanes.has_unverified_data));
     local.spawn_local(chores::checkpoint::run(shared.clone()));
+    if let Some(baseline) = lanes.unwritten_baseline.clone() {
+        local.spawn_local(chores::write_baseline(shared.clone(), baseline));
+    }
     if shared.has_skipped_values {
         chores::warm_up::spawn(shared);
     }
@@ -300,6 +303,7 @@ struct Lanes {
     snapshot_index: u64,
     /// Whether the start has skipped pages or WAL segments.
     has_unverified_data: bool,
+    unwritten_baseline: Option<bootstrap::baseline::Baseline>,
 }
 
 impl Lanes {
@@ -365,7 +369,18 @@ fn open(opening: &Opening<'_>, start: Instant) -> Result<(Lanes, Supervisor, Aut
     let (wal, db) = (recovered.wal, recovered.db);
     let has_unverified_data = db.skipped_pages() > 0 || recovered.report.has_skipped_segments;
     memory::give_back(true);
-    let lanes = Lanes { cluster_id, member_id, applier, node, wal, db, snapshot_index, has_unverified_data };
+    let unwritten_baseline = recovered.report.unwritten_baseline;
+    let lanes = Lanes {
+        cluster_id,
+        member_id,
+        applier,
+        node,
+        wal,
+        db,
+        snapshot_index,
+        has_unverified_data,
+        unwritten_baseline,
+    };
     Ok((lanes, supervisor, auth))
 }
 

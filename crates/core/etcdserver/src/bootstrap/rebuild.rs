@@ -6,7 +6,7 @@
 //! 2. No snapshot record has term 1. A restore writes such a record, and the restored keys are in no entry.
 //! 3. The WAL shows no sign of having lost its end. Normally the database reveals that.
 //! 4. The WAL shows which learners were accepted (`apply/learners.rs`).
-//! 5. A replay matches the database as it was when another program last wrote it (`baseline.rs`). One that was copied
+//! 5. A replay matches the database as the last start found it (`baseline.rs`). One that was copied
 //!    in by hand can hold data that is in no entry.
 //!
 //! The database is built under a temporary name up to the newest snapshot, so an interrupted rebuild starts over.
@@ -23,7 +23,7 @@ use disk::{Disk, OpenMode};
 use mvcc::{CompactionProgress, RangeEnd, RangeQuery, Store};
 use prost::Message;
 
-use super::baseline::{self, Match};
+use super::baseline;
 use super::{Error, open_and_read, snapshot_file_after};
 use crate::apply::learners::{LearnerOutcomes, MembershipReplay};
 use crate::apply::{Applier, Settings};
@@ -99,7 +99,7 @@ pub(crate) fn history(
     survey: &wal::Survey,
 ) -> Result<Option<History>, Error> {
     let Some(history) = contiguous_history(disk, config, survey)? else { return Ok(None) };
-    Ok((baseline::compare(disk, config, &history)? == Match::Same).then_some(history))
+    Ok(baseline::allows(disk, config, &history)?.then_some(history))
 }
 
 /// As [`history`], without the comparison with the baseline.

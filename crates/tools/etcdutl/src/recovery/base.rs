@@ -8,7 +8,7 @@ use bolt::{Db, View};
 use cli::Exit;
 use disk::Disk;
 use disk::mem::MemDisk;
-use etcdserver::bootstrap::baseline::{self, Match};
+use etcdserver::bootstrap::baseline::{self, Mismatch};
 
 use super::database::{self, Condition, Database};
 use super::{Diagnosis, Directory, Loss, align, salvage};
@@ -65,14 +65,6 @@ impl Base {
     }
 }
 
-/// Whether the server has recorded a state of the database to which the WAL does not lead.
-fn was_copied_in(directory: &Directory) -> Result<bool, Exit> {
-    if directory.log.segments.is_empty() {
-        return Ok(false);
-    }
-    Ok(baseline::check(&*disk(), &directory.config).map_err(Exit::error)? == Some(Match::OtherHistory))
-}
-
 /// All bases that the directory and the user's snapshot offer. Of equally good ones, the first is preferred.
 pub(super) fn candidates(
     directory: &Directory,
@@ -83,10 +75,21 @@ pub(super) fn candidates(
     let own = directory.database.intact().filter(|_| !diagnosis.distrusts_database());
     bases.extend(own.map(|database| Base::of(Origin::Database, database)));
     let mut empty = Base::empty()?;
-    if directory.log.is_restored {
-        (empty.losses, empty.lost_changes) = (vec![Loss::RestoredKeys], u64::from(u32::MAX));
-    } else if own.is_none() && was_copied_in(directory)? {
-        (empty.losses, empty.lost_changes) = (vec![Loss::CopiedKeys], u64::from(u32::MAX));
+    let mismatch = match own {
+        None if !directory.log.segments.is_empty() => baseline::check(&*disk(), &directory.config),
+        _ => Ok(None),
+    };
+    let mut foreign_until = 0;
+    match mismatch.map_err(Exit::error)? {
+        _ if directory.log.is_restored => {
+            (empty.losses, empty.lost_changes) = (vec![Loss::RestoredKeys], u64::from(u32::MAX));
+        }
+        Some(Mismatch::History { applied }) => {
+            (empty.losses, empty.lost_changes) = (vec![Loss::CopiedKeys], u64::from(u32::MAX));
+            foreign_until = applied;
+        }
+        Some(Mismatch::Values) => empty.losses = vec![Loss::OtherValues],
+        None => {}
     }
     bases.push(empty);
     for name in directory.snap_names.iter().filter(|name| wal::snap::parse_db_file_name(name).is_some()) {
@@ -99,7 +102,7 @@ pub(super) fn candidates(
         bases.push(given(directory, path)?);
     }
     if diagnosis.distrusts_database() && directory.config.db_path().exists() {
-        bases.extend(salvage::readable_pages(directory)?);
+        bases.extend(salvage::readable_pages(directory, foreign_until)?);
     }
     Ok(bases)
 }

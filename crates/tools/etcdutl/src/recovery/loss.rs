@@ -23,6 +23,8 @@ pub(crate) enum Loss {
     RestoredKeys,
     /// The database was copied into the directory, so its data is in no entry.
     CopiedKeys,
+    /// The database had the keys of the WAL, but with other values.
+    OtherValues,
     /// Ranges of revisions whose records are unreadable.
     Revisions(Vec<(i64, i64)>),
     /// Unreadable pages before the compact revision, where gaps between revisions are normal.
@@ -93,6 +95,10 @@ impl fmt::Display for Loss {
             Loss::CopiedKeys => {
                 f.write_str("all keys, users and leases of a database that was copied into this directory")
             }
+            Loss::OtherValues => f.write_str(
+                "values, passwords or permissions in which the database differed from the WAL, because it was \
+                 corrupt or was copied into this directory",
+            ),
             Loss::Revisions(gaps) => write!(f, "revisions {}, which are in unreadable pages: {EFFECT}", ranges(gaps)),
             Loss::CompactedPages => f.write_str(
                 "keys in unreadable pages that were last changed before the last compaction; keys that were deleted \

@@ -139,7 +139,7 @@ impl Plan {
         let limits = losses.iter().filter_map(|loss| match loss {
             Loss::Revisions(gaps) => gaps.first().map(|(first, _)| first - 1),
             Loss::NewestPages { revision } => Some(*revision),
-            Loss::CompactedPages | Loss::RestoredKeys | Loss::CopiedKeys => Some(0),
+            Loss::CompactedPages | Loss::RestoredKeys | Loss::CopiedKeys | Loss::OtherValues => Some(0),
             _ => None,
         });
         let members = members(directory, &replayed, base, !losses.is_empty());

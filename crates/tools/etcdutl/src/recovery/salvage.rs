@@ -25,8 +25,8 @@ use datadir::database::disk;
 /// The number of records that an unreadable place is assumed to have held, where revisions do not tell.
 const RECORDS_PER_HOLE: u64 = 20;
 
-/// `None` if nothing is readable.
-pub(super) fn readable_pages(directory: &Directory) -> Result<Option<Base>, Exit> {
+/// `None` if nothing is readable. The entries up to `foreign_until` belong to another history than the database.
+pub(super) fn readable_pages(directory: &Directory, foreign_until: u64) -> Result<Option<Base>, Exit> {
     let file = Salvage::open(&*disk(), &directory.config.db_path()).map_err(Exit::error)?;
     let mut buckets = file.buckets();
     let has_root = buckets.contains_key(Bucket::Key.name()) && consistent_index(&buckets) > 0;
@@ -46,7 +46,8 @@ pub(super) fn readable_pages(directory: &Directory) -> Result<Option<Base>, Exit
     if keys.entries.is_empty() && applied == 0 {
         return Ok(None);
     }
-    let keys_applied = if has_root { applied } else { entry_of_newest_put(directory, keys, applied) };
+    let keys_applied =
+        if has_root { applied } else { entry_of_newest_put(directory, keys, applied).max(foreign_until) };
     let records: Vec<Record<'_>> = keys.entries.iter().filter_map(|(key, value)| parse(key, value)).collect();
     let has_permissions =
         [Bucket::Auth, Bucket::AuthUsers, Bucket::AuthRoles].iter().all(|b| !incomplete.contains(b));

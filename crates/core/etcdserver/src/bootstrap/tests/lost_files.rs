@@ -46,7 +46,11 @@ fn a_lost_database_is_rebuilt_from_the_wal_of_every_release() {
             let view = store.view();
             (view.revision(), view.hash_kv(0).unwrap().hash, side, machine.report.member_id)
         };
-        let intact = start(&unpack(&name), &config());
+        let disk = unpack(&name);
+        let intact = start(&disk, &config());
+        // 3.4 hashes a password on each member, with a salt that a replay cannot know.
+        let mismatch = crate::bootstrap::baseline::check(&disk, &config()).unwrap();
+        assert!(mismatch.is_none() || release == "single-3.4.23", "{name}: {mismatch:?}");
         let rebuilt = start(&without_database(unpack(&name)), &config());
         assert_eq!(state(&rebuilt), state(&intact), "{name}");
         assert!(rebuilt.report.warnings.iter().any(|warning| warning.contains("rebuilt")), "{name}");
@@ -135,12 +139,10 @@ fn a_failed_start_keeps_the_entries_after_a_hole_in_the_wal() {
 /// deleted or corrupted, the member rebuilt it from its own WAL, and silently served other keys.
 #[test]
 fn a_database_that_was_copied_in_is_not_rebuilt() {
-    use crate::bootstrap::baseline::{Match, check};
+    use crate::bootstrap::baseline::{Mismatch, check};
 
     let config = named("server");
-    for (prefix, value_len, expected) in
-        [("other", 10, Match::OtherHistory), ("key", 11, Match::OtherValues), ("key", 10, Match::Same)]
-    {
+    for (prefix, value_len) in [("other", 10), ("key", 11), ("key", 10)] {
         let (own, other) = (stopped(&config, 10), MemDisk::new());
         let mut machine = start(&other, &config);
         (0..20).for_each(|i| assert!(machine.put(&format!("{prefix}{i}"), &"v".repeat(value_len)).unwrap()));
@@ -148,7 +150,16 @@ fn a_database_that_was_copied_in_is_not_rebuilt() {
         let file = other.open(Path::new(DB), OpenMode::Read, 0).unwrap();
         let mut bytes = vec![0; file.len().unwrap() as usize];
         file.read_exact_at(&mut bytes, 0).unwrap();
-        own.remove_dir_all(&config.derived_dir()).unwrap();
+        // The member has a baseline of its own data, and gets checksums that confirm the copy.
+        drop(start(&own, &config));
+        for name in ["checksums.0", "checksums.1"] {
+            let (path, mut sums) = (config.derived_dir().join(name), Vec::new());
+            if let Ok(file) = other.open(&path, OpenMode::Read, 0) {
+                sums.resize(file.len().unwrap() as usize, 0);
+                file.read_exact_at(&mut sums, 0).unwrap();
+            }
+            own.open(&path, OpenMode::Truncate, 0o600).unwrap().write_all_at(&sums, 0).unwrap();
+        }
         own.open(Path::new(DB), OpenMode::Truncate, 0o600).unwrap().write_all_at(&bytes, 0).unwrap();
         let mut disk = own;
         for _start in 0..2 {
@@ -157,15 +168,17 @@ fn a_database_that_was_copied_in_is_not_rebuilt() {
             machine.commit().unwrap();
             disk = disk.snapshot_after_kill();
         }
-        assert_eq!(check(&disk, &config).unwrap(), Some(expected));
+        let found = check(&disk, &config).unwrap();
+        assert_eq!(matches!(found, Some(Mismatch::History { .. })), prefix == "other", "{found:?}");
+        assert_eq!(found == Some(Mismatch::Values), value_len == 11);
 
         let corrupt = disk.snapshot_after_kill();
         corrupt.open(Path::new(DB), OpenMode::ReadWrite, 0).unwrap().write_all_at(&[0xaa; 8192], 0).unwrap();
         let (corrupt, now): (Arc<dyn Disk>, _) = (Arc::new(corrupt), crate::Now::default());
         let rebuilt = crate::repair::Repair::begin(&corrupt, &config, &options(), now).unwrap().rebuild(now);
-        assert_eq!(rebuilt.unwrap().is_some(), expected == Match::Same);
+        assert_eq!(rebuilt.unwrap().is_some(), found.is_none());
         let deleted = without_database(disk);
-        if expected == Match::Same {
+        if found.is_none() {
             assert_eq!(start(&deleted, &config).applier.store().view().live_keys(), 31);
         } else {
             assert!(matches!(error_of(&deleted, &config), Error::DatabaseMissing(_)));
@@ -192,4 +205,26 @@ fn a_corrupt_segment_before_the_newest_snapshot_stops_a_rebuild_but_no_start() {
     unrecorded.open(&stray, OpenMode::Truncate, 0o600).unwrap();
     let report = start(&unrecorded, &config).report;
     assert!(!report.has_skipped_segments && report.snapshot_index > 0, "{report:?}");
+}
+
+#[test]
+fn a_new_member_discards_the_baseline_of_its_predecessor() {
+    let config = named("server");
+    let disk = stopped(&config, 10);
+    drop(start(&disk, &config));
+    [config.wal_path(), config.snap_dir()].iter().for_each(|dir| disk.remove_dir_all(dir).unwrap());
+    assert!(start(&disk, &config).put("new", "value").unwrap());
+    let rebuilt = start(&without_database(disk.snapshot_after_kill()), &config);
+    assert_eq!(rebuilt.get("new").as_deref(), Some("value"));
+}
+
+#[test]
+fn a_baseline_that_cannot_be_written_is_left_to_the_process() {
+    let config = named("server");
+    let (disk, blocked) = (stopped(&config, 10), config.derived_dir().join("baseline.tmp"));
+    disk::create_dir_durable(&disk, &blocked, DIR_MODE).unwrap();
+    let baseline = start(&disk, &config).report.unwritten_baseline.unwrap();
+    disk.remove_dir_all(&blocked).unwrap();
+    baseline.store(&disk, &config).unwrap();
+    assert!(disk.metadata(&config.derived_dir().join("baseline")).unwrap().is_some());
 }
