@@ -21,6 +21,7 @@ mod local;
 mod repair;
 mod replace;
 mod signals;
+mod tasks;
 mod waiting;
 
 use std::convert::Infallible;
@@ -63,7 +64,7 @@ use crate::member::lane::{self, Lane};
 use crate::member::lines::{raft_level, say_defragmented, say_defragmenting, say_recovered, size_fields};
 use crate::member::repair::Repairs;
 use crate::member::supervisor::{self, Supervision};
-use crate::member::{checksums, commit, consistency, corruption, disk_health, forward, log, room, versions};
+use crate::member::{checksums, commit, consistency, corruption, log};
 use accept::{accept_http, serve_clients};
 use admission::Applicant;
 use core_config::core_config;
@@ -506,7 +507,7 @@ async fn serve(
     for listener in listeners.metrics {
         tokio::task::spawn_local(accept_http(listener, shared.clone(), Port::Metrics));
     }
-    spawn_background_tasks(&shared);
+    tasks::spawn(&shared);
     let mut networks = Vec::new();
     let serve_when_ready = async {
         until_ready(&shared).await;
@@ -547,23 +548,6 @@ async fn serve(
     }
     shared.member.push(MemberInput::Stop);
     stop
-}
-
-fn spawn_background_tasks(shared: &Arc<Shared>) {
-    tokio::task::spawn_local(chores::purge::run(shared.clone()));
-    tokio::task::spawn_local(chores::compact(shared.clone()));
-    tokio::task::spawn_local(chores::watch_files(shared.clone()));
-    tokio::task::spawn_local(chores::recorder::run(shared.clone()));
-    tokio::task::spawn_local(chores::follow_memory(shared.clone()));
-    tokio::task::spawn_local(chores::advance_ticks(shared.clone()));
-    tokio::task::spawn_local(versions::watch(shared.clone()));
-    tokio::task::spawn_local(versions::end_downgrade(shared.clone()));
-    tokio::task::spawn_local(disk_health::log_hangs(shared.clone()));
-    tokio::task::spawn_local(room::watch(shared.clone()));
-    tokio::task::spawn_local(corruption::check_periodically(shared.clone()));
-    tokio::task::spawn_local(corruption::check_compactions(shared.clone()));
-    tokio::task::spawn_local(autopilot::promote(shared.clone()));
-    tokio::task::spawn_local(forward::run(shared.clone()));
 }
 
 /// Checks the limit of learners before anything is touched; the error is etcd's text.
