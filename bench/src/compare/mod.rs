@@ -4,8 +4,8 @@
 //! Reading order: `options`, `sections` (the parts of a run), `rows` (the workloads), `rounds` and `disturbance` (the
 //! method), `server` (processes and single loads), `access` (one member, with TLS, authentication, JSON and proxies),
 //! `store` (memory and maintenance under load), `large_store` with `read_limit` (what operators wait for), `cluster`
-//! (three members), `steady` (equal load), `bad_days` with `probe`, `slow_disk` and `relay` (faults), `report` and
-//! `chart` (the page).
+//! (three members), `steady` (equal load), `value_sizes` (disk space), `bad_days` with `probe`, `slow_disk` and `relay`
+//! (faults), `report` and `chart` (the page).
 
 mod access;
 mod bad_days;
@@ -27,6 +27,7 @@ mod server;
 mod slow_disk;
 mod steady;
 mod store;
+mod value_sizes;
 
 use std::process::{Command, ExitCode};
 use std::time::Instant;

@@ -38,7 +38,7 @@ pub(crate) struct Options {
     #[arg(long)]
     pub(super) all: bool,
     /// Only rows whose name contains one of these, whether or not they are on the page, such as steady, largest, wear,
-    /// latency, put-64, cluster, cloud, access, failover, large-store, memory, bad-day, noise, fault or leader-far
+    /// value-sizes, latency, put-64, cluster, cloud, access, failover, large-store, memory, bad-day, noise, fault or leader-far
     #[arg(long, value_delimiter = ',')]
     pub(super) only: Vec<String>,
     /// Only this server
@@ -77,7 +77,7 @@ pub(crate) struct Options {
     /// MiB of anonymous memory at which a member is killed during a noisy client or a fault
     #[arg(long, default_value_t = 3072)]
     pub(super) memory_limit: u64,
-    /// Leave out the rows about the large store and about memory
+    /// Leave out the rows about value sizes, the large store and memory
     #[arg(long)]
     pub(super) no_store: bool,
     /// Keys in the large store; each takes about 7 kB [--quick: 15000]

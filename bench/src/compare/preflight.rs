@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::error::{Error, Result};
 use super::rows::{CLOUD_ROWS, CLUSTER_ROWS, GATEWAY_ROWS, GRPC_PROXY_ROWS, JSON_ROWS, LATENCY_ROWS, ROWS};
-use super::{Options, bad_days, large_store, report, steady, store};
+use super::{Options, bad_days, large_store, report, steady, store, value_sizes};
 
 pub(super) fn check(options: &Options) -> Result<()> {
     for (flag, value) in [
@@ -36,7 +36,7 @@ fn row_names(options: &Options) -> Vec<String> {
     let all = Options { only: Vec::new(), all: true, ..options.clone() };
     steady::names()
         .chain(rows.flat_map(|row| std::iter::once(row.name).chain(row.access_name)))
-        .chain(["logins", "failover", "leaderless", store::NAME, large_store::NAME])
+        .chain(["logins", "failover", "leaderless", store::NAME, large_store::NAME, value_sizes::NAME])
         .map(str::to_owned)
         .chain(bad_days::scenarios(&all).map(|scenario| scenario.selector()))
         .collect()

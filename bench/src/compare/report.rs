@@ -15,6 +15,7 @@ use super::read_limit::{IOPS, MIB_PER_SECOND};
 use super::rounds::{HELD_BY_ALL, HELD_BY_MEDIAN, MAINSTAY, Series, UPSTREAM, median, spread};
 use super::server::Measured;
 use super::store::{Store, watcher_lag};
+use super::value_sizes::{self, Sizes};
 use super::{Options, Pair, steady};
 
 /// The two sides of every measurement, in their order.
@@ -123,6 +124,30 @@ pub(super) fn wear(text: &mut String, rows: &[steady::Row]) {
          of the database writes whole pages for very little data. A [longer interval](operate/tuning.md#disks-and-file-systems) \
          between commits reduces the wear of flash storage; it is measured only for Mainstay.";
     steady_table(text, introduction, rows);
+}
+
+pub(super) fn value_sizes(text: &mut String, rows: &[value_sizes::Row]) {
+    if rows.is_empty() {
+        return;
+    }
+    let introduction = format!(
+        "### Database size by value size\n\nOne member receives {} MB of new keys in {} s, in transactions of about {} kB \
+         or one put. The database counts against the quota, so a smaller one is better. Each figure is from a single round.",
+        value_sizes::TOTAL_BYTES / 1_000_000,
+        value_sizes::SECONDS,
+        value_sizes::TXN_BYTES / 1000
+    );
+    let columns = ["Value (bytes)", "Database (MB)", "Ratio", "Defragmented (MB)", "Ratio", "Amplification"];
+    head(text, &introduction, &columns);
+    for value_sizes::Row { value_bytes, rate, series } in rows {
+        let mut cells = vec![marked(&grouped(*value_bytes), series)];
+        for size in [|it: &Sizes| it.written / 1e6, |it: &Sizes| it.defragmented / 1e6] {
+            cells.extend([both(series.medians(size), 1), with_spread(&series.ratios(size), 2)]);
+        }
+        let is_equal_load = series.missed(*rate, |it| it.achieved) == [false; 2];
+        cells.push(both(series.medians(|it| if is_equal_load { it.amplification } else { f64::NAN }), 2));
+        line(text, &cells);
+    }
 }
 
 fn steady_table(text: &mut String, introduction: &str, rows: &[steady::Row]) {
@@ -648,6 +673,19 @@ mod tests {
         );
         assert!(text.contains("| 0 (missed) / 0 (missed) | 0 / 0 | - |"), "{text}");
         assert!(text.ends_with("| 7 / 0 | watcher canceled / none |\n"), "{text}");
+    }
+
+    #[test]
+    fn a_value_size_row_shows_the_bytes_written_only_at_equal_load() {
+        let row = |achieved| {
+            let sizes = |written| Sizes { written, defragmented: 20e6, amplification: 2.5, achieved };
+            let series = Series { sides: [vec![sizes(30e6)], vec![sizes(24e6)]], disturbed: false };
+            let mut text = String::new();
+            value_sizes(&mut text, &[value_sizes::Row { value_bytes: 9000, rate: 100.0, series }]);
+            text.lines().last().unwrap().to_owned()
+        };
+        assert_eq!(row(100.0), "| 9,000 | 30.0 / 24.0 | 1.25 | 20.0 / 20.0 | 1.00 | 2.50 / 2.50 |");
+        assert_eq!(row(50.0), "| 9,000 | 30.0 / 24.0 | 1.25 | 20.0 / 20.0 | 1.00 | - / - |");
     }
 
     #[test]

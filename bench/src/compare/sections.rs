@@ -12,13 +12,14 @@ use super::cluster::Setup;
 use super::error::{Error, Result};
 use super::rounds::Rounds;
 use super::rows::{CLOUD_ROWS, CLUSTER_ROWS, LATENCY_ROWS};
-use super::{Options, access, bad_days, cluster, large_store, report, steady, store};
+use super::{Options, access, bad_days, cluster, large_store, report, steady, store, value_sizes};
 
 /// In the order of the page. The main rows come early, while there is time left for repeated rounds.
 #[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
 pub(super) enum Section {
     EqualLoad,
     Wear,
+    ValueSizes,
     Latency,
     LargeStore,
     OneMember,
@@ -47,6 +48,7 @@ impl Section {
         match self {
             Section::EqualLoad => report::equal_load(&mut text, &steady::measure(rounds, binaries)),
             Section::Wear => report::wear(&mut text, &steady::measure_wear(rounds, binaries)),
+            Section::ValueSizes => report::value_sizes(&mut text, &value_sizes::measure(rounds, binaries)),
             Section::Latency => chart = report::latency(&mut text, &clusters(LATENCY_ROWS, Setup::THREE)),
             Section::LargeStore => {
                 let series = large_store::measure(rounds, binaries);

@@ -202,7 +202,7 @@ fn compact_first_half(target: &Target, round: Duration) -> Result<()> {
 }
 
 /// What anybody has written to the device of a directory. `/proc/PID/io` would count whole folios.
-fn device_bytes(dir: &Path) -> Option<f64> {
+pub(super) fn device_bytes(dir: &Path) -> Option<f64> {
     sync(dir).ok()?;
     let path = block_device(dir).ok()?.join("stat");
     let sectors: f64 = std::fs::read_to_string(path).ok()?.split_whitespace().nth(6)?.parse().ok()?;
