@@ -88,8 +88,11 @@ pub(super) fn candidates(
             (empty.losses, empty.lost_changes) = (vec![Loss::CopiedKeys], u64::from(u32::MAX));
             foreign_until = applied;
         }
-        Some(Mismatch::Values) => empty.losses = vec![Loss::OtherValues],
-        None => {}
+        // If the database is readable, the diagnosis has compared it with the WAL, and reports the values as corrupt.
+        Some(Mismatch::Values) if directory.database.intact().is_none() => {
+            empty.losses = vec![Loss::OtherValues];
+        }
+        Some(Mismatch::Values) | None => {}
     }
     bases.push(empty);
     for name in directory.snap_names.iter().filter(|name| wal::snap::parse_db_file_name(name).is_some()) {
