@@ -5,9 +5,10 @@
 //! Every single damage is tried on every directory, but only a fixed sample of the pairs. `DAMAGE_CASES=TEXT` runs all
 //! cases whose name contains the text, including all such pairs; `DAMAGE_CASES=:` runs the whole matrix.
 //!
-//! Reading order: `fixture.rs`, `damage.rs`, `judge.rs`; then `scenarios.rs` and `cluster.rs`.
+//! Reading order: `fixture.rs`, `damage.rs`, `judge.rs`; then `scenarios.rs`, `copied.rs` and `cluster.rs`.
 
 mod cluster;
+mod copied;
 #[allow(clippy::module_inception, reason = "the suite is named after what it does to files")]
 mod damage;
 mod fixture;
@@ -117,6 +118,7 @@ fn check_agrees_with_a_real_start_and_its_remedies_keep_the_data() {
 
     let mut cases = cluster::cases();
     cases.extend(scenarios::cases(&own, &upstream));
+    cases.extend(copied::cases());
     cases.extend(upstream.iter().chain(&own[1..3]).flat_map(essentials));
     cases.extend(own.iter().flat_map(singles));
     cases.extend(own.iter().flat_map(pairs).step_by(if filter.is_some() { 1 } else { PAIR_STRIDE }));
