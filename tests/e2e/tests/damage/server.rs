@@ -116,18 +116,21 @@ pub(crate) fn options(more: &[&str]) -> Options {
 
 /// Starts a server, reads what it serves, and kills it.
 pub(crate) fn start(binaries: &Binaries, data_dir: &Path) -> Start {
-    observe(Member::spawn(binaries, data_dir, options(&[])))
+    observe(Member::place(binaries, data_dir, options(&[])))
 }
 
 /// The same with automatic repair, which is the default.
 pub(crate) fn start_with_repair(data_dir: &Path) -> Start {
-    observe(Member::spawn(&harness::ours(), data_dir, Options { environment: Vec::new(), ..options(&[]) }))
+    observe(Member::place(&harness::ours(), data_dir, Options { environment: Vec::new(), ..options(&[]) }))
 }
 
 fn observe(mut member: Member) -> Start {
+    // Earlier starts on this directory wrote to the same log.
+    let earlier = if member.has_log() { member.log().len() } else { 0 };
+    member.launch();
     let deadline = Instant::now() + PATIENCE;
     while !member.has_exited() {
-        if member.log().contains("ready to serve client requests") {
+        if member.log()[earlier..].contains("ready to serve client requests") {
             let served = Served::read(&member);
             return Start::Serves(Box::new(served.unwrap_or_else(|why| panic!("{why}\n{}", member.log()))));
         }
