@@ -100,13 +100,19 @@ fn stripped_binaries_have_matching_debug_symbols() {
         let id = notes.split_once("Build ID: ").and_then(|(_, rest)| rest.split_whitespace().next());
         id.expect("it has a build id").to_owned()
     };
+    let segments = |file: &str| {
+        let headers = readelf("--program-headers", file);
+        headers.lines().filter(|line| line.contains(" LOAD ")).map(str::to_owned).collect::<Vec<_>>()
+    };
     for program in ["etcd", "etcdctl", "etcdutl"] {
+        assert!(!segments(program).is_empty());
         let sections = readelf("--sections", program);
         assert!(!sections.contains(".symtab") && !sections.contains(".debug_info"), "{sections}");
         let (id, link) = (build_id(program), format!("{program}.debug"));
         assert!(readelf("--string-dump=.gnu_debuglink", program).contains(&link));
         for symbols in [link, format!(".build-id/{}/{}.debug", &id[..2], &id[2..])] {
             assert_eq!(build_id(&symbols), id);
+            assert_eq!(segments(&symbols), segments(program), "perf maps addresses to names with these");
             assert!(readelf("--sections", &symbols).contains(".symtab"), "{symbols}");
         }
     }

@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 
 use super::release::{MAINSTAY, Release};
-use super::{PROGRAMS, Target, archive, create_parent, empty_directory, packages};
+use super::{PROGRAMS, Target, archive, copy, empty_directory, packages};
 use crate::shell::{Cmd, Doing, Result, root};
 
 /// The C libraries. With debug information, their build scripts would also reserve a register for frame pointers.
@@ -41,13 +41,9 @@ pub(super) fn split(built: &Path, folder: &Path, release: &Release) -> Result<Op
             continue;
         }
         let file = build_id_path(&headers).unwrap_or_else(|| link.clone());
-        create_parent(&tree.join(&file))?;
-        objcopy(release.target)?
-            .dir(&tree)
-            .args(["--only-keep-debug"])
-            .args([&binary])
-            .args([&file])
-            .run()?;
+        // `objcopy --only-keep-debug` would change the offsets of the segments. Debian 12's perf reads them from this
+        // file, and would then show the wrong function for every address.
+        copy(&binary, &tree.join(&file))?;
         if file != link {
             std::os::unix::fs::symlink(&file, tree.join(&link)).doing(&link)?;
             members.push(file);
