@@ -98,3 +98,31 @@ impl Known {
         wal::snap::remove_dbs(&*place.disk, &place.dir, &useless)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use api::{raftpb, walpb};
+    use disk::Disk;
+    use disk::mem::MemDisk;
+
+    use super::*;
+
+    #[test]
+    fn a_database_from_an_earlier_process_stays_if_the_wal_names_it_or_it_is_newer() {
+        let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
+        let place = Place { disk, dir: "/snap".into(), log: "/wal".into(), applied: 5, length: None };
+        place.disk.create_dir_all(&place.dir, 0o700).unwrap();
+        for index in [10, 20, 30, 40] {
+            wal::snap::ReceivedDb::create(&*place.disk, &place.dir).unwrap().finish(index).unwrap();
+        }
+        let conf_state = Some(raftpb::ConfState::default());
+        let record = walpb::Snapshot { index: Some(20), term: Some(1), conf_state };
+        wal::Wal::create(&place.disk, &place.log, b"").unwrap().save_snapshot(&record).unwrap();
+
+        let removed = Known::default().remove_useless(&place, 30).unwrap();
+        assert_eq!(removed, [10, 30].map(wal::snap::db_file_name));
+        assert_eq!(wal::snap::received_dbs(&*place.disk, &place.dir).unwrap(), [20, 40]);
+    }
+}

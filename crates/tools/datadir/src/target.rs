@@ -231,6 +231,29 @@ mod tests {
         assert!(!config.member_dir().exists());
     }
 
+    #[test]
+    fn a_failed_restore_leaves_the_directories_as_it_found_them() {
+        let scratch = tempfile::tempdir().unwrap();
+        let (data_dir, wal_dir) = (scratch.path().join("data"), scratch.path().join("wal"));
+        fs::create_dir_all(wal_dir.join(LOST_AND_FOUND)).unwrap();
+        let config = Config { data_dir, wal_dir: Some(wal_dir.clone()), ..Config::default() };
+        let target = Target::begin(&config).unwrap();
+        fs::write(wal_dir.join("0.wal"), "").unwrap();
+        assert_eq!(target.fail(Exit::error("full")).message.as_deref(), Some("full"));
+        assert_eq!(names(&wal_dir).unwrap(), [LOST_AND_FOUND]);
+        assert!(!config.data_dir.exists());
+    }
+
+    #[test]
+    fn a_second_restore_leaves_the_files_of_the_first_alone() {
+        let scratch = tempfile::tempdir().unwrap();
+        let config = Config { data_dir: scratch.path().join("data"), ..Config::default() };
+        let _first = Target::begin(&config).unwrap();
+        fs::write(config.db_path(), "").unwrap();
+        assert!(Target::begin(&config).is_err());
+        assert!(config.db_path().exists() && mark(&config).exists());
+    }
+
     /// The next try was refused if it gave the same directory by its full path.
     #[test]
     fn what_a_killed_restore_has_left_is_known_by_any_name() {

@@ -51,3 +51,25 @@ fn lock(dir: &Path) -> Result<File> {
         Err(TryLockError::Error(error)) => Err(failed("lock", dir)(error)),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_directory_of_a_killed_command_is_removed() {
+        let scratch = tempfile::tempdir().unwrap();
+        let data_dir = scratch.path().join("data");
+        let running = Staging::create(&data_dir).unwrap();
+        let (dir, file) = (running.dir.clone(), running.dir.join("db"));
+        std::fs::write(&file, "").unwrap();
+        assert!(matches!(Staging::create(&data_dir), Err(Error::Locked { .. })));
+        assert!(file.exists());
+        drop(running);
+
+        std::fs::create_dir_all(&file).unwrap();
+        std::fs::create_dir(&data_dir).unwrap();
+        let next = Staging::create(&data_dir).unwrap();
+        assert!(!dir.exists() && next.dir.starts_with(&data_dir));
+    }
+}

@@ -330,3 +330,27 @@ fn voters_that_are_down_reduce_the_tolerance() {
     assert_eq!(cluster::tolerance(5, 4), "5 voters (1 not responding) and tolerates 1 failure");
     assert!(cluster::tolerance(2, 1).ends_with("no quorum"));
 }
+
+#[tokio::test]
+async fn a_host_that_catches_up_without_the_new_ca_key_keeps_the_old_one_aside() {
+    let it = Fixture::new(40);
+    it.init().await.unwrap();
+    let (key, now) = (it.host.path(CA_KEY), now());
+    let old_key = fs::read(&key).unwrap();
+    let (successor, holder) =
+        (authority::Authority::generate(now).unwrap(), it.host.state().unwrap().unwrap().holder());
+    let certificates = successor.issue_for_host(&holder, &authority::validity(now, LIFETIME)).unwrap();
+    rotate::missed::catch_up(&it.host, &certificates, None).unwrap();
+    assert!(!key.exists() && it.host.accepts(&successor).unwrap());
+    assert_eq!(fs::read(files::suffixed(&key, ".rotated")).unwrap(), old_key);
+}
+
+#[tokio::test]
+async fn init_discards_the_half_written_data_of_a_killed_run() {
+    let it = Fixture::new(41);
+    let left = it.identity.data_dir.join(format!("setup{}", files::TEMPORARY));
+    fs::create_dir_all(left.join("member/snap")).unwrap();
+    fs::write(left.join("member/snap/db"), "half").unwrap();
+    it.init().await.unwrap();
+    assert!(!left.exists() && it.identity.has_data().unwrap());
+}

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use etcdserver::remedy::for_shell;
-use harness::{Cluster, ours};
+use harness::{Cluster, ours, run};
 
 use super::Case;
 use super::fixture::History;
@@ -18,6 +18,7 @@ pub(crate) fn cases() -> Vec<Case<'static>> {
     vec![
         Case::new("cluster: replace a member", replace_a_member),
         Case::new("cluster: one of two", repair_one_of_two),
+        Case::new("cluster: uncommitted entry", uncommitted_entry),
         Case::new("cluster: survivor without a database", survivor_without_a_database),
         Case::new("cluster: database of a peer", database_of_a_peer),
         Case::new("cluster: lost quorum", lost_quorum),
@@ -108,6 +109,31 @@ fn repair_one_of_two(tally: &Tally) {
     write_round(&cluster, &mut history, 1);
     assert_has_all_keys(&cluster, 1, &history);
     tally.resolve(&verdict);
+    tally.count("repaired without loss");
+}
+
+/// A member that keeps its identity must keep the entries that it does not know to be committed. The leader may have
+/// counted them.
+fn uncommitted_entry(tally: &Tally) {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(&[&ours(), &ours()], scratch.path(), &FLAGS);
+    write_round(&cluster, &mut History::default(), 0);
+    let leader = cluster.leader();
+    let dir = cluster.member(leader).data_dir().to_owned();
+    cluster.member_mut(1 - leader).kill();
+    let endpoint = cluster.member(leader).endpoint();
+    let put =
+        run(&ours().etcdctl, &["--endpoints", &endpoint, "--command-timeout=2s", "put", "pending", "1"]);
+    assert_ne!(put.code, 0, "there is no quorum");
+    cluster.member_mut(leader).kill();
+    std::fs::write(dir.join("member").join(DB), [0xff; 20_000]).unwrap();
+    let verdict = check(&dir);
+    verdict.remedy.as_ref().unwrap().commands.iter().for_each(|line| drop(execute(line)));
+    assert_eq!(check(&dir).last_index, verdict.last_index);
+    cluster.launch();
+    cluster.agree();
+    // Only the member with the longer log can win the election, and it then commits the entry.
+    assert_eq!(Session::new(cluster.member(1 - leader)).keys(0).unwrap()["pending"].value, "1");
     tally.count("repaired without loss");
 }
 

@@ -117,6 +117,7 @@ pub(crate) struct Located {
     pub(crate) bytes: std::ops::Range<usize>,
     /// Each such request of the workload creates exactly one revision.
     pub(crate) changes_keys: bool,
+    pub(crate) request: Option<InternalRaftRequest>,
 }
 
 /// The entries of an intact segment.
@@ -129,11 +130,12 @@ pub(crate) fn entries(segment: &Contents) -> Vec<Located> {
         let record = decoder.take(&rest[..len], record).unwrap();
         if record.kind == Kind::Entry {
             let entry = Entry::decode(record.data).unwrap();
-            let changes_keys = entry.r#type() == EntryType::EntryNormal
-                && InternalRaftRequest::decode(entry.data()).is_ok_and(|request| {
-                    request.put.is_some() || request.delete_range.is_some() || request.lease_revoke.is_some()
-                });
-            found.push(Located { index: entry.index(), bytes: start..start + len, changes_keys });
+            let is_normal = entry.r#type() == EntryType::EntryNormal;
+            let request = InternalRaftRequest::decode(entry.data()).ok().filter(|_| is_normal);
+            let changes_keys = request.as_ref().is_some_and(|request| {
+                request.put.is_some() || request.delete_range.is_some() || request.lease_revoke.is_some()
+            });
+            found.push(Located { index: entry.index(), bytes: start..start + len, changes_keys, request });
         }
     }
 }

@@ -5,7 +5,7 @@
 //! Every single damage is tried on every directory, but only a fixed sample of the pairs. `DAMAGE_CASES=TEXT` runs all
 //! cases whose name contains the text, including all such pairs; `DAMAGE_CASES=:` runs the whole matrix.
 //!
-//! Reading order: `fixture.rs`, `damage.rs`, `judge.rs`; then `scenarios.rs`, `copied.rs` and `cluster.rs`.
+//! Reading order: `fixture.rs`, `damage.rs`, `judge.rs`; then `scenarios.rs`, `cluster.rs` and the other cases.
 
 mod cluster;
 mod copied;
@@ -15,6 +15,8 @@ mod fixture;
 mod image;
 mod inspect;
 mod judge;
+mod refusals;
+mod requests;
 mod scenarios;
 mod server;
 mod tool;
@@ -118,7 +120,8 @@ fn check_agrees_with_a_real_start_and_its_remedies_keep_the_data() {
 
     let mut cases = cluster::cases();
     cases.extend(scenarios::cases(&own, &upstream));
-    cases.extend(copied::cases());
+    let purged = own.iter().find(|fixture| fixture.origin == Origin::Purged).unwrap();
+    cases.extend(copied::cases().into_iter().chain(requests::cases(purged)).chain(refusals::cases(purged)));
     cases.extend(upstream.iter().chain(&own[1..3]).flat_map(essentials));
     cases.extend(own.iter().flat_map(singles));
     cases.extend(own.iter().flat_map(pairs).step_by(if filter.is_some() { 1 } else { PAIR_STRIDE }));

@@ -26,6 +26,8 @@ pub(crate) fn cases<'a>(own: &'a [Fixture], upstream: &'a [Fixture]) -> Vec<Case
         case("repaired twice", of(Origin::Stopped), repaired_directory_loses_its_database),
         case("separate WAL directory", of(Origin::Killed), separate_wal_directory),
         case("forgotten WAL directory", of(Origin::Stopped), forgotten_wal_directory),
+        case("lost WAL directory", of(Origin::Stopped), lost_wal_directory),
+        case("received database", of(Origin::Purged), received_database),
         case("keys in a corrupt page", of(Origin::Purged), keys_in_a_corrupt_page),
         case("corrupt backup", of(Origin::Purged), corrupt_backup),
     ]);
@@ -56,7 +58,7 @@ fn healthy(fixture: &Fixture, tally: &Tally) {
     tally.count("healthy without findings");
 }
 
-fn repair_line(site: &Site, flags: &str) -> String {
+pub(crate) fn repair_line(site: &Site, flags: &str) -> String {
     format!("etcdutl repair {} {flags}", for_shell(site.data_dir.to_str().unwrap()))
 }
 
@@ -145,6 +147,30 @@ fn separate_wal_directory(fixture: &Fixture, tally: &Tally) {
     assert!(check_all(&[&site.data_dir], &[&flag])[0].findings.is_empty());
     member.start_again();
     let served = Served::read(&member).unwrap();
+    assert!(served.keys == *fixture.final_keys() && served.identity == fixture.identity);
+    tally.count("repaired without loss");
+}
+
+fn lost_wal_directory(fixture: &Fixture, tally: &Tally) {
+    let site = Site::new(&fixture.image);
+    std::fs::remove_dir_all(site.data_dir.join("member/wal")).unwrap();
+    let flag = format!("--wal-dir={}", site.path("lost").display());
+    execute(&repair_line(&site, &format!("--in-place {flag}")));
+    let served = Served::read(&Member::start(&ours(), &site.data_dir, options(&[&flag]))).unwrap();
+    assert!(served.keys == *fixture.final_keys());
+    assert_new_cluster(fixture, &served);
+    tally.count("repaired as a new cluster with all keys");
+}
+
+/// The WAL alone cannot rebuild the database, but one that came with a snapshot is still there.
+fn received_database(fixture: &Fixture, tally: &Tally) {
+    let mut image = Damaged::new(fixture, &[Damage(Target::Database, Harm::Zeroed)]).image;
+    let received = fixture.older_databases[1].clone();
+    let index = applied_index(&received.bytes, received.len).unwrap();
+    image.0.insert(format!("snap/{}", wal::snap::db_file_name(index)), received);
+    let site = Site::new(&image);
+    execute(&repair_line(&site, "--in-place"));
+    let served = must_serve(&ours(), &site.repaired(&image));
     assert!(served.keys == *fixture.final_keys() && served.identity == fixture.identity);
     tally.count("repaired without loss");
 }

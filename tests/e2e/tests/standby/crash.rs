@@ -1,6 +1,6 @@
 //! `kill -9` before each system call that makes something durable, or gives or removes a name.
 
-use harness::{ours, say};
+use harness::{Member, Options, ours, say};
 
 use super::{BUMP, CATCH_UP, PROMOTE, etcdutl, everything, save, start_promoted, status, with_standby};
 use crate::backup::writer::{Site, is_installed};
@@ -64,6 +64,23 @@ fn a_killed_follower_loses_nothing_and_catches_up() {
     kill_at_every_step(&site, CATCH_UP, || {
         site.log_of(CATCH_UP);
         assert_eq!(status(&site)["revision"], 5);
+    });
+}
+
+#[test]
+fn a_killed_promotion_with_a_wal_directory_is_completed_too() {
+    if !is_installed("strace") {
+        return;
+    }
+    let (site, promote) = (with_standby(), format!("{PROMOTE} --wal-dir=wal"));
+    let source = everything(&site, &site.member, "");
+    kill_at_every_step(&site, &promote, || {
+        let again = site.ctl(&promote);
+        assert!(again.code == 0 || again.stderr.contains("already promoted"), "{again:?}");
+        assert!(!site.path("wal/.promoting").exists());
+        let flags = vec![format!("--wal-dir={}", site.path("wal").display())];
+        let promoted = Member::start(&ours(), &site.path("new"), Options { flags, ..Options::default() });
+        assert_eq!(everything(&site, &promoted, "")["kvs"], source["kvs"]);
     });
 }
 

@@ -16,6 +16,7 @@ use crate::raft::Role;
 
 mod changed_flags;
 mod force_new_cluster;
+mod install;
 mod lost_files;
 mod machine;
 mod repair;

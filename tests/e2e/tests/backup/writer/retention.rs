@@ -74,6 +74,25 @@ fn an_expired_timeline_is_deleted_with_its_directory() {
     assert_eq!(log.matches("deleted").count(), files.iter().filter(|file| !file.exists()).count(), "{log}");
 }
 
+/// An earlier release deleted only the snapshots and changes of an expired timeline.
+#[test]
+fn leftovers_of_a_deleted_timeline_expire_too() {
+    let mut site = Site::new();
+    site.log_of("snapshot save empty.db");
+    site.log_of("put a 1");
+    site.log_of("backup bk --once");
+    site.restore("snapshot restore empty.db");
+    site.log_of("backup bk --once");
+    let timelines = site.timelines();
+    std::fs::remove_dir_all(&timelines[0]).expect("scratch is writable");
+    std::fs::create_dir(&timelines[0]).expect("scratch is writable");
+    let leftover = timelines[0].join(format!("hash-{:020}-{:013}.bin", 2, 1));
+    std::fs::write(&leftover, "").expect("scratch is writable");
+    let log = site.log_of("backup bk --once --keep 1d");
+    assert!(log.contains(name_of(&leftover)), "{log}");
+    assert_eq!(site.timelines(), timelines[1..]);
+}
+
 #[test]
 fn bad_arguments_create_nothing() {
     let site = Site::new();

@@ -207,3 +207,11 @@ fn a_member_keeps_its_id_if_a_repair_fails_on_its_own_disk() {
         assert_eq!(decide(&Evidence { may_rejoin: true, ..evidence }), Action::Refuse(refusal));
     }
 }
+
+#[test]
+fn a_repair_does_not_begin_on_a_wal_that_ends_before_the_newest_snapshot() {
+    let disk = corrupted(&after_puts(&MemDisk::new(), 0..5));
+    let newer = settings().snap_dir().join(wal::snap::file_name(2, 1000));
+    disk.open(&newer, OpenMode::Create, 0o600).unwrap();
+    assert!(matches!(begin(&disk), Err(repair::Error::Refused(Refusal::WalNotIntact))));
+}
