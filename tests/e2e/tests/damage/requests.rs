@@ -105,9 +105,9 @@ fn superseded_puts(fixture: &Fixture, tally: &Tally) {
     let mut image = after(&fixture.image, |session| {
         session.login("root");
         let pad = |round: u32| {
-            (0..40).for_each(|nth| {
-                drop(session.call(put(&format!("pad/{round}/{nth}"), &"x".repeat(900))).unwrap())
-            });
+            for nth in 0..40 {
+                session.call(put(&format!("pad/{round}/{nth}"), &"x".repeat(900))).unwrap();
+            }
         };
         pad(0);
         for key in ["victim/plain", "victim/replaced", "victim/deleted", "victim/range/1", "z/victim/1"] {
