@@ -192,7 +192,7 @@ impl Damaged<'_> {
 
     fn logged_revisions(&self) -> BTreeSet<i64> {
         let entries = self.fixture.entries.values().flatten();
-        let readable = entries.filter(|entry| entry.changes_keys && self.readable.contains(&entry.index));
+        let readable = entries.filter(|entry| entry.changes_keys() && self.readable.contains(&entry.index));
         readable.map(|entry| self.fixture.revision_at(entry.index)).collect()
     }
 
@@ -222,18 +222,13 @@ fn marker(fixture: &Fixture) -> String {
 // Each of the following returns how many bytes at the start of a segment are still intact.
 
 fn harm_database(fixture: &Fixture, file: &mut Contents, harm: Harm) -> usize {
-    const RECORD_HEADER: usize = 48;
     const TXID: std::ops::Range<usize> = 64..72;
     // Freed pages can hold stale copies, so every occurrence is damaged.
     let marked = file.find(&marker(fixture));
     assert!(!marked.is_empty());
     match harm {
         Harm::Truncated => file.truncate(file.bytes.len() / 2),
-        Harm::ZeroedPage => {
-            // The record's revision is zeroed too. Zeros within a value alone would be a change like `Flipped`.
-            let places = marked.iter().flat_map(|at| [at - RECORD_HEADER, *at]);
-            places.for_each(|at| file.bytes[at / PAGE * PAGE..][..PAGE].fill(0));
-        }
+        Harm::ZeroedPage => file.zero_pages_with(&marker(fixture)),
         Harm::Flipped => marked.iter().for_each(|at| file.bytes[at + 100] ^= 1),
         Harm::FlippedHeader => {
             let txid = |page: &usize| u64::from_le_bytes(file.bytes[page * PAGE..][TXID].try_into().unwrap());

@@ -224,7 +224,8 @@ impl Fixture {
 
     /// The revision after the entry with this index has been applied.
     pub(crate) fn revision_at(&self, index: u64) -> i64 {
-        let later = self.entries.values().flatten().filter(|entry| entry.index > index && entry.changes_keys);
+        let later =
+            self.entries.values().flatten().filter(|entry| entry.index > index && entry.changes_keys());
         self.history.last_revision() - later.count() as i64
     }
 

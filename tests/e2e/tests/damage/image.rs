@@ -47,6 +47,15 @@ impl Contents {
         self.len = len as u64;
     }
 
+    /// Zeroes the database pages that contain `text`, and the revision of each such record. Zeros within a value alone
+    /// would only change that value.
+    pub(crate) fn zero_pages_with(&mut self, text: &str) {
+        const RECORD_HEADER: usize = 48;
+        for at in self.find(text).into_iter().flat_map(|at| [at - RECORD_HEADER, at]) {
+            self.bytes[at / PAGE * PAGE..][..PAGE].fill(0);
+        }
+    }
+
     /// The offsets at which `text` occurs.
     pub(crate) fn find(&self, text: &str) -> Vec<usize> {
         memchr::memmem::find_iter(&self.bytes, text).collect()
@@ -115,9 +124,16 @@ pub(crate) fn owner(path: &Path) -> (u32, u32) {
 pub(crate) struct Located {
     pub(crate) index: u64,
     pub(crate) bytes: std::ops::Range<usize>,
-    /// Each such request of the workload creates exactly one revision.
-    pub(crate) changes_keys: bool,
     pub(crate) request: Option<InternalRaftRequest>,
+}
+
+impl Located {
+    /// Each such request of the workload creates exactly one revision.
+    pub(crate) fn changes_keys(&self) -> bool {
+        self.request.as_ref().is_some_and(|request| {
+            request.put.is_some() || request.delete_range.is_some() || request.lease_revoke.is_some()
+        })
+    }
 }
 
 /// The entries of an intact segment.
@@ -132,10 +148,7 @@ pub(crate) fn entries(segment: &Contents) -> Vec<Located> {
             let entry = Entry::decode(record.data).unwrap();
             let is_normal = entry.r#type() == EntryType::EntryNormal;
             let request = InternalRaftRequest::decode(entry.data()).ok().filter(|_| is_normal);
-            let changes_keys = request.as_ref().is_some_and(|request| {
-                request.put.is_some() || request.delete_range.is_some() || request.lease_revoke.is_some()
-            });
-            found.push(Located { index: entry.index(), bytes: start..start + len, changes_keys, request });
+            found.push(Located { index: entry.index(), bytes: start..start + len, request });
         }
     }
 }

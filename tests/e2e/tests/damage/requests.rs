@@ -7,7 +7,7 @@ use harness::{Member, ours};
 
 use super::Case;
 use super::fixture::{Fixture, enable_auth};
-use super::image::{DB, Image, PAGE, entries};
+use super::image::{DB, Image, entries};
 use super::judge::{Site, must_serve};
 use super::scenarios::repair_line;
 use super::server::{Served, Session, options};
@@ -101,7 +101,6 @@ fn lost_auth_enable(tally: &Tally) {
 
 /// Puts whose records are unreadable are applied again from the WAL, but not if a later request has superseded them.
 fn superseded_puts(fixture: &Fixture, tally: &Tally) {
-    const RECORD_HEADER: usize = 48;
     let mut image = after(&fixture.image, |session| {
         session.login("root");
         let pad = |round: u32| {
@@ -119,10 +118,7 @@ fn superseded_puts(fixture: &Fixture, tally: &Tally) {
         session.call(delete("z", "\0")).unwrap();
         pad(1);
     });
-    let database = image.file(DB);
-    for at in database.find("victim/").into_iter().flat_map(|at| [at - RECORD_HEADER, at]) {
-        database.bytes[at / PAGE * PAGE..][..PAGE].fill(0);
-    }
+    image.file(DB).zero_pages_with("victim/");
     let (report, served) = repair(&image);
     let victims = Vec::from_iter(served.keys.keys().filter(|key| key.contains("victim")));
     assert_eq!(victims, ["victim/plain"], "{report}");

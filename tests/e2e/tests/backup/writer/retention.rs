@@ -59,14 +59,19 @@ fn only_a_requested_retention_deletes_and_each_deletion_is_logged() {
     assert_eq!(site.files("full-").len(), 8, "a shorter retention applies although no snapshot is due");
 }
 
-#[test]
-fn an_expired_timeline_is_deleted_with_its_directory() {
+fn with_two_timelines() -> Site {
     let mut site = Site::new();
     site.log_of("snapshot save empty.db");
     site.log_of("put a 1");
     site.log_of("backup bk --once");
     site.restore("snapshot restore empty.db");
     site.log_of("backup bk --once");
+    site
+}
+
+#[test]
+fn an_expired_timeline_is_deleted_with_its_directory() {
+    let site = with_two_timelines();
     let (timelines, files) = (site.timelines(), site.files(""));
     assert_eq!(timelines.len(), 2);
     let log = site.log_of("backup bk --once --keep 1ms");
@@ -77,12 +82,7 @@ fn an_expired_timeline_is_deleted_with_its_directory() {
 /// An earlier release deleted only the snapshots and changes of an expired timeline.
 #[test]
 fn leftovers_of_a_deleted_timeline_expire_too() {
-    let mut site = Site::new();
-    site.log_of("snapshot save empty.db");
-    site.log_of("put a 1");
-    site.log_of("backup bk --once");
-    site.restore("snapshot restore empty.db");
-    site.log_of("backup bk --once");
+    let site = with_two_timelines();
     let timelines = site.timelines();
     std::fs::remove_dir_all(&timelines[0]).expect("scratch is writable");
     std::fs::create_dir(&timelines[0]).expect("scratch is writable");
