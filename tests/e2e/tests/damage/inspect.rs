@@ -93,3 +93,23 @@ fn waiting_for_a_running_member_is_announced() {
         assert!(message.lines().next().unwrap().contains("running member. Waiting up to 1s"), "{message}");
     }
 }
+
+/// A member runs with a corrupt old segment, but `migrate` reads all segments, and printed only the checksum error.
+#[test]
+fn a_migration_that_meets_a_corrupt_old_segment_leads_to_the_remedy() {
+    let mut image = Fixture::build(&ours(), Origin::Stopped).image;
+    let first = image.names(".wal").remove(0);
+    let segment = image.file(&first);
+    let middle = segment.bytes.len() / 2;
+    segment.bytes[middle..][..7].copy_from_slice(b"corrupt");
+    let scratch = tempfile::tempdir().unwrap();
+    let dir = scratch.path().join("my data");
+    image.write(&dir);
+
+    let migrate = ["migrate", "--target-version=3.6", "--data-dir", dir.to_str().unwrap()];
+    let message = error(&migrate);
+    let report = execute(message.rsplit_once("run: ").unwrap().1);
+    assert!(report.contains(&first) && report.contains("moved out of the directory"), "{report}");
+    std::fs::remove_file(dir.join("member").join(first)).unwrap();
+    assert_eq!(json(&migrate)[0]["storage_version"], "3.6");
+}

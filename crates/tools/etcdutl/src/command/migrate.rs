@@ -14,6 +14,7 @@ use etcdserver::Config;
 use mvcc::schema::{self, Bucket, Detected, StorageVersion};
 use prost::Message;
 
+use crate::recovery::quoted;
 use datadir::database::{close_member, disk, lock_wait, open_member};
 use datadir::locate;
 use datadir::log::{Value, info, line};
@@ -141,12 +142,19 @@ fn current(db: &Db) -> Result<Option<Minor>, Exit> {
 /// The oldest version that understands all entries after the last snapshot.
 fn needed(config: &Config) -> Result<Option<Minor>, String> {
     let (disk, dir) = (disk(), config.wal_path());
+    let explain = |what: &str, error: wal::Error| {
+        if error.is_data_fault() {
+            format!("{what}: {error}; for a remedy, run: etcdutl check {}", quoted(&config.data_dir))
+        } else {
+            format!("{what}: {error}")
+        }
+    };
     let newest = wal::snapshot_records(&*disk, &dir)
-        .map_err(|error| format!("failed to get the latest snapshot: {error}"))?
+        .map_err(|error| explain("failed to get the latest snapshot", error))?
         .pop()
         .unwrap_or_default();
     let replay =
-        wal::read(&*disk, &dir, &newest).map_err(|error| format!("failed to read the log: {error}"))?;
+        wal::read(&*disk, &dir, &newest).map_err(|error| explain("failed to read the log", error))?;
     let mut needed = None;
     for entry in &replay.entries {
         if entry.r#type() != EntryType::EntryNormal {
