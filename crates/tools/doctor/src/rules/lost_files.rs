@@ -9,8 +9,9 @@ const BESIDE_A_QUORUM: &str = "The other members have a quorum. Such a member ve
     save it with etcdctl snapshot save. If that reports that the others have all its data, stop it and run doctor again. \
     If the others were restored or started without data, decide which data to keep before you stop it. Otherwise a \
     compaction has prevented the check: restart it if only its database is missing, or else stop it, and run doctor again.";
-const WITHOUT_LOGIN: &str = "If a snapshot fails because logging in needs quorum, use a client certificate, or copy the open \
-    files as \"Files deleted under a running member\" in the recovery guide describes. Stop no member without its copy.";
+const WITHOUT_SNAPSHOT: &str = "A snapshot fails if the member could not write to its database, or if you log in with a \
+    password while quorum is lost. In that case, copy the open files as \"Files deleted under a running member\" in the \
+    recovery guide describes. Stop no member without its copy.";
 
 const MOVED: &str =
     "Move them back, or unmount what hides them. The member then exits, and can be started again.";
@@ -39,12 +40,12 @@ pub(super) fn check(cluster: &Cluster, findings: &mut Vec<Finding>) {
         return findings.push(finding.advice(BESIDE_A_QUORUM));
     }
     let saves = lost.iter().filter_map(|one| save_snapshot(cluster, one.member));
-    let login = lost.iter().any(|one| one.seen.denial.is_some()).then(|| Step::manual(WITHOUT_LOGIN));
     let wait = Step::manual(
         "Start any stopped member that still has its files. Once a quorum with the same data has worked for 30 s, a member \
          without files exits by itself. Then run doctor again to replace it. If it keeps running, use the next remedy.",
     );
-    let finding = finding.remedy_if("First, save the data:", saves.chain(login).chain([wait]));
+    let finding =
+        finding.remedy_if("First, save the data:", saves.chain([Step::manual(WITHOUT_SNAPSHOT), wait]));
     // A quorum that is behind these members has started again without data.
     let sources = cluster.responders().filter(|one| one.seen.has_lost_files() || !cluster.has_quorum());
     let newest = sources
