@@ -17,7 +17,8 @@ pub(super) static COMMAND: Command = Command {
     usage: "<directory | s3://bucket/prefix>",
     short: "Checks every file of a backup and shows which revisions can be restored",
     long: "Reads every file of a backup, verifies its checksum, and shows which revisions of each timeline can be
-restored. The exit code is 1 if a file is corrupt or missing, or if a timeline has no full snapshot.
+restored. The exit code is 1 if a file is corrupt or missing, if the backup is empty, if a timeline has no full
+snapshot, or if authentication is enabled and no full snapshot has the users and roles.
 
 Full snapshots that are in a bucket or encrypted are copied to $TMPDIR, one at a time.",
     flags: &[Flag::text("timeline", "", "verify only the timeline with this name")],
