@@ -113,6 +113,17 @@ check test ! -e m2/private/ca.key
 serve m2
 eventually with m2/root.env endpoint health --cluster
 
+# The host that created the cluster returns in the same way.
+rotate 3 start --output third.ca --key-file third.key
+rotate 2 apply third.ca --key-file third.key
+kill_member m1
+for n in 3 2; do eventually rotate $n finish --yes --force; done
+etcdctl setup invite --dir m3 --output back --key-file back.key
+says 'missed a rotation' join 1 back
+check test -s m1/data/member/snap/db
+serve m1
+eventually with m1/root.env endpoint health --cluster
+
 # A host that leaves during a rotation has the new CA.
 rotate 1 start --output open.ca --key-file open.key
 for n in 2 3; do rotate $n apply open.ca --key-file open.key; done
