@@ -35,9 +35,8 @@ pub struct Client<'a> {
     pub rng: &'a mut SmallRng,
     /// How long it waits for an answer.
     pub limit: Duration,
-    /// Whether this is the only member. Then a serializable read, too, must show everything
-    /// that any client has seen.
-    pub is_alone: bool,
+    /// Whether a serializable read, too, must show everything that any client has seen.
+    pub is_never_stale: bool,
 }
 
 /// What a request came to.
@@ -209,13 +208,11 @@ impl Client<'_> {
         };
         let Ok(answer) = self.call(request).await else { return Answered::Not };
         let revision = revision_of(answer.header.as_ref());
-        // A lone member is the leader: even a serializable read must show everything
-        // that any client has seen.
-        if revision < known && (self.is_alone || !serializable) {
-            self.book.fail(format!("a read at {revision} after {known} had been seen"));
+        let what = if serializable { "serializable read" } else { "read" };
+        if revision < known && (self.is_never_stale || !serializable) {
+            self.book.fail(format!("a {what} at {revision} after {known} had been seen"));
         }
         self.book.see(revision);
-        let what = if serializable { "serializable read" } else { "read" };
         let mut reads = self.book.reads.lock();
         if reads.len() < READS_MAX {
             reads.push(Read { what, key, end, revision, answer: answer.kvs });

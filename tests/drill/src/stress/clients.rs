@@ -59,8 +59,10 @@ pub(super) fn start(record: &Arc<Record>, members: &[usize], random: &mut SmallR
 
 impl Session {
     fn client(&mut self, limit: Duration) -> Client<'_> {
-        let is_alone = self.record.is_single_member();
-        Client { book: &self.record.book, link: &self.links[0], rng: &mut self.random, limit, is_alone }
+        // Upstream etcd sends an event before reads see its revision (`watchableStoreTxnWrite.End`), so even a single
+        // member's serializable read can be older than what a watcher has received.
+        let is_never_stale = self.record.is_single_member() && !self.record.is_upstream(0);
+        Client { book: &self.record.book, link: &self.links[0], rng: &mut self.random, limit, is_never_stale }
     }
 
     async fn fail_over(&mut self) {
