@@ -2,6 +2,14 @@
 
 use super::*;
 
+/// Member 7 at its first start, in a cluster that member 8 leads.
+fn joining(members: &[membership::Member]) -> Follower {
+    let joining = Some(Founding { local_id: 7, cluster_id: 9, members: members.to_vec() });
+    let mut joiner = Follower::begin(Config { new_cluster: false, joining, ..Config::default() });
+    joiner.leader = 8;
+    joiner
+}
+
 #[test]
 fn an_alarm_that_is_applied_after_the_space_came_back_is_taken_back_until_that_is_applied() {
     let mut follower = Follower::start();
@@ -39,10 +47,7 @@ fn a_withdrawn_member_takes_back_an_alarm_that_it_cannot_see() {
 #[test]
 fn a_new_member_without_room_raises_no_alarm() {
     let members = [7, 8, 9].map(|id| membership::Member { id, ..membership::Member::default() });
-    let joining = Founding { local_id: 7, cluster_id: 9, members: members.to_vec() };
-    let mut joiner =
-        Follower::begin(Config { new_cluster: false, joining: Some(joining), ..Config::default() });
-    joiner.leader = 8;
+    let mut joiner = joining(&members);
     joiner.tick();
     joiner.say(Input::NoRoomForCopy(1 << 30));
     joiner.say(Input::Room([(8, Standing::Room), (9, Standing::Room)].into()));
@@ -81,10 +86,7 @@ fn a_new_member_without_room_learns_whether_it_is_needed() {
         peer_urls: vec![format!("http://m{id}:2380")],
         ..membership::Member::default()
     });
-    let joining = Founding { local_id: 7, cluster_id: 9, members: members.to_vec() };
-    let mut joiner =
-        Follower::begin(Config { new_cluster: false, joining: Some(joining), ..Config::default() });
-    joiner.leader = 8;
+    let mut joiner = joining(&members);
     joiner.fill_disk();
     joiner.tick();
     joiner.say(Input::Room(BTreeMap::new()));
@@ -109,10 +111,7 @@ fn a_learner_without_room_raises_no_alarm() {
         peer_urls: vec![format!("http://m{id}:2380")],
         ..membership::Member::default()
     });
-    let joining = Founding { local_id: 7, cluster_id: 9, members: members.to_vec() };
-    let mut learner =
-        Follower::begin(Config { new_cluster: false, joining: Some(joining), ..Config::default() });
-    learner.leader = 8;
+    let mut learner = joining(&members);
     let entries = (1..).zip(members.into_iter().rev()).map(added).collect();
     let rest = raftpb::Message { entries, commit: Some(2), ..raftpb::Message::default() };
     learner.hear(raftpb::MessageType::MsgApp, rest);
