@@ -9,9 +9,9 @@ const BESIDE_A_QUORUM: &str = "The other members have a quorum. Such a member ve
     save it with etcdctl snapshot save. If that reports that the others have all its data, stop it and run doctor again. \
     If the others were restored or started without data, decide which data to keep before you stop it. Otherwise a \
     compaction has prevented the check: restart it if only its database is missing, or else stop it, and run doctor again.";
-const WITHOUT_SNAPSHOT: &str = "A snapshot fails if the member could not write to its database, or if you log in with a \
-    password while quorum is lost. In that case, copy the open files as \"Files deleted under a running member\" in the \
-    recovery guide describes. Stop no member without its copy.";
+const WITHOUT_SNAPSHOT: &str = "If a snapshot fails because logging in needs quorum, use a client certificate. If that is \
+    not possible, or the member could not write to its database, copy the open files as \"Files deleted under a running \
+    member\" in the recovery guide describes. Stop no member without its copy.";
 
 const MOVED: &str =
     "Move them back, or unmount what hides them. The member then exits, and can be started again.";

@@ -643,7 +643,7 @@ fn lost_files_lead_to_a_restore_only_if_no_quorum_has_the_data() {
         lost.status.header.as_mut().unwrap().revision += revisions_ahead;
         let findings = diagnose(&cluster);
         assert_eq!(findings[0].kind, Kind::FilesLost);
-        for advice in ["snapshot restore", "copy the open files"] {
+        for advice in ["snapshot restore", "use a client certificate", "copy the open files"] {
             assert_eq!(format!("{findings:?}").contains(advice), offers_restore, "{advice}");
         }
     }
