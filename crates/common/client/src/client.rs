@@ -217,7 +217,15 @@ impl Client {
     /// # Errors
     /// Invalid settings.
     pub fn only(&self, endpoint: &str) -> Result<Client, Error> {
-        let config = Config { endpoints: vec![endpoint.to_owned()], ..self.shared.config.clone() };
+        let endpoints = vec![endpoint.to_owned()];
+        self.with_config(Config { endpoints, lacks_connection: None, ..self.shared.config.clone() })
+    }
+
+    /// A client with other settings, and the same token.
+    ///
+    /// # Errors
+    /// Invalid settings.
+    pub fn with_config(&self, config: Config) -> Result<Client, Error> {
         let client = Client::new(config)?;
         client.set_token(self.token());
         Ok(client)

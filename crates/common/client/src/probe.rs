@@ -95,8 +95,21 @@ pub async fn probe(
     tls: Option<&TlsSettings>,
     until: Instant,
 ) -> Result<Reached, Failure> {
-    let probe = Probe { endpoint, until, protocol: "h2" };
-    let Some(tls) = endpoint.tls(tls) else { return probe.plaintext().await };
+    probe_after(endpoint, endpoint, tls, until).await
+}
+
+/// Like [`probe`], for a client with several endpoints. Its `first` one decides on TLS and the proxy for all.
+///
+/// # Errors
+/// The reason why that client would fail.
+pub async fn probe_after(
+    first: &Endpoint,
+    endpoint: &Endpoint,
+    tls: Option<&TlsSettings>,
+    until: Instant,
+) -> Result<Reached, Failure> {
+    let probe = Probe { endpoint, first, until, protocol: "h2" };
+    let Some(tls) = first.tls(tls) else { return probe.plaintext().await };
     match probe.with_tls(&tls).await {
         // A member that waits for a repair offers only HTTP/1.1, and ends the handshake before any certificate is sent.
         Err(Failure::NotGrpc) => match (Probe { protocol: "http/1.1", ..probe }).with_tls(&tls).await {
@@ -109,6 +122,8 @@ pub async fn probe(
 
 struct Probe<'a> {
     endpoint: &'a Endpoint,
+    /// The client's first endpoint.
+    first: &'a Endpoint,
     until: Instant,
     /// What it offers in a TLS handshake (ALPN).
     protocol: &'static str,
@@ -254,7 +269,7 @@ impl Probe<'_> {
     async fn connect(&self) -> Result<Box<dyn Stream>, Failure> {
         match &self.endpoint.target {
             Target::Tcp(address) => {
-                let proxy = Proxy::for_grpc(address);
+                let proxy = Proxy::for_grpc(&self.first.authority()).and(Proxy::for_grpc(address));
                 match proxy::connect_grpc(proxy, address, self.until).await {
                     Ok(stream) => Ok(Box::new(stream)),
                     Err(text) if proxy.is_some() => {

@@ -2,12 +2,15 @@
 //!
 //! The line goes to standard error, before the `Error:` line. A command without a deadline, such as `watch`, gets it
 //! while it keeps retrying.
+//!
+//! It states only what a probe has observed. Each observation has several possible causes, and the endpoint may come from
+//! a flag, a variable or the member list, so remedies are left to `etcdctl doctor`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use client::probe::{Failure, probe};
+use client::probe::{Failure, probe_after};
 use client::{Config, Endpoint, TlsSettings};
 use tokio::time::Instant;
 
@@ -15,12 +18,14 @@ use tokio::time::Instant;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Further endpoints are left out, so that the line stays readable.
 const ENDPOINTS_MAX: usize = 9;
-/// Further clients are not observed. `endpoint health` has one for each endpoint.
+/// Further clients are not observed. `endpoint` and `defrag` have one for each endpoint.
 const CLIENTS_MAX: usize = 64;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How many polls in a row must find a client without a connection. This is longer than the default timeouts of a
 /// short command, and than a member's restart.
 const POLLS_BEFORE_REPORT: u32 = 10;
+const FIRST_DECIDES: &str = "The first endpoint decides whether TLS is used for all of them.";
+const ADVICE: &str = "For advice, run `etcdctl doctor` with that endpoint and the same TLS settings.";
 
 /// The clients of this process that have not been reported yet.
 static CLIENTS: Mutex<Vec<ObservedClient>> = Mutex::new(Vec::new());
@@ -69,68 +74,62 @@ pub(crate) async fn report() {
     let waiting: Vec<ObservedClient> = clients().extract_if(.., |client| client.lacks_connection()).collect();
     let until = Instant::now() + PROBE_TIMEOUT;
     let endpoints =
-        waiting.iter().flat_map(|client| client.endpoints.iter().map(|given| (given, &client.tls)));
+        waiting.iter().flat_map(|client| client.endpoints.iter().map(move |given| (client, given)));
     let probes: Vec<_> = (endpoints.take(ENDPOINTS_MAX))
-        .map(|(given, tls)| {
-            let (endpoint, tls) = (Endpoint::parse(given), tls.clone());
-            (given, tokio::spawn(async move { probe(&endpoint, tls.as_ref(), until).await }))
+        .map(|(client, given)| {
+            let (first, endpoint) = (Endpoint::parse(&client.endpoints[0]), Endpoint::parse(given));
+            let (is_mixed, tls) = (first.scheme() != endpoint.scheme(), client.tls.clone());
+            let probe = async move { probe_after(&first, &endpoint, tls.as_ref(), until).await };
+            (given, is_mixed, tokio::spawn(probe))
         })
         .collect();
-    let mut failures = Vec::new();
-    for (endpoint, probe) in probes {
+    let mut causes = Vec::new();
+    for (endpoint, is_mixed, probe) in probes {
         if let Err(failure) = probe.await.expect("a probe neither panics nor is cancelled") {
-            failures.push((endpoint.as_str(), failure));
+            let mut cause = observation(&failure) + ".";
+            if is_mixed && matches!(failure, Failure::ServerIsPlaintext | Failure::ServerRequiresTls) {
+                cause = format!("{cause} {FIRST_DECIDES}");
+            }
+            causes.push((endpoint.as_str(), cause));
         }
     }
-    if let Some(line) = line(&failures) {
+    if let Some(line) = line(&causes) {
         cli::err(&line);
     }
 }
 
 /// Endpoints that fail for the same reason are named together.
-fn line(failures: &[(&str, Failure)]) -> Option<String> {
-    let mut groups: Vec<(Vec<&str>, &Failure)> = Vec::new();
-    for (endpoint, failure) in failures {
-        match groups.iter_mut().find(|(_, other)| *other == failure) {
+fn line(causes: &[(&str, String)]) -> Option<String> {
+    let mut groups: Vec<(Vec<&str>, &str)> = Vec::new();
+    for (endpoint, cause) in causes {
+        match groups.iter_mut().find(|(_, other)| other == cause) {
             Some((endpoints, _)) => endpoints.push(endpoint),
-            None => groups.push((vec![endpoint], failure)),
+            None => groups.push((vec![endpoint], cause)),
         }
     }
-    let describe = |(endpoints, failure): &(Vec<&str>, &Failure)| {
-        format!("Cannot connect to {}: {}.", endpoints.join(", "), cause(failure))
+    let describe = |(endpoints, cause): &(Vec<&str>, &str)| {
+        format!("Cannot connect to {}: {cause} ", endpoints.join(", "))
     };
-    let text = groups.iter().map(describe).collect::<Vec<_>>().join(" ");
+    let text: String = groups.iter().map(describe).collect();
     // The names in a server's certificate must neither add lines nor control the terminal.
-    (!text.is_empty()).then(|| text.replace(char::is_control, "\u{fffd}") + "\n")
+    (!text.is_empty()).then(|| format!("{}{ADVICE}\n", text.replace(char::is_control, "\u{fffd}")))
 }
 
-fn cause(failure: &Failure) -> String {
-    let remedy = match failure {
-        Failure::Refused => return "nothing listens there. Start the member, or correct --endpoints".into(),
-        Failure::Settings(_) => "Check the files of --cacert, --cert and --key",
-        Failure::Address(_) => "Correct --endpoints, or the DNS record of the host",
-        Failure::Unreachable(_) => "Check --endpoints, the host and the firewall",
-        Failure::Silent => "The member may be starting or hung; run `etcdctl doctor`",
-        Failure::NotGrpc => "Check that this is a client port, or run `etcdctl doctor`",
-        Failure::ServerIsPlaintext => "Use http:// in --endpoints, which is not encrypted",
-        Failure::ServerRequiresTls => "Use https:// in --endpoints, with --cacert for a private CA",
-        Failure::ServerCertificateExpired(_) => {
-            "Renew the server's certificate, or correct this host's clock"
+fn observation(failure: &Failure) -> String {
+    match failure {
+        Failure::Refused => "nothing listens there".into(),
+        Failure::NotGrpc => "the connection is closed, or the response is not gRPC".into(),
+        Failure::ServerCertificateExpired(text)
+        | Failure::ServerCertificateName(text)
+        | Failure::ServerCertificateUntrusted(text) => {
+            format!("the server's certificate cannot be verified ({text})")
         }
-        Failure::ServerCertificateName(_) => "Use a name from the server's certificate in --endpoints",
-        Failure::ServerCertificateUntrusted(_) => "Pass the server's CA certificate with --cacert",
-        Failure::ClientCertificateMissing => "Pass one with --cert and --key",
-        Failure::ClientCertificateExpired => "Pass a renewed one with --cert and --key",
         Failure::ClientCertificateRejected(text) => {
-            return format!(
-                "the server rejects the client certificate ({text}). Check that this is a client port, and that --cert is from the cluster's CA"
-            );
+            format!("the server rejects the client certificate ({text})")
         }
-        Failure::Handshake(text) => {
-            return format!("the TLS handshake failed ({text}). Run `etcdctl doctor`");
-        }
-    };
-    format!("{failure}. {remedy}")
+        Failure::Handshake(text) => format!("the TLS handshake failed ({text})"),
+        failure => failure.to_string(),
+    }
 }
 
 #[cfg(test)]
@@ -140,11 +139,12 @@ mod tests {
     #[test]
     fn all_endpoints_are_described_in_one_line() {
         assert_eq!(line(&[]), None);
-        let name = Failure::ServerCertificateName("valid for x\n\x1b[2J".into());
+        let causes = [("a:1", "refused."), ("b:1", "valid for x\n\x1b[2J."), ("c:1", "refused.")];
         assert_eq!(
-            line(&[("a:1", Failure::Refused), ("b:1", name), ("c:1", Failure::Refused)]).unwrap(),
-            "Cannot connect to a:1, c:1: nothing listens there. Start the member, or correct --endpoints. \
-             Cannot connect to b:1: valid for x\u{fffd}\u{fffd}[2J. Use a name from the server's certificate in --endpoints.\n"
+            line(&causes.map(|(endpoint, cause)| (endpoint, cause.to_owned()))).unwrap(),
+            format!(
+                "Cannot connect to a:1, c:1: refused. Cannot connect to b:1: valid for x\u{fffd}\u{fffd}[2J. {ADVICE}\n"
+            )
         );
     }
 }

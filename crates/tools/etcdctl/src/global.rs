@@ -139,6 +139,13 @@ impl Session {
         })
     }
 
+    /// A client of one endpoint, which shares the login of `client`.
+    pub(crate) fn only(&self, client: &Client, endpoint: &str) -> Result<Client, Exit> {
+        let mut config = Config { endpoints: vec![endpoint.to_owned()], ..self.config.clone() };
+        connection_failure::observe(&mut config);
+        client.with_config(config).map_err(Exit::error)
+    }
+
     /// The deadline of a short command.
     pub(crate) fn context(&self) -> Context {
         Context::timeout(self.invocation.duration("command-timeout"))

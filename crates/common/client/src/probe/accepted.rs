@@ -45,7 +45,7 @@ pub async fn accepted_cas(
     tls: Option<&TlsSettings>,
     until: Instant,
 ) -> Option<AcceptedCas> {
-    let (probe, tls) = (Probe { endpoint, until, protocol: "h2" }, endpoint.tls(tls)?);
+    let (probe, tls) = (Probe { endpoint, first: endpoint, until, protocol: "h2" }, endpoint.tls(tls)?);
     let mut config = Arc::unwrap_or_clone(tls.client_config(probe.protocol).ok()?);
     let recorder = Arc::new(Recorder { inner: config.client_auth_cert_resolver, names: OnceLock::new() });
     config.client_auth_cert_resolver = recorder.clone();

@@ -204,7 +204,7 @@ async fn shrink(session: &Session, client: &Client, revision: Option<i64>) -> Ou
     if session.invocation.switch("auto-defrag") {
         for endpoint in client.endpoints() {
             out(format!("Defragmenting {endpoint:?}\n"))?;
-            let one = client.only(&endpoint).map_err(Exit::error)?;
+            let one = session.only(client, &endpoint)?;
             one.call(DefragmentRequest {}, Context::none()).await.map_err(Exit::error)?;
             out(format!("Defragmented {endpoint:?}\n"))?;
         }

@@ -38,7 +38,7 @@ fn run(invocation: &Invocation) -> Outcome {
         let mut failures = 0;
         for endpoint in endpoints {
             let started = Instant::now();
-            let one = client.only(&endpoint).map_err(Exit::error)?;
+            let one = session.only(&client, &endpoint)?;
             let busy = Busy::new(format!("defragmenting {endpoint}"));
             let result = one.call(DefragmentRequest {}, session.context()).await;
             drop(busy);

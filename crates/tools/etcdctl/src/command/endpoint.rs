@@ -146,7 +146,7 @@ fn status(invocation: &Invocation) -> Outcome {
         let mut list = Vec::new();
         let mut failures = 0;
         for endpoint in endpoints {
-            let one = client.only(&endpoint).map_err(Exit::error)?;
+            let one = session.only(&client, &endpoint)?;
             match one.call(StatusRequest {}, session.context()).await {
                 Ok(answer) => list.push(Status { endpoint, answer }),
                 Err(error) => {
@@ -169,7 +169,7 @@ fn hash_kv(invocation: &Invocation) -> Outcome {
         let mut list = Vec::new();
         let mut failure = None;
         for endpoint in endpoints {
-            let one = client.only(&endpoint).map_err(Exit::error)?;
+            let one = session.only(&client, &endpoint)?;
             match one.call(request, session.context()).await {
                 Ok(answer) => list.push(Hash { endpoint, answer }),
                 Err(error) => {

@@ -24,7 +24,7 @@ fn run(invocation: &Invocation) -> Outcome {
     block_on(async {
         let client = session.client().await?;
         for endpoint in &session.config.endpoints {
-            let one = client.only(endpoint).map_err(Exit::error)?;
+            let one = session.only(&client, endpoint)?;
             let status = one.call(StatusRequest {}, session.context()).await.map_err(Exit::error)?;
             if status.header.is_some_and(|header| header.member_id == status.leader) {
                 let request = MoveLeaderRequest { target_id };
