@@ -1,6 +1,7 @@
 //! Requests for which upstream etcd reports a success that is not true.
 
-use harness::{Cluster, Output, PATIENCE, Process, ours, run_with_input};
+use e2e::process::Running;
+use harness::{Cluster, Member, Options, Output, PATIENCE, Process, ours, run, run_with_input};
 use tempfile::tempdir;
 
 fn ctl(cluster: &Cluster, command: &str) -> Output {
@@ -87,4 +88,22 @@ fn a_duration_as_the_retention_of_revision_mode_is_logged() {
         let log = Cluster::start(&[&ours()], dir.path(), &flags).member(0).log();
         assert_eq!(log.contains("--auto-compaction-retention is a duration"), warns, "{mode} {retention}");
     }
+}
+
+/// With `--rev`, keys lost their prefix, and overwrote unrelated keys of the destination.
+#[test]
+fn a_resumed_mirror_keeps_the_prefix() {
+    let scratch = tempdir().unwrap();
+    let [from, to] =
+        ["from", "to"].map(|name| Member::start(&ours(), &scratch.path().join(name), Options::default()));
+    let [source, destination] = [&from, &to].map(|member| format!("--endpoints={}", member.endpoint()));
+    for (endpoint, key, value) in
+        [(&destination, "limit", "unrelated"), (&source, "/shop/old", "1"), (&source, "/shop/limit", "2")]
+    {
+        run(&ours().etcdctl, &[endpoint, "put", key, value]).ok();
+    }
+    let watch = Running::start(&ours().etcdctl, &[&destination, "watch", "", "--prefix", "--rev=3"]);
+    let mirror = [&source, "make-mirror", &to.endpoint(), "--prefix=/shop/", "--rev=3"];
+    let _mirror = Running::start(&ours().etcdctl, &mirror);
+    assert_eq!([watch.line(), watch.line(), watch.line()], ["PUT", "/shop/limit", "2"]);
 }

@@ -470,7 +470,7 @@ fn a_mirror_follows() {
     wait_for("/copy/2\ntwo\n");
 }
 
-/// With a revision only changes are copied, and lose their prefix. The first one stands for everything.
+/// With a revision only changes are copied. The first one stands for everything.
 #[test]
 fn a_mirror_begins_at_a_revision_as_gos_does() {
     let scratch = tempfile::tempdir().expect("scratch is writable");
@@ -482,12 +482,13 @@ fn a_mirror_begins_at_a_revision_as_gos_does() {
         assert_eq!(on(&from, line).code, Some(0), "{line}");
     }
     let source = format!("--endpoints={}", from.endpoint());
-    for (revision, expected) in
-        [("--rev=1", "/a/1\none\n/a/2\ntwo\n/a/3\nthree\n"), ("--rev=3", "2\ntwo\n3\nthree\n")]
-    {
+    for (revision, no_prefix, expected) in [
+        ("--rev=1", "--no-dest-prefix=false", "/a/1\none\n/a/2\ntwo\n/a/3\nthree\n"),
+        ("--rev=3", "--no-dest-prefix", "2\ntwo\n3\nthree\n"),
+    ] {
         for (program, name) in [(&*go.etcdctl, "go"), (Path::new(OURS), "ours")] {
             let to = serve(scratch.path(), &format!("{name}{revision}")).expect("it was there a moment ago");
-            let arguments = [&source, "make-mirror", &to.endpoint(), "--prefix=/a/", revision];
+            let arguments = [&source, "make-mirror", &to.endpoint(), "--prefix=/a/", revision, no_prefix];
             let _mirror = Running::start_of(program, &arguments);
             let started = Instant::now();
             let mut found = String::new();

@@ -74,8 +74,8 @@ fn run(invocation: &Invocation) -> Outcome {
     // The first revision is that of an empty store, so everything is copied as without a revision.
     let from = Some(invocation.int("rev")).filter(|revision| *revision > 1);
     let new_prefix = match new_prefix {
-        // As in Go's etcdctl, keys lose their prefix if only changes are copied.
-        "" if !no_prefix && from.is_none() => prefix.clone(),
+        // Upstream drops the prefix with --rev, so a resumed mirror overwrites unrelated keys (etcd issue 22421).
+        "" if !no_prefix => prefix.clone(),
         new => new.as_bytes().to_vec(),
     };
     let ops_max = usize::try_from(invocation.uint("max-txn-ops")).unwrap_or(usize::MAX).max(1);
