@@ -10,7 +10,7 @@ use api::v3electionpb::CampaignRequest;
 use api::v3lockpb::LockRequest;
 use e2e::process::Running;
 use e2e::rpc::{Link, runtime};
-use harness::{Binaries, Cluster, Member, Options, PATIENCE, go_release, ours, run};
+use harness::{Binaries, Cluster, Member, Options, PATIENCE, Process, go_release, ours, run};
 
 /// The lease outlasts the test, as that of `elect` does.
 const LOCK: [&str; 2] = ["lock", "--ttl=60"];
@@ -80,6 +80,39 @@ fn a_lock_ends_as_its_command_did() {
             let output = run(&tool.etcdctl, &[&endpoint, "lock", "l", "--", "sh", "-c", script]);
             assert_eq!((output.code, output.stderr.as_str()), (code, text), "{name}: {script}");
         }
+    }
+}
+
+/// It exited with 0, although another command could run under the same lock.
+#[test]
+fn a_lost_lock_is_reported_at_once_and_fails_after_the_command() {
+    let scratch = tempfile::tempdir().expect("scratch is writable");
+    let mut member = Member::start(&ours(), &scratch.path().join("member"), Options::default());
+    let endpoint = format!("--endpoints={}", member.endpoint());
+    let etcdctl = format!("{} {endpoint}", ours().etcdctl.display());
+    let delete = format!("{etcdctl} del $ETCD_LOCK_KEY");
+    let output = run(&ours().etcdctl, &[&endpoint, "lock", "brief", "--", "sh", "-c", &delete]);
+    assert!(output.code == 1 && output.stderr.contains("Error: the lock was lost"), "{output:?}");
+
+    let revoke = format!("{etcdctl} lease revoke ${{ETCD_LOCK_KEY#*/}}");
+    for (name, ttl, first, code) in
+        [("deleted", 60, &delete[..], 0), ("revoked", 60, &revoke[..], 3), ("unreachable", 2, "true", 0)]
+    {
+        // The loop also ends when the scratch directory is removed.
+        let script =
+            format!("echo held; {first}; while test -e {name}; do sleep 0.1; done; echo done; exit {code}");
+        std::fs::write(scratch.path().join(name), "").expect("scratch is writable");
+        let arguments = [&endpoint, "lock", &format!("--ttl={ttl}"), name, "--", "sh", "-c", &script];
+        let log = scratch.path().join(format!("{name}.log"));
+        let mut lock = Process::start(&ours().etcdctl, &arguments.map(str::to_owned), &log);
+        lock.wait_for("held", PATIENCE);
+        if name == "unreachable" {
+            member.kill();
+        }
+        lock.wait_for("Warning: the lock is lost", PATIENCE);
+        std::fs::remove_file(scratch.path().join(name)).expect("the file exists");
+        assert_eq!(lock.wait(PATIENCE), code.max(1), "{}", lock.log());
+        assert!(lock.log().contains("done\n"), "{}", lock.log());
     }
 }
 

@@ -144,11 +144,20 @@ impl Mutex {
         self.header.as_ref().map_or(0, |header| header.revision)
     }
 
-    /// Releases the lock.
+    /// Waits until a lock that was taken is lost: its key is deleted, or its lease is no longer renewed.
+    pub async fn lost(&self, session: &Session) {
+        tokio::select! {
+            () = session.expired() => {}
+            // A failed watch proves nothing. `unlock` still finds out whether the key was deleted.
+            Ok(()) = wait_deletes(&session.client, &self.prefix, self.revision) => {}
+        }
+    }
+
+    /// Releases the lock. Returns whether it was still held.
     ///
     /// # Errors
     /// The call failed.
-    pub async fn unlock(&self, session: &Session) -> Result<(), Error> {
+    pub async fn unlock(&self, session: &Session) -> Result<bool, Error> {
         delete(&session.client, &self.key).await
     }
 }
@@ -369,9 +378,10 @@ async fn range_one(client: &Client, key: &[u8]) -> Result<RangeResponse, Error> 
         .await
 }
 
-async fn delete(client: &Client, key: &[u8]) -> Result<(), Error> {
+/// Returns whether the key existed.
+async fn delete(client: &Client, key: &[u8]) -> Result<bool, Error> {
     let request = DeleteRangeRequest { key: Bytes::copy_from_slice(key), ..Default::default() };
-    client.call(request, Context::none()).await.map(|_| ())
+    client.call(request, Context::none()).await.map(|response| response.deleted > 0)
 }
 
 /// Waits until the key that was created at this revision is the oldest, and reads it. `None` if it was deleted meanwhile,

@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
+use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -22,7 +23,8 @@ pub(super) static COMMAND: Command = Command {
     short: "Acquires a lock by name",
     long: "Acquires a lock by name and prints its key, or runs a command while holding the lock.
 
-The command receives the key in ETCD_LOCK_KEY and the revision in ETCD_LOCK_REV. Put -- before a command with flags.",
+The command receives the key in ETCD_LOCK_KEY and the revision in ETCD_LOCK_REV. Put -- before a command with flags.
+If the lock is lost, the command keeps running, but etcdctl prints a warning and later exits with an error.",
     group: super::CONCURRENCY,
     flags: &[Flag::new(Kind::Int, "ttl", "10", "seconds until the lock is released if its holder crashes")],
     run: Some(run),
@@ -53,11 +55,11 @@ impl Signals {
 
 /// Gives back what is held. Where the cluster is gone this has no end of its own: a signal ends it, unless it comes
 /// together with the first one.
-pub(super) async fn give_back(work: impl Future<Output = Result<(), Error>>) -> Outcome {
+pub(super) async fn give_back<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Exit> {
     let asked_again = async {
         tokio::time::sleep(IMPATIENCE).await;
         Signals::new()?.any().await;
-        Outcome::Err(Exit::error("context canceled"))
+        Err(Exit::error("context canceled"))
     };
     tokio::select! {
         done = work => done.map_err(Exit::error),
@@ -125,7 +127,8 @@ pub(super) fn start_text(program: &[u8], error: &io::Error) -> String {
 }
 
 /// Gives back the lock, and then its lease. One that cannot be revoked ends by itself, and holds nothing any more.
-async fn release(mutex: &Mutex, lease: LeaseSession) -> Result<(), Error> {
+/// Returns whether the lock was still held.
+async fn release(mutex: &Mutex, lease: LeaseSession) -> Result<bool, Error> {
     let unlocked = mutex.unlock(&lease).await;
     drop(lease.close().await);
     unlocked
@@ -158,15 +161,33 @@ fn run(invocation: &Invocation) -> Outcome {
             }
             session.printer.get(&answer)?;
             tokio::select! {
-                () = signals.any() => return give_back(release(&mutex, lease)).await,
+                () = signals.any() => return give_back(release(&mutex, lease)).await.map(drop),
                 () = lease.expired() => return Err(Exit::error("session expired")),
             }
         }
-        let outcome = execute(command, &mutex).await;
-        let released = give_back(release(&mutex, lease)).await;
-        // The exit code of the command counts more.
-        outcome.and(released)
+        execute_and_release(command, &mutex, lease).await
     })
+}
+
+/// A command is not killed when the lock is lost, because stopping it halfway may do more harm than letting it finish.
+async fn execute_and_release(command: &[Vec<u8>], mutex: &Mutex, lease: LeaseSession) -> Outcome {
+    let mut running = pin!(execute(command, mutex));
+    let finished = tokio::select! {
+        outcome = &mut running => Some(outcome),
+        () = mutex.lost(&lease) => None,
+    };
+    let (outcome, was_held) = if let Some(outcome) = finished {
+        (outcome, give_back(release(mutex, lease)).await)
+    } else {
+        err("Warning: the lock is lost, so another process can acquire it. The command is still running.\n");
+        let outcome = running.await;
+        // The lease may no longer exist. Otherwise it expires by itself if this fails.
+        drop(give_back(lease.close()).await);
+        (outcome, Ok(false))
+    };
+    // The exit code of the command takes precedence.
+    outcome?;
+    if was_held? { Ok(()) } else { Err(Exit::error("the lock was lost before it was released")) }
 }
 
 /// Runs the command; its exit code becomes ours.
