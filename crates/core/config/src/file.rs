@@ -3,6 +3,7 @@
 //! need quotes.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::flags::{self, Flag, Kind};
 use super::raw::{self, EnvironmentNote, RawConfig, Source};
@@ -42,6 +43,8 @@ struct Keys<'a> {
     old: Vec<(&'static flags::Dropped, &'a Value)>,
     /// Unknown keys, as the file spells them.
     unknown: Vec<String>,
+    /// Warnings about values.
+    warnings: Vec<String>,
 }
 
 impl RawConfig {
@@ -67,7 +70,7 @@ impl RawConfig {
         }
         let unknown =
             keys.unknown.iter().map(|key| format!("ignoring unknown key in the configuration file: {key}"));
-        raw.warnings.extend(unknown);
+        raw.warnings.extend(unknown.chain(keys.warnings));
         raw.set(flags::known("config-file"), Reading::of(path), Source::CommandLine);
         Ok(raw)
     }
@@ -98,6 +101,8 @@ impl RawConfig {
                             notes.push(EnvironmentNote::Used(name, text.to_string()));
                         }
                     }
+                    Some(_)
+                        if value::read(flag.kind, text).is_ok_and(|it| it.text == self.text(flag.name)) => {}
                     Some(_) if self.text(flag.name) == text => {}
                     Some(used) => {
                         let place = if used == Source::File { "configuration file" } else { "command line" };
@@ -145,6 +150,7 @@ impl<'a> Keys<'a> {
                 || flags::all().chain(flags::FILE_ONLY).filter_map(|flag| Some((flag, folded(flag.yaml?))));
             if let Some((flag, _)) = rows().find(|(_, known)| *known == path) {
                 self.known.extend(read(flag, &written, value)?.map(|reading| (flag.name, (flag, reading))));
+                self.warnings.extend(unit_warning(flag, value));
                 continue;
             }
             let inside = format!("{path}.");
@@ -201,6 +207,7 @@ fn read(flag: &Flag, key: &str, value: &Value) -> Result<Option<Reading>, String
             Some(Reading::of(written))
         }
         (_, Value::Number { json, .. }) => number(json),
+        (_, Value::Text(text)) if is_own_duration(flag) => value::read(flag.kind, text).ok(),
         (Kind::List | Kind::UniqueList, Value::List(items)) if items.is_empty() => return Ok(None),
         (Kind::List | Kind::UniqueList, Value::List(items)) => {
             let text = |item: &Value| match item {
@@ -234,6 +241,7 @@ fn read(flag: &Flag, key: &str, value: &Value) -> Result<Option<Reading>, String
             Kind::Bool => "true or false",
             Kind::Uint | Kind::Uint32 => "a non-negative integer",
             Kind::Int => "an integer",
+            _ if is_own_duration(flag) => "a duration such as 1h, or an integer number of nanoseconds",
             Kind::Duration => "an integer number of nanoseconds",
             Kind::List | Kind::UniqueList => "a list of strings",
             _ if matches!(value, Value::Bool(_) | Value::Number { .. }) => {
@@ -242,6 +250,26 @@ fn read(flag: &Flag, key: &str, value: &Value) -> Result<Option<Reading>, String
             _ => "a string",
         };
         wrong(&format!("the key {key:?} in the configuration file must be {wanted}"))
+    })
+}
+
+/// Upstream's durations accept only numbers, so that a file that works here also works after a rollback.
+fn is_own_duration(flag: &Flag) -> bool {
+    flag.kind == Kind::Duration && flags::OWN.contains(flag)
+}
+
+/// Warns about a number that is so small that its author probably meant seconds or milliseconds.
+fn unit_warning(flag: &Flag, value: &Value) -> Option<String> {
+    let (Value::Number { json, .. }, true) = (value, is_own_duration(flag)) else { return None };
+    let given = Duration::from_nanos(json.parse().ok().filter(|nanos| *nanos > 0)?);
+    let (default, second) = (value::parse_duration(flag.default).ok()?, Duration::from_secs(1));
+    let plausible = if default.is_zero() || default >= second { second } else { default / 100 };
+    (given < plausible).then(|| {
+        let (key, shown) = (flag.name, gotext::quantity::duration(given));
+        format!(
+            "{key} in the configuration file is only {shown}, because a number means nanoseconds; \
+             add a unit such as ms, s or h"
+        )
     })
 }
 
@@ -377,6 +405,30 @@ mod tests {
         }
         let text = "unexpected error setting up listen-peer-urls: URL must not contain a path: http://a:1/";
         assert_eq!(of("listen-peer-urls: http://a:1/").unwrap_err(), FileError::Urls(text.into()));
+    }
+
+    /// `1h` stopped the start, and `3600` made idle members hash their keys without a pause.
+    #[test]
+    fn own_durations_accept_units_and_tiny_numbers_cause_a_warning() {
+        for flag in flags::OWN.iter().filter(|flag| flag.kind == Kind::Duration) {
+            let default = value::parse_duration(flag.default).unwrap();
+            for (text, expected, warnings) in [
+                ("1h30m".to_owned(), Duration::from_secs(5400), 0),
+                ("'1us'".to_owned(), Duration::from_micros(1), 0),
+                ("0".to_owned(), Duration::ZERO, 0),
+                (default.as_nanos().to_string(), default, 0),
+                ("3600".to_owned(), Duration::from_nanos(3600), 1),
+            ] {
+                let raw = of(&format!("{}: {text}", flag.name)).unwrap();
+                assert_eq!((raw.duration(flag.name), raw.warnings.len()), (expected, warnings), "{text}");
+                assert!(raw.warnings.iter().all(|warning| warning.starts_with(flag.name)));
+            }
+            assert!(of(&format!("{}: 1 hour", flag.name)).is_err());
+        }
+        assert_eq!(of("scrub-interval: 86400000").unwrap().warnings.len(), 1);
+        let mut raw = of("scrub-interval: 1h").unwrap();
+        raw.add_own_settings(&RawConfig::of(&[]), &[("ETCD_SCRUB_INTERVAL".into(), "1h".into())]).unwrap();
+        assert_eq!(raw.warnings, [""; 0]);
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub const USAGE: &str = "Usage:
     Read all settings from a file. Flags and environment variables are then ignored, except
     for those in the section Mainstay, which apply unless the file has their key.
     Durations in the file, such as watch-progress-notify-interval, are integers in nanoseconds
-    (600000000000 for ten minutes); forms such as \"10m\" are for the command line.
+    (600000000000 for ten minutes); only those in the section Mainstay also accept \"10m\".
     heartbeat-interval and election-timeout are in milliseconds.
 
   etcd gateway
