@@ -6,14 +6,15 @@ mod find;
 mod source;
 #[cfg(test)]
 mod tests;
+mod unit;
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-pub use access::Reader;
 use access::{Access, access};
+pub use access::{Groups, Reader};
 use cli::check::Status;
 pub(crate) use find::hosts;
 pub use find::{default_path, find};
@@ -59,6 +60,8 @@ pub struct Target {
     pub reader: Reader,
     /// The parts of the settings around it that could not be read, and may name more certificates or addresses.
     pub gaps: Vec<String>,
+    /// Settings around it whose effect is not known. Most are harmless, so they cause no warning.
+    pub unknown: Vec<String>,
     /// Why the settings around it cannot start a member.
     pub errors: Vec<String>,
     /// Facts about its host that are not problems of a certificate.
@@ -178,6 +181,9 @@ impl Check<'_> {
         for gap in &self.target.gaps {
             self.report.unchecked += 1;
             self.warning(&format!("not checked: {gap}."));
+        }
+        for setting in &self.target.unknown {
+            self.unchecked(setting);
         }
         let chain = match read(&self.target.cert) {
             Ok(chain) => chain,

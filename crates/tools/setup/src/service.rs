@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use cli::check::Check;
 
-use crate::check::access::{Access, access};
+use crate::check::access::{Access, Groups, access};
 use crate::files::{self, MARK, Owner, PUBLIC, failed, shown};
 use crate::host::State;
 use crate::limits::{Limits, Values};
@@ -138,7 +138,7 @@ pub(crate) fn check_access(host: &Host, data_dir: &Path) -> Result<Check> {
     let mut check = Check::passed(&subject);
     for dir in dirs {
         // A missing directory is created with enough access, but its nearest parent may be behind a link.
-        match access(name, &[], dir.ancestors().find(|it| it.exists()).unwrap_or(dir)) {
+        match access(name, &Groups::default(), dir.ancestors().find(|it| it.exists()).unwrap_or(dir)) {
             Access::Granted => {}
             Access::Denied(obstacle) => {
                 let path = if dir == host.dir { dir } else { data_dir };

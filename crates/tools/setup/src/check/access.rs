@@ -17,9 +17,18 @@ pub enum Reader {
     User {
         /// Its name or number.
         name: String,
-        /// The groups that the service adds to the user's own.
-        groups: Vec<String>,
+        /// The groups that its unit names.
+        groups: Groups,
     },
+}
+
+/// The groups of a service, by name or number.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Groups {
+    /// `Group=`, which replaces the user's primary group.
+    pub primary: Option<String>,
+    /// `SupplementaryGroups=`.
+    pub added: Vec<String>,
 }
 
 pub(crate) enum Access {
@@ -29,7 +38,7 @@ pub(crate) enum Access {
     Unknown(&'static str),
 }
 
-pub(crate) fn access(user: &str, groups: &[String], file: &Path) -> Access {
+pub(crate) fn access(user: &str, groups: &Groups, file: &Path) -> Access {
     let Some((uid, gids)) = ids(user, groups) else {
         return Access::Unknown("the user or a group is not known here");
     };
@@ -52,11 +61,20 @@ pub(crate) fn access(user: &str, groups: &[String], file: &Path) -> Access {
     Access::Granted
 }
 
-fn ids(user: &str, groups: &[String]) -> Option<(u32, Vec<u32>)> {
+fn ids(user: &str, groups: &Groups) -> Option<(u32, Vec<u32>)> {
     let id = |flag| run("id", &[flag, "--", user]).ok();
-    let named = groups
-        .iter()
-        .map(|group| run("getent", &["group", "--", group]).ok()?.split(':').nth(2)?.parse().ok());
-    let gids = id("-G")?.split(' ').map(|gid| gid.parse().ok()).chain(named).collect::<Option<_>>()?;
-    Some((id("-u")?.parse().ok()?, gids))
+    let field =
+        |group: &str, at| Some(run("getent", &["group", "--", group]).ok()?.split(':').nth(at)?.to_owned());
+    let mut gids: Vec<String> = id("-G")?.split(' ').map(str::to_owned).collect();
+    if let Some(group) = &groups.primary {
+        let (gid, own, name) = (field(group, 2)?, id("-g")?, id("-un")?);
+        let is_listed = field(&own, 3).is_some_and(|members| members.split(',').any(|member| member == name));
+        // systemd adds the groups that list the user, except with the group root.
+        gids.retain(|other| gid != "0" && (*other != own || is_listed));
+        gids.push(gid);
+    }
+    for group in &groups.added {
+        gids.push(field(group, 2)?);
+    }
+    Some((id("-u")?.parse().ok()?, gids.iter().map(|gid| gid.parse().ok()).collect::<Option<_>>()?))
 }

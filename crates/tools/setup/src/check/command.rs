@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use config::flags::{self, Kind};
+
 use crate::settings;
 
 type Variables = BTreeMap<String, String>;
@@ -20,7 +22,7 @@ pub(super) struct Command {
     pub(super) omitted: Vec<String>,
 }
 
-fn is_name(text: &str) -> bool {
+pub(super) fn is_name(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
@@ -74,14 +76,23 @@ impl Command {
         self.program == "etcd" || self.program.ends_with("/etcd")
     }
 
-    /// The flags with values, by the names of their variables.
-    pub(super) fn flags(&self) -> Variables {
-        let flag = |(at, argument): (usize, &String)| {
-            let flag = argument.strip_prefix('-')?.trim_start_matches('-');
-            let next = self.arguments.get(at + 1).filter(|next| !next.starts_with('-'));
-            let (name, value) = flag.split_once('=').or(next.map(|next| (flag, &next[..])))?;
-            Some((settings::variable(name), value.to_owned()))
-        };
-        self.arguments.iter().enumerate().filter_map(flag).collect()
+    /// The flags with values, by the names of their variables, and the first argument that is not a flag of etcd.
+    pub(super) fn flags(&self) -> (Variables, Option<&str>) {
+        let (mut found, mut stray, mut arguments) = (Variables::new(), None, self.arguments.iter());
+        while let Some(argument) = arguments.next() {
+            let flag = argument.strip_prefix("--").or(argument.strip_prefix('-')).unwrap_or_default();
+            let (name, value) =
+                flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value)));
+            let is_bool = (flags::find(name).map(|flag| flag.kind == Kind::Bool))
+                .or(flags::find_dropped(name).map(|flag| flag.is_bool));
+            let value = value
+                .or_else(|| (is_bool == Some(false)).then(|| arguments.next()).flatten().map(String::as_str));
+            if is_bool.is_none() || is_bool == Some(false) && value.is_none() {
+                // The value may be a password.
+                stray = stray.or(argument.split('=').next());
+            }
+            found.extend(value.map(|value| (settings::variable(name), value.to_owned())));
+        }
+        (found, stray)
     }
 }

@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::source::{Source, UNIT_DIRS};
-use super::{Reader, Role, Target, read};
+use super::source::Source;
+use super::unit::UNIT_DIRS;
+use super::{Groups, Reader, Role, Target, read};
 use crate::host::{CA_KEY, ISSUED, MEMBER_ENV, ROOT_ENV, STATE, Stage, TRUST};
 use crate::{Address, DEFAULT_DIR, Error, Host, Result, files, renew, service};
 
@@ -25,7 +26,7 @@ pub fn find(path: &Path) -> Result<Vec<Target>> {
         let host = Host::new(path, None)?;
         let path = &host.dir;
         let mut targets = of_settings(&path.join(MEMBER_ENV))?;
-        let user = Reader::User { name: service::USER.into(), groups: Vec::new() };
+        let user = Reader::User { name: service::USER.into(), groups: Groups::default() };
         let reader = if state.has_service { user } else { Reader::Caller };
         for target in &mut targets {
             target.reader = reader.clone();
@@ -166,7 +167,9 @@ fn of_settings(path: &Path) -> Result<Vec<Target>> {
     let mut targets: Vec<Target> =
         [server, incoming, outgoing].into_iter().chain(clients).flatten().collect();
     match targets.first_mut() {
-        Some(first) => (first.gaps, first.errors) = (source.gaps, source.errors),
+        Some(first) => {
+            (first.gaps, first.unknown, first.errors) = (source.gaps, source.unknown, source.errors);
+        }
         None if !source.errors.is_empty() => {
             return Err(files::malformed(
                 path,

@@ -1,22 +1,18 @@
 //! Reads a member's settings from a systemd unit, an environment file, a pod manifest or etcd's configuration file.
 //!
-//! Invariant: a file that the settings refer to is either read or named in [`Source::gaps`].
+//! Invariant: a file or line of the settings is either understood, or named in [`Source::gaps`] or [`Source::unknown`].
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use config::yaml::{self, Value};
+use config::file::FileError;
+use config::raw::RawConfig;
 
-use super::access::Reader;
-use super::command::Command;
+use super::access::{Groups, Reader};
+use super::command::{Command, is_name};
+use super::unit::{Unit, environment_file};
 use crate::files::{self, shown};
 use crate::{Result, settings};
-
-/// In the order of their precedence.
-pub(super) const UNIT_DIRS: [&str; 4] =
-    ["/etc/systemd/system", "/run/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
-/// The sections of a configuration file, and the prefixes of their variables.
-const SECTIONS: [(&str, &str); 2] = [("client-transport-security", ""), ("peer-transport-security", "peer-")];
 
 const CONFIG_FILE: &str = "ETCD_CONFIG_FILE";
 const EXPANSION: &str =
@@ -33,6 +29,8 @@ pub(super) struct Source {
     pub(super) reader: Reader,
     /// What could not be checked, and why.
     pub(super) gaps: Vec<String>,
+    /// Settings whose effect is not known.
+    pub(super) unknown: Vec<String>,
     /// Why the unit cannot start the member.
     pub(super) errors: Vec<String>,
 }
@@ -41,28 +39,48 @@ impl Source {
     pub(super) fn read(path: &Path) -> Result<Source> {
         let (text, mut source) = (files::read(path)?, Source::default());
         if text.lines().any(|line| line.trim() == "[Service]") {
-            source.read_unit(&with_drop_ins(path, text)?);
-        } else if let Some(variables) =
-            configuration(&text).ok().filter(|it| it.keys().any(|it| it.ends_with("CERT_FILE")))
-        {
-            source.variables = variables;
+            source.read_unit(path, &Unit::read(path)?);
+        } else if text.lines().any(is_tls_section) {
+            source.read_configuration(path);
         } else {
-            source.variables = settings::parse(&text);
-            for flags in assignments(&text).values().filter(|value| value.starts_with("--")) {
-                source.variables.extend(settings::parse(flags));
-            }
+            source.read_other(path, &text);
         }
         if let Some(path) = source.path(CONFIG_FILE) {
-            // etcd then ignores its flags and variables.
-            source.variables.clear();
-            match files::read(&path)
-                .and_then(|text| configuration(&text).map_err(|it| files::malformed(&path, it)))
-            {
-                Ok(variables) => source.variables = variables,
-                Err(error) => source.gaps.push(format!("the configuration file ({error})")),
-            }
+            source.read_configuration(&path);
         }
         Ok(source)
+    }
+
+    /// Uses the server's parser. Beside a configuration file, etcd ignores its flags and variables.
+    fn read_configuration(&mut self, path: &Path) {
+        self.variables.clear();
+        let parse = |text: String| {
+            RawConfig::of_file(&shown(path), text.as_bytes())
+                .map_err(|(FileError::Wrong(why) | FileError::Urls(why))| files::malformed(path, why))
+        };
+        match files::read(path).and_then(parse) {
+            Ok(raw) => {
+                let given = config::flags::all().filter(|flag| flag.yaml.is_some() && raw.is_set(flag.name));
+                self.variables
+                    .extend(given.map(|flag| (settings::variable(flag.name), raw.text(flag.name).into())));
+                self.unknown
+                    .extend(raw.warnings.into_iter().filter(|warning| warning.contains("unknown key")));
+            }
+            Err(error) => self.gaps.push(format!("the configuration file ({error})")),
+        }
+    }
+
+    /// Reads an environment file, or finds the flags in a manifest or script.
+    fn read_other(&mut self, path: &Path, text: &str) {
+        let mut gaps = Vec::new();
+        self.variables = settings::parse(text);
+        for flags in environment_file(path, text, &mut gaps).values().filter(|value| value.starts_with("--"))
+        {
+            self.variables.extend(settings::parse(flags));
+        }
+        if text.lines().any(|line| line.starts_with("ETCD_")) {
+            self.unknown = gaps;
+        }
     }
 
     pub(super) fn value(&self, name: &str) -> Option<&str> {
@@ -85,49 +103,64 @@ impl Source {
     }
 
     /// See systemd.exec(5). Environment files override `Environment=`, and only command lines have variables.
-    fn read_unit(&mut self, text: &str) {
-        let lines: Vec<&str> =
-            text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';'])).collect();
-        let text = lines.join("\n").replace("\\\n", " ");
-        let unit = service_section(&text);
-        let all = |key| unit.get(key).into_iter().flatten().copied();
-        self.variables.extend(all("Environment").flat_map(settings::parse));
-        for file in all("EnvironmentFile") {
-            let path = Path::new(file.trim_start_matches('-'));
-            match files::read_if_exists(path) {
-                Ok(Some(text)) => self.variables.extend(assignments(&text)),
-                Ok(None) if file.starts_with('-') && !file.contains(['%', '*']) => {}
-                Ok(None) => self.gaps.push(format!("the settings in {}, which was not found", shown(path))),
-                Err(error) => self.gaps.push(format!("an environment file ({error})")),
+    fn read_unit(&mut self, path: &Path, unit: &Unit) {
+        self.gaps.clone_from(&unit.gaps);
+        self.unknown.extend(unit.unknown_settings().map(|key| format!("the effect of {key}= on the member")));
+        for word in unit.all("Environment").flat_map(settings::words) {
+            match word.split_once('=').filter(|(name, _)| is_name(name)) {
+                Some((name, value)) => drop(self.variables.insert(name.to_owned(), value.to_owned())),
+                None => self.gaps.push("a word in Environment= that is not an assignment".into()),
             }
         }
-        self.directory = all("WorkingDirectory").next_back().unwrap_or("/").trim_start_matches('-').into();
-        if all("ExecStart").count() > 1 && all("Type").next_back() != Some("oneshot") {
-            self.errors.push(
-                "the unit has several ExecStart= lines. Put an empty ExecStart= before the last one".into(),
-            );
+        // Debian's unit names its file with the specifier %p.
+        let stem = path.file_stem().unwrap_or_default().to_string_lossy();
+        for file in unit.all("EnvironmentFile") {
+            self.read_environment_file(&file.replace("%p", stem.split('@').next().unwrap_or_default()));
         }
-        let command = Command::parse(all("ExecStart").next_back().unwrap_or_default(), &self.variables);
+        self.directory = unit.last("WorkingDirectory").unwrap_or("/").trim_start_matches('-').into();
+        match unit.all("ExecStart").count() {
+            0 => self.unknown.push("the member's flags, because no ExecStart= was read".into()),
+            2.. if unit.last("Type") != Some("oneshot") => self.errors.push(
+                "the unit has several ExecStart= lines. Put an empty ExecStart= before the last one".into(),
+            ),
+            _ => {}
+        }
+        let command = Command::parse(unit.last("ExecStart").unwrap_or_default(), &self.variables);
         self.read_command(&command);
-        let has_other_rights =
-            all("AmbientCapabilities").any(|it| it.contains("DAC")) || command.prefixes.contains(['+', '!']);
-        self.reader = match all("User").next_back() {
-            _ if has_other_rights || all("DynamicUser").next().is_some() => Reader::Unknown,
-            user => Reader::User {
-                name: user.unwrap_or("root").to_owned(),
-                groups: all("Group").chain(all("SupplementaryGroups")).flat_map(settings::words).collect(),
-            },
+        let has_other_rights = unit.all("AmbientCapabilities").any(|it| it.contains("DAC"))
+            || unit.last("DynamicUser").is_some()
+            || command.prefixes.contains(['+', '!']);
+        let groups = Groups {
+            primary: unit.last("Group").map(str::to_owned),
+            added: unit.all("SupplementaryGroups").flat_map(settings::words).collect(),
         };
+        let name = unit.last("User").unwrap_or("root").to_owned();
+        self.reader = if has_other_rights { Reader::Unknown } else { Reader::User { name, groups } };
+    }
+
+    fn read_environment_file(&mut self, file: &str) {
+        let path = Path::new(file.trim_start_matches('-'));
+        if !path.is_absolute() || file.contains(['%', '*', '?', '[']) {
+            return self.gaps.push(format!("the settings in {file}, which is not a literal, absolute path"));
+        }
+        match files::read_if_exists(path) {
+            Ok(Some(text)) => self.variables.extend(environment_file(path, &text, &mut self.gaps)),
+            Ok(None) if file.starts_with('-') => {}
+            Ok(None) => self.gaps.push(format!("the settings in {}, which was not found", shown(path))),
+            Err(error) => self.gaps.push(format!("an environment file ({error})")),
+        }
     }
 
     fn read_command(&mut self, command: &Command) {
-        let flags = command.flags();
+        let (flags, stray) = command.flags();
         let environment = std::mem::take(&mut self.variables);
         self.variables = environment.clone().into_iter().chain(flags.clone()).collect();
         if !command.runs_etcd() {
             let gap = format!("the settings and paths that {} passes on to etcd", command.program);
             return self.gaps.extend((!command.program.is_empty()).then_some(gap));
         }
+        self.gaps
+            .extend(stray.map(|word| format!("the argument {word:?}, which is not a complete flag of etcd")));
         for word in &command.omitted {
             self.errors.push(format!("systemd omits the argument {word}. {EXPANSION}"));
         }
@@ -151,68 +184,6 @@ impl Source {
     }
 }
 
-/// The values of each key. An empty value resets its list.
-fn service_section(text: &str) -> BTreeMap<&str, Vec<&str>> {
-    let (mut unit, mut is_inside) = (BTreeMap::<_, Vec<_>>::new(), false);
-    for line in text.lines() {
-        if line.starts_with('[') {
-            is_inside = line == "[Service]";
-        }
-        let Some((key, value)) = line.split_once('=').filter(|_| is_inside) else { continue };
-        match (unit.entry(key.trim()).or_default(), value.trim()) {
-            (values, "") => values.clear(),
-            (values, value) => values.push(value),
-        }
-    }
-    unit
-}
-
-fn with_drop_ins(unit: &Path, text: String) -> Result<String> {
-    let beside = files::suffixed(unit, ".d");
-    let is_installed = UNIT_DIRS.iter().any(|dir| unit.parent() == Some(Path::new(dir)));
-    let name = beside.file_name().unwrap_or_default();
-    let dirs =
-        if is_installed { UNIT_DIRS.map(|dir| Path::new(dir).join(name)).into() } else { vec![beside] };
-    let mut by_name = BTreeMap::new();
-    for dir in dirs {
-        for path in
-            files::list(&dir)?.into_iter().filter(|path| path.extension().is_some_and(|it| it == "conf"))
-        {
-            by_name.entry(path.file_name().map(ToOwned::to_owned)).or_insert(path);
-        }
-    }
-    // Each file starts outside any section.
-    by_name.values().try_fold(text, |text, path| Ok(format!("{text}\n[]\n{}", files::read(path)?)))
-}
-
-/// The variables of an environment file, whose values may have blanks.
-fn assignments(text: &str) -> Variables {
-    let text = text.replace("\\\n", " ");
-    let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
-    let pairs = lines.filter_map(|line| line.split_once('='));
-    pairs.map(|(name, value)| (name.trim().to_owned(), settings::words(value).join(" "))).collect()
-}
-
-fn configuration(text: &str) -> std::result::Result<Variables, String> {
-    let Value::Map(root) = yaml::read(text.as_bytes())? else {
-        return Err("it is not a YAML mapping".into());
-    };
-    let sections = SECTIONS.into_iter().filter_map(|(key, prefix)| match root.get(key) {
-        Some(Value::Map(section)) => Some((prefix, section)),
-        _ => None,
-    });
-    let scalar = |value: &Value| if let Value::Text(text) = value { text.clone() } else { String::new() };
-    let mut variables = Variables::new();
-    for (prefix, section) in sections.chain([("", &root)]) {
-        for (key, value) in section {
-            let value = match value {
-                Value::List(items) => items.iter().map(scalar).collect::<Vec<_>>().join(","),
-                value => scalar(value),
-            };
-            let key = if key == "allowed-cn" { "cert-allowed-cn" } else { key };
-            variables.entry(settings::variable(&format!("{prefix}{key}"))).or_insert(value);
-        }
-    }
-    variables.remove(CONFIG_FILE);
-    Ok(variables)
+fn is_tls_section(line: &str) -> bool {
+    !line.trim_start().starts_with('#') && config::file::folded(line).contains("-transport-security")
 }

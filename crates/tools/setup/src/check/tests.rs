@@ -140,6 +140,99 @@ fn a_unit_is_read_as_systemd_reads_it() {
     assert_reports(&it.check_unit(&misplaced), "whose value is not known");
 }
 
+/// The key was taken to be readable through the user's primary group, which `Group=` replaces.
+#[test]
+fn the_group_of_a_unit_replaces_that_of_the_user() {
+    let it = Scratch::new();
+    // Only root can give the file to another user's group.
+    if !rustix::process::geteuid().is_root() {
+        let start = format!("User=daemon\nGroup=no-such-group\nExecStart=/usr/bin/etcd {FLAGS}");
+        return assert_reports(&it.check_unit(&start), "not checked: whether daemon can read");
+    }
+    let gid = crate::service::run("id", &["-g", "nobody"]).unwrap();
+    std::os::unix::fs::chown(it.0.path().join("member.pem"), None, gid.parse().ok()).unwrap();
+    it.set_mode("member.pem", 0o640);
+    let check =
+        |groups: &str| it.check_unit(&format!("User=nobody\n{groups}\nExecStart=/usr/bin/etcd {FLAGS}"));
+    for groups in [String::new(), format!("Group={gid}"), format!("Group=daemon\nSupplementaryGroups={gid}")]
+    {
+        assert!(check(&groups).contains("No problems found"), "{groups}");
+    }
+    for groups in ["Group=daemon".to_owned(), format!("Group={gid}\nGroup=root")] {
+        assert_reports(&check(&groups), "error: the user nobody cannot read");
+    }
+}
+
+/// A blank after a backslash passed, although systemd then gives etcd none of the later flags.
+#[test]
+fn what_is_not_understood_does_not_pass() {
+    let (it, start) = (Scratch::new(), format!("ExecStart=/usr/bin/etcd {FLAGS}"));
+    for (lines, gap) in [
+        (start.replace(" --", " \\ \n --"), "line 2 of"),
+        (format!("{start} --name=a\\x20b"), "line 2 of"),
+        (format!("{start} --name='a"), "line 2 of"),
+        (format!("{start} --name \"\""), "line 2 of"),
+        (format!("{start}\n  --name=m"), "line 3 of"),
+        (format!("{start}\n[service]\nUser=nobody"), "line 3 of"),
+        (format!("{start} --client-cert-auth true"), "the argument \"true\""),
+        (format!("{start} # comment"), "the argument \"#\""),
+        (format!("{start} --peer-crt-file=x"), "the argument \"--peer-crt-file\""),
+        (format!("{start} --name"), "the argument \"--name\""),
+        (format!("{start}\nEnvironment=ARGS=--name=m --peer-cert-file=x"), "not an assignment"),
+        (format!("{start}\nEnvironmentFile=-@/etcd.en?"), "not a literal"),
+    ] {
+        assert_reports(&it.check_unit(&lines), gap);
+    }
+    for setting in
+        ["ProtectHome=yes", "PrivateTmp=yes", "RootDirectory=/", "CapabilityBoundingSet=", "user=x"]
+    {
+        let key = setting.split('=').next().unwrap();
+        assert_reports(
+            &it.check_unit(&format!("{start}\n{setting}")),
+            &format!("not checked: the effect of {key}="),
+        );
+        assert!(!check(&find(&it.0.path().join("etcd.service")).unwrap()).status().is_failure());
+    }
+    for line in ["export A=b", "A=b # comment", "A=\"b\" # comment", "A='b", "A=b\\ ", "# comment \\"] {
+        it.write("etcd.env", line);
+        assert_reports(&it.check_unit(&format!("EnvironmentFile=@/etcd.env\n{start}")), "line 1 of");
+    }
+    let misplaced = "client-transport-security:\n  cert-file: @/member.pem\nkey-file: @/member.pem";
+    assert_reports(&it.check("etcd.yaml", misplaced), "not checked: the key");
+    it.write("service.d/all.conf", "[Service]\nUnsetEnvironment=A");
+    assert_reports(&it.check_unit(&start), "UnsetEnvironment=");
+}
+
+#[test]
+fn ordinary_units_are_checked_completely() {
+    let it = Scratch::new();
+    let variable = |flag: &str| {
+        let (name, value) = flag[2..].split_once('=').unwrap();
+        format!("{}=\"{value}\"\n", crate::settings::variable(name))
+    };
+    it.write(
+        "etcd",
+        &format!("# Settings\n\n{}export A B", FLAGS.split(' ').map(variable).collect::<String>()),
+    );
+    let ours = include_str!("../../../../../deploy/package/etcd.service");
+    let setup = include_str!("../../units/50-setup.conf").replace("@ETCD@", "/usr/bin/etcd");
+    let debian = "[Service]\nEnvironment=DAEMON_ARGS=\nEnvironment=ETCD_NAME=%H\nEnvironmentFile=-/etc/default/%p\n\
+        Type=notify\nUser=etcd\nPermissionsStartOnly=true\n#ExecStart=/bin/sh\nExecStart=/usr/bin/etcd $DAEMON_ARGS\n\
+        Restart=on-abnormal\nLimitNOFILE=65536\n\n[Install]\nAlias=etcd2.service";
+    let kubespray = "[Service]\nType=notify\nUser=root\nEnvironmentFile=@/etcd\nExecStart=/usr/local/bin/etcd\n\
+        NotifyAccess=all\nRestart=always\nRestartSec=10s\nLimitNOFILE=40000";
+    let hard_way = format!(
+        "[Service]\nType=notify\nExecStart=/usr/local/bin/etcd \\\n  --name controller-0 \\\n  --client-cert-auth \\\n  {}\n\
+         Restart=on-failure\nRestartSec=5",
+        FLAGS.replace(" --", " \\\n  --")
+    );
+    for unit in [ours, &format!("{ours}{setup}"), debian, kubespray, &hard_way] {
+        let unit = unit.replace("/etc/default", "@").replace("/etc/etcd/etcd.env", "@/etcd");
+        let report = it.check("etcd.service", &unit.replace("User=etcd", "User=root"));
+        assert!(report.contains("No problems found"), "{unit}\n{report}");
+    }
+}
+
 #[test]
 fn the_client_certificate_of_the_api_server_is_found() {
     let it = Scratch::new();
