@@ -147,3 +147,25 @@ fn the_image_has_public_ca_certificates() {
     assert!(subjects.contains("Amazon Root CA 1") && subjects.contains("ISRG Root X1"), "{subjects}");
     say(&format!("image: {} CA certificates", subjects.matches("subject=").count()));
 }
+
+/// A comment after the value became part of the name of a new repository.
+#[test]
+fn the_backup_service_starts_no_repository_whose_name_has_a_comment() {
+    let unit = std::fs::read_to_string(repository("deploy/package/etcd-backup.service")).unwrap();
+    let script = unit.split_once("ExecStartPre=/bin/sh -c '").unwrap().1.split_once('\'').unwrap().0;
+    let script = script.replace("\\\n", " ").replace("$$", "$");
+    let scratch = tempfile::tempdir().expect("scratch is writable");
+    std::fs::create_dir(scratch.path().join("old # disk")).unwrap();
+    let path = |name: &str| scratch.path().join(name).display().to_string();
+    for (value, starts, warns) in [
+        (path("new disk#2"), true, false),
+        (path("new # disk"), false, true),
+        (path("old # disk"), true, true),
+        ("s3://bucket/prefix\t# comment".to_owned(), true, true),
+    ] {
+        let mut shell = Command::new("/bin/sh");
+        let output =
+            harness::output(shell.args(["-c", &script]).env("BACKUP_REPOSITORY", &value), harness::PATIENCE);
+        assert_eq!((output.status.success(), !output.stderr.is_empty()), (starts, warns), "{value}");
+    }
+}
