@@ -4,7 +4,7 @@
 //!
 //! Reading order: `rpc.rs` (one connection), `raw.rs` (the same, byte by byte), `history.rs` (what the watch stream
 //! says happened), `ledger.rs` (what was asked for and what was answered), `book.rs` (both, and what clients share),
-//! `load.rs` (a client), and `steady.rs`, clients that only write, through whatever happens. `named_plan.rs` starts a drill.
+//! `load.rs` (a client), and `steady.rs`, clients that only write, through whatever happens.
 //! Apart from these: `lanes.rs`, a whole member on one thread, over `faulty_disk.rs`;
 //! `small_disk.rs`, a file system that is soon full.
 
@@ -19,7 +19,6 @@ pub mod history;
 pub mod lanes;
 pub mod ledger;
 pub mod load;
-pub mod named_plan;
 pub mod process;
 pub mod raw;
 pub mod rpc;
