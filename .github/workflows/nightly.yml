@@ -227,6 +227,25 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: ulimit -Sn 1024 && MAINSTAY_NETWORK_THREADS=8 cargo xtask test
 
+  # The first commands that a newcomer types, with nothing installed but Rust.
+  plain-cargo:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup default 1.95
+      - name: Start a member and use it as the README does
+        run: |
+          cargo run --release -- --version
+          cargo run --release &
+          curl --fail --retry 60 --retry-delay 1 --retry-all-errors localhost:2379/readyz
+          curl --fail localhost:2379/v3/kv/put -d '{"key": "Zm9v", "value": "YmFy"}'
+          curl --fail localhost:2379/v3/kv/range -d '{"key": "Zm9v"}' | grep YmFy
+          kill "$!"
+      # With CI=true, the comparisons that lack upstream etcd would fail instead of being skipped.
+      - run: env -u CI cargo test
+        if: ${{ !cancelled() }}
+
   stock-kernel:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
