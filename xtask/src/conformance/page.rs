@@ -38,7 +38,10 @@ impl Report<'_> {
             format!("passes {passed}, fails {failed} and skips {skipped}")
         });
         let count = self.ours.records.len();
-        format!("Of [etcd's own {count} tests]({PAGE}), Mainstay {ours}; upstream etcd {upstream}.")
+        format!(
+            "Of the {count} tests in [etcd's `common`, `e2e` and `robustness` suites]({PAGE}), Mainstay {ours}; \
+             upstream etcd {upstream}."
+        )
     }
 
     pub(super) fn page(&self) -> String {
@@ -220,7 +223,7 @@ mod tests {
         assert!(
             report
                 .totals()
-                .contains("4 tests](docs/reference/conformance.md), Mainstay passes 1, fails 2 and skips 1;")
+                .contains("suites](docs/reference/conformance.md), Mainstay passes 1, fails 2 and skips 1;")
         );
     }
 
