@@ -117,9 +117,9 @@ upgrade() {
     if [ $n = 4 ]; then
       on 4 'apt install ./mainstay-client_*.deb'
     else
-      manual_says start/install.md '`dpkg -x FILE.deb DIR`'
+      manual_says internals/older-builds.md '`dpkg -x FILE.deb DIR`'
       on $n 'dpkg -x ./*.deb new'
-      manual $n start/install.md 'Upgrading Mainstay' 1 "NAME=etcd-${address[$n]}" 'etcdctl=new/usr/bin/etcdctl'
+      manual $n operate/upgrade.md 'Upgrading Mainstay' 1 "NAME=etcd-${address[$n]}" 'etcdctl=new/usr/bin/etcdctl'
       on $n 'rm -r new'
     fi
     on $n "[ \"\$(dpkg-query -Wf '\${Version}' $package)\" = \"\$(dpkg-deb -f ./*.deb Version)\" ]; systemctl is-active $unit"
