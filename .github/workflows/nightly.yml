@@ -33,6 +33,21 @@ jobs:
       - name: Run the property tests with a seed that no earlier night has used
         run: PROPERTY_SEED="$GITHUB_RUN_NUMBER" PROPERTY_SCALE=5 cargo xtask test
 
+  store-size:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-go@v5
+        with:
+          go-version: stable
+          cache: false
+      - run: rustup default 1.95
+      - uses: Swatinem/rust-cache@v2
+      - run: cargo xtask peers 3.7.5
+      - name: Compare the size of the database with upstream's, under 100 new workloads
+        run: PROPERTY_SEED="$GITHUB_RUN_NUMBER" PROPERTY_SCALE=5 cargo xtask test e2e/store_size
+
   drills:
     runs-on: ubuntu-24.04
     timeout-minutes: 180

@@ -42,6 +42,7 @@ pub(super) const NIGHTLY: &[&str] = &[
     "e2e/setup_hosts",
     "e2e/setup_life",
     "e2e/stock_kernel",
+    "e2e/store_size::long",
     // Need two more upstream releases.
     "e2e/cluster_mixed::superseded",
     // Needs a release build.

@@ -5,14 +5,18 @@
 //!    running commit can reach. `commit.rs` decides when a page becomes free; this file asserts that no page
 //!    is freed or taken twice.
 //! 2. `count` and the per-group counts equal the number of set bits.
-//! 3. No group before `first` has a free page. The groups before `first_run` were searched in this
-//!    transaction and had no run that was long enough.
+//! 3. No group before `first` has a free page, and no run of `too_long` pages starts in its group.
 //!
 //! Taking the lowest run that fits keeps live pages at the front of the file, which is all that online
 //! defragmentation needs: rewriting a page moves it towards the front.
 
+use std::ops::Range;
+
 /// Words per group; a group is 4,096 pages.
 const GROUP: usize = 64;
+const GROUP_PAGES: u64 = GROUP as u64 * 64;
+/// The runs that [`FreePages::tightest_run`] compares.
+const CANDIDATES: usize = 16;
 
 /// Consecutive pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,7 +38,8 @@ pub(crate) struct FreePages {
     groups: Vec<u32>,
     count: u64,
     first: usize,
-    first_run: usize,
+    /// By group: the shortest run that was searched there in vain.
+    too_long: Vec<u64>,
 }
 
 /// The bits of `extent` in each word it touches.
@@ -83,6 +88,7 @@ impl FreePages {
             let groups = words.div_ceil(GROUP);
             self.words.resize(groups * GROUP, 0);
             self.groups.resize(groups, 0);
+            self.too_long.resize(groups, u64::MAX);
         }
         for (word, mask) in masks(extent) {
             assert!(self.words[word] & mask == 0, "page freed twice in {extent:?}");
@@ -92,7 +98,8 @@ impl FreePages {
         self.count += extent.pages;
         let group = (extent.start / 64) as usize / GROUP;
         self.first = self.first.min(group);
-        self.first_run = self.first_run.min(group);
+        // A run that starts in the group before may have become longer.
+        self.too_long[group.saturating_sub(1)..words.div_ceil(GROUP).max(group)].fill(u64::MAX);
     }
 
     /// Takes pages; all of them must be free.
@@ -105,61 +112,68 @@ impl FreePages {
         self.count -= extent.pages;
     }
 
-    /// Starts a transaction: long runs are looked for from the front again.
-    pub(crate) fn rewind(&mut self) {
-        self.first_run = self.first;
+    /// The lowest run of at least `min` pages, at most `want` of them.
+    pub(crate) fn lowest_run(&mut self, min: u64, want: u64) -> Option<Extent> {
+        while self.groups.get(self.first) == Some(&0) {
+            self.first += 1;
+        }
+        self.run_from(self.first as u64 * GROUP_PAGES, min, want)
     }
 
-    /// Takes the lowest run of at least `min` pages, at most `want` of them.
-    pub(crate) fn run(&mut self, min: u64, want: u64) -> Option<Extent> {
+    /// The shortest of the lowest few runs that have at least `min` pages.
+    pub(crate) fn tightest_run(&mut self, min: u64) -> Option<Extent> {
+        let want = min.max(GROUP_PAGES);
+        let mut run = self.lowest_run(min, want)?;
+        let mut tightest = run;
+        for _ in 1..CANDIDATES {
+            // The rest of a very long run is no better, and an exact fit is the best.
+            if run.pages == want || tightest.pages == min {
+                break;
+            }
+            let Some(next) = self.run_from(run.end(), min, want) else { break };
+            run = next;
+            tightest = std::cmp::min_by_key(tightest, run, |run| run.pages);
+        }
+        Some(tightest)
+    }
+
+    /// The free pages in a row from `start`, at most `want`.
+    pub(crate) fn run_at(&self, start: u64, want: u64) -> Extent {
+        Extent { start, pages: self.length_at(start, want) }
+    }
+
+    /// The first run from `page` on that has at least `min` pages.
+    fn run_from(&mut self, page: u64, min: u64, want: u64) -> Option<Extent> {
         if self.count < min {
             return None;
         }
-        let single = min == 1;
-        let mut group = if single { self.first } else { self.first_run };
-        while group < self.groups.len() {
-            if u64::from(self.groups[group]) >= min
-                && let Some(extent) = self.run_in(group, min, want)
-            {
-                self.take(extent);
-                *(if single { &mut self.first } else { &mut self.first_run }) = group;
-                return Some(extent);
+        for group in (page / GROUP_PAGES) as usize..self.groups.len() {
+            if u64::from(self.groups[group]) < min.min(GROUP_PAGES) || self.too_long[group] <= min {
+                continue;
             }
-            if self.groups[group] == 0 && group == self.first {
-                self.first += 1;
+            let start = group as u64 * GROUP_PAGES;
+            match self.run_in(page.max(start)..start + GROUP_PAGES, min, want) {
+                None if page <= start => self.too_long[group] = min,
+                None => {}
+                found => return found,
             }
-            group += 1;
         }
-        *(if single { &mut self.first } else { &mut self.first_run }) = group;
         None
     }
 
-    /// Extends `run` to at most `want` pages by taking the free pages directly behind it. Takes none if that
-    /// would not give it `min` pages.
-    pub(crate) fn take_behind(&mut self, run: Extent, min: u64, want: u64) -> Extent {
-        let pages = self.length_at(run.end(), want - run.pages);
-        let enough = run.pages + pages >= min;
-        let behind = Extent { start: run.end(), pages: if enough { pages } else { 0 } };
-        self.take(behind);
-        behind
-    }
-
-    /// The first run that starts in `group` and has at least `min` pages; it may end in a later group.
-    fn run_in(&self, group: usize, min: u64, want: u64) -> Option<Extent> {
-        let mut page = (group * GROUP * 64) as u64;
-        let end = page + (GROUP * 64) as u64;
+    /// The first run that starts on one of these pages and has at least `min` pages.
+    fn run_in(&self, Range { start: mut page, end }: Range<u64>, min: u64, want: u64) -> Option<Extent> {
         while page < end {
             let rest = self.words[(page / 64) as usize] >> (page % 64);
             if rest == 0 {
                 page = (page / 64 + 1) * 64;
                 continue;
             }
-            page += u64::from(rest.trailing_zeros());
-            let pages = self.length_at(page, want);
-            if pages >= min {
-                return Some(Extent { start: page, pages });
+            let run = self.run_at(page + u64::from(rest.trailing_zeros()), want);
+            if run.pages >= min {
+                return Some(run);
             }
-            page += pages;
+            page = run.end();
         }
         None
     }
@@ -226,16 +240,24 @@ mod tests {
                             set.extend(extent.start..extent.end());
                         }
                     }
-                    2 => pages.rewind(),
+                    2 => {
+                        let min = rng.random_range(1..100);
+                        let (lowest, tightest) = (pages.lowest_run(min, 4096), pages.tightest_run(min));
+                        assert_eq!(lowest.is_some(), tightest.is_some());
+                        if let Some((lowest, run)) = lowest.zip(tightest) {
+                            assert!((min..=lowest.pages).contains(&run.pages));
+                            assert!((run.start..run.end()).all(|page| set.contains(&page)));
+                        }
+                    }
                     3 => {
-                        let extent = pages.run(1, 1);
+                        let extent = pages.lowest_run(1, 1).inspect(|extent| pages.take(*extent));
                         assert_eq!(extent.map(|extent| extent.start), set.pop_first());
                     }
                     _ => {
-                        pages.rewind();
                         let (min, want) = (rng.random_range(1..100), rng.random_range(100..300));
-                        match pages.run(min, want) {
+                        match pages.lowest_run(min, want) {
                             Some(extent) => {
+                                pages.take(extent);
                                 assert!((min..=want).contains(&extent.pages));
                                 let lowest = lowest_run(&set, min).unwrap();
                                 assert!(lowest == extent.start || 4096 - lowest % 4096 < min);

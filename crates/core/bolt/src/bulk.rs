@@ -14,13 +14,16 @@ use crate::db::{MODE, Options};
 use crate::error::{Error, Result};
 use crate::meta::{Meta, NO_FREELIST};
 use crate::page::{BUCKET_HEADER, ELEMENT, Element, HEADER, KEY_MAX, VALUE_MAX, write_branch, write_leaf};
-use crate::rebuild::{NewRoot, cut_branches, pair_pages};
+use crate::rebuild::{NewRoot, cut_branches};
 use crate::view::View;
 
 /// Bytes that are written at once.
 const WRITE: usize = 4 << 20;
 /// Branch pages' worth of entries that wait on a level, so that the last pages are never too small.
 const OPEN_PAGES: usize = 8;
+/// Two elements share a long leaf up to this size, which covers two values of 64 KiB with their keys. A read verifies the
+/// whole leaf, and beyond this size the unused part of a page hardly matters.
+const PAIR_BYTES_MAX: usize = 136 << 10;
 
 /// Elements of a leaf that is being filled, their bytes one after the other.
 #[derive(Default)]
@@ -123,13 +126,19 @@ impl BulkWriter {
         tree.last_key.clear();
         tree.last_key.extend_from_slice(key);
         let (used, size) = (tree.leaf.size(), ELEMENT + key.len() + value.len());
-        let is_pair =
-            tree.leaf.elements.len() == 1 && pair_pages(used - HEADER, size, self.page_size).is_some();
+        let is_pair = tree.leaf.elements.len() == 1 && self.is_pair(used - HEADER, size);
         if used + size > self.leaf_bytes && !tree.leaf.elements.is_empty() && !is_pair {
             self.flush_leaf(tree)?;
         }
         tree.leaf.push(bucket, key, value);
         Ok(())
+    }
+
+    /// Whether two elements take fewer pages in one leaf than in two. Such a leaf may be longer than others. bbolt puts at
+    /// least two elements into every leaf, so its copy would otherwise be smaller.
+    fn is_pair(&self, first: usize, second: usize) -> bool {
+        let pages = |bytes: usize| (HEADER + bytes).div_ceil(self.page_size);
+        first + second <= PAIR_BYTES_MAX && pages(first + second) < pages(first) + pages(second)
     }
 
     /// Adds a page of `size` bytes to the buffer and returns its id.

@@ -23,7 +23,7 @@ use crate::db::{Db, SyncMode};
 use crate::directory::Directory;
 use crate::error::{Error, Result};
 use crate::meta::{META_PAGE_USED, Meta, NO_FREELIST};
-use crate::new_pages::{Finished, NewPages, Output};
+use crate::new_pages::{Finished, NewPages, Output, Placement};
 use crate::page::{BUCKET_HEADER, BucketValue, HEADER, Header, Page, Pages, RawPage, Root};
 use crate::read::Bucket;
 use crate::rebuild::{NewRoot, Rebuild};
@@ -64,26 +64,33 @@ impl Db {
     /// The same; `built` is called between building the new pages and writing them, so that both can be
     /// measured.
     pub fn commit_watched(&mut self, batch: &Batch, built: &mut dyn FnMut()) -> Result<Committed> {
-        self.commit_to(false, batch, built)
+        match self.commit_to(Placement::Dense, batch, built) {
+            // On a full disk, any free page is better than none.
+            Err(Error::NoSpace { .. }) if self.free.count() > 0 => {
+                self.commit_to(Placement::Lowest, batch, built)
+            }
+            result => result,
+        }
     }
 
-    /// Applies `batch` as one transaction whose leaves go where there is room for whole ones, as far as possible. Any
-    /// other takes the lowest free pages, and makes shorter leaves of one that is too long for them.
-    pub(crate) fn commit_to_long_runs(&mut self, batch: &Batch) -> Result<Committed> {
-        self.commit_to(true, batch, &mut || ())
+    /// [`Db::commit`] with another use of the free pages.
+    pub(crate) fn commit_with(&mut self, placement: Placement, batch: &Batch) -> Result<Committed> {
+        self.commit_to(placement, batch, &mut || ())
     }
 
-    fn commit_to(&mut self, long_runs: bool, batch: &Batch, built: &mut dyn FnMut()) -> Result<Committed> {
+    fn commit_to(
+        &mut self,
+        placement: Placement,
+        batch: &Batch,
+        built: &mut dyn FnMut(),
+    ) -> Result<Committed> {
         self.check_writable()?;
         batch.check()?;
         self.release_pending();
         let state = self.state.clone();
         let new_pages = |free, buffer, output| {
             let mut new = NewPages::new(free, buffer, state.meta.high_water, state.pages.page_size);
-            new.output = output;
-            if long_runs {
-                new.seek_long_runs();
-            }
+            (new.output, new.placement) = (output, placement);
             new
         };
         let (mut output, part_bytes) = (Output::Buffer, self.options.stream_bytes);
@@ -139,7 +146,7 @@ impl Db {
         if buffer.capacity() >= bytes + bytes / 2 { buffer } else { Vec::with_capacity(2 * bytes) }
     }
 
-    /// Builds the pages of `batch`, to see where they would go. Nothing is written or changed.
+    /// Builds the pages of `batch`, to see where [`Placement::Lowest`] would put them. Nothing is written or changed.
     pub(crate) fn build_only(&self, batch: &Batch) -> Result<Finished> {
         batch.check()?;
         let state = &self.state;
@@ -187,7 +194,7 @@ impl Db {
         Ok(())
     }
 
-    fn sync(&mut self) -> Result<()> {
+    pub(crate) fn sync(&mut self) -> Result<()> {
         self.shared.file.sync_data().inspect_err(|_| self.broken = true)?;
         Ok(())
     }
@@ -202,7 +209,8 @@ impl Db {
         while let Some((txid, _)) = self.pending.front()
             && *txid <= oldest.min(durable)
         {
-            let (_, extents) = self.pending.pop_front().expect("looked at it");
+            let (txid, extents) = self.pending.pop_front().expect("looked at it");
+            self.released = txid;
             for extent in extents {
                 self.pending_pages -= extent.pages;
                 self.free.release(extent);

@@ -45,7 +45,7 @@ pub enum SyncMode {
 pub struct Options {
     /// Page size of a new file; an existing one keeps its own.
     pub page_size: u32,
-    /// Most pages of a leaf, unless a single entry needs more. Go writes leaves of one page; longer ones
+    /// Most pages of a leaf, unless a few large entries need more. Go writes leaves of one page; longer ones
     /// waste less room when entries have about 1 KB.
     pub leaf_pages: u32,
     /// When commits become durable.
@@ -104,11 +104,13 @@ pub struct Db {
     /// Pages freed by each transaction that a meta or a view may still reach.
     pub(crate) pending: VecDeque<(u64, Vec<Extent>)>,
     pub(crate) pending_pages: u64,
+    /// The newest transaction whose freed pages are in `free`. Only metas before it can reach those.
+    pub(crate) released: u64,
     pub(crate) buffer: Vec<u8>,
     /// Bytes from the start of the file that are known to have blocks on the device.
     reserved: u64,
     /// The file's length.
-    len: u64,
+    pub(crate) len: u64,
     /// What the file takes on the device.
     pub(crate) allocated: u64,
     map_bytes: u64,
@@ -202,6 +204,7 @@ impl Db {
             free,
             pending: VecDeque::new(),
             pending_pages: 0,
+            released: meta.txid,
             buffer: Vec::new(),
             reserved: 0,
             len,

@@ -7,6 +7,7 @@
 //!
 //! Only the bucket with the leaf directory is looked at. In etcd's files it has nearly all pages.
 
+use std::num::NonZeroUsize;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -16,6 +17,7 @@ use crate::batch::{Batch, Op, Reserve};
 use crate::directory::Place;
 use crate::error::Result;
 use crate::page::{HEADER, LEAF_SPAN, Page};
+use crate::rebuild::LeafShape;
 use crate::view::State;
 
 /// Leaves of one look, and looks of one step.
@@ -27,6 +29,11 @@ const SKIP_ONE_IN: usize = 64;
 /// would mean that each defragmentation rewrites the whole file for a little room.
 const GAIN_MIN: u64 = 4;
 const GAIN_ONE_IN: u64 = 4;
+
+/// Leaves that are read to estimate what those of a single element waste. A smaller bucket is not worth the effort.
+const SAMPLE: usize = 128;
+/// They are merged if they waste more than one in this many of all bytes.
+const SINGLES_WASTE_ONE_IN: usize = 20;
 
 /// How far the search has come. It goes from the last leaf to the first, as joining leaves changes only the numbers of
 /// those behind them.
@@ -90,10 +97,23 @@ impl Joins {
     }
 }
 
-/// The last of the first `end` leaves, in key order: at least one, else at most `leaves_max` with `pages_max` pages.
-fn leaves_before(state: &State, end: usize, leaves_max: usize, pages_max: u64) -> Result<Vec<Page<'_>>> {
-    let start = end.saturating_sub(leaves_max);
-    let places: Vec<Place> = state.directory.places().skip(start).take(end - start).collect();
+/// Whether much space is wasted by leaves of a single element. [`Joins`] does not find them, because they take fewer pages
+/// only in a long run of free ones. Earlier releases wrote them under scattered updates, and moves into short runs do.
+pub(crate) fn has_sparse_singles(state: &State, leaf_pages: u32) -> Result<bool> {
+    let Some(step) = NonZeroUsize::new(state.directory.len() / SAMPLE) else { return Ok(false) };
+    let shape = LeafShape { page_size: state.pages.page_size, usual_pages: leaf_pages as usize };
+    let (mut length, mut waste) = (0, 0);
+    for leaf in read_leaves(state, state.directory.places().step_by(step.get()).collect())? {
+        let leaf_length = leaf.span() as usize * shape.page_size;
+        length += leaf_length;
+        if leaf.count() == 1 && shape.is_sparse(1, leaf.element(0)?.size()) {
+            waste += leaf_length - leaf.element(0)?.size();
+        }
+    }
+    Ok(waste * SINGLES_WASTE_ONE_IN > length)
+}
+
+fn read_leaves(state: &State, places: Vec<Place>) -> Result<Vec<Page<'_>>> {
     // The disk reads all of them at the same time.
     for place in &places {
         let (offset, len) = (state.pages.offset(place.page), state.pages.offset(LEAF_SPAN));
@@ -108,6 +128,13 @@ fn leaves_before(state: &State, end: usize, leaves_max: usize, pages_max: u64) -
         }
         leaves.push(page);
     }
+    Ok(leaves)
+}
+
+/// The last of the first `end` leaves, in key order: at least one, else at most `leaves_max` with `pages_max` pages.
+fn leaves_before(state: &State, end: usize, leaves_max: usize, pages_max: u64) -> Result<Vec<Page<'_>>> {
+    let start = end.saturating_sub(leaves_max);
+    let mut leaves = read_leaves(state, state.directory.places().skip(start).take(end - start).collect())?;
     let mut pages = 0;
     let fits = |leaf: &&Page<'_>| {
         pages += leaf.span();

@@ -9,8 +9,9 @@
 //! touching all of them in one commit, which fills its leaves one after the other.
 //!
 //! Leaves with large values leave gaps that are too short for another such leaf. If these gaps add up, the
-//! file is cleared window by window: all leaves of a window move to wherever there is room, and leaves from
-//! the end of the file then fill the window without gaps.
+//! file is cleared window by window: all leaves of a window move to the space of the previous one, or to wherever there
+//! is room, and leaves from the end of the file then fill the last one. If leaves of a single element waste much space,
+//! all windows are cleared, and those leaves are merged on their way.
 //!
 //! A small file is then packed more tightly (`pack.rs`).
 //!
@@ -24,7 +25,8 @@ use crate::alloc::Extent;
 use crate::batch::{Batch, BucketChange, Op, Reserve};
 use crate::db::Db;
 use crate::error::{Error, Result};
-use crate::join::Joins;
+use crate::join::{Joins, has_sparse_singles};
+use crate::new_pages::Placement;
 use crate::page::{Page, Pages, Root};
 use crate::read::Bucket;
 use crate::rebuild::height;
@@ -46,6 +48,9 @@ const SETTLE_COMMITS: u32 = 4;
 
 /// Pages of a window that is cleared at once: 16 MB, several leaves of the largest values that etcd accepts.
 const WINDOW_PAGES: u64 = 4096;
+/// When all windows are cleared, a small file has about this many, so that it grows only a little meanwhile.
+const MERGE_WINDOWS: u64 = 32;
+const MERGE_WINDOW_PAGES_MIN: u64 = 128;
 /// Clearing gaps is worth it when more than one in this many pages lies in them.
 const GAPS_ONE_IN: u64 = 40;
 
@@ -68,6 +73,7 @@ pub(crate) struct Moves {
     is_window: bool,
     /// All windows before this page are done.
     cleared: u64,
+    sweep: Sweep,
     round: u32,
     moved: u64,
     /// Whether some leaves could not be moved in this round for want of room. There may be room in the next
@@ -85,6 +91,7 @@ impl Moves {
             pages,
             is_window: false,
             cleared,
+            sweep: Sweep::Undecided,
             round,
             moved: 0,
             left: false,
@@ -114,6 +121,15 @@ enum Phase {
     Pack,
     /// Cutting the file.
     Cut,
+}
+
+/// Why windows are cleared, from the front of the file to its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Sweep {
+    Undecided,
+    /// To merge leaves of one element. This clears all windows, and leaves some gaps for the next sweep.
+    Merge,
+    Gaps,
 }
 
 /// What is left to do after a defragmentation because a view still held pages that it had freed.
@@ -256,7 +272,7 @@ impl Db {
             let pages_max = free.clamp(JOINED_MIN, JOINED_MAX);
             let joined = joins.find(&self.state, self.options.leaf_pages, pages_max)?;
             if joined.pages > 0 {
-                match self.commit_to_long_runs(&joined.batch) {
+                match self.commit(&joined.batch) {
                     Ok(_) => {
                         progress.moved_pages = joined.pages;
                         moves.moved += joined.pages;
@@ -292,7 +308,12 @@ impl Db {
         // file.
         let room = moves.is_window || self.free.count() >= 2 * group.pages + 8;
         if group.leaves > 0 && room {
-            match self.commit(&group.batch) {
+            let placement = if moves.is_window && moves.sweep == Sweep::Merge {
+                Placement::DenseOnly
+            } else {
+                Placement::Lowest
+            };
+            match self.commit_with(placement, &group.batch) {
                 Ok(_) => {}
                 // The disk is full: the gaps stay, and the file is as long as it was.
                 Err(Error::NoSpace { .. }) if moves.is_window => {
@@ -316,15 +337,24 @@ impl Db {
     /// or the end.
     fn after_round(&mut self, moves: &Moves, size_limit: u64) -> Result<Moves> {
         let (target, is_long) = (self.move_target(), self.is_above_target() && moves.packs == 0);
-        if is_long && (moves.moved > 0 || moves.left) && moves.round < ROUNDS_MAX {
-            return Ok(Moves::round(moves.round + 1, target, moves.cleared));
+        let round = |number: u32| Moves { sweep: moves.sweep, ..Moves::round(number, target, moves.cleared) };
+        if !moves.is_window && is_long && (moves.moved > 0 || moves.left) && moves.round < ROUNDS_MAX {
+            return Ok(round(moves.round + 1));
         }
         // Pages that were freed and still cannot be reused are held by a view. A window would stay full of
         // them.
         let is_held = self.pending_pages > WINDOW_PAGES / GAPS_ONE_IN;
-        let fits = (self.state.meta.high_water + WINDOW_PAGES) * u64::from(self.page_size()) < size_limit;
-        match self.next_window(moves.cleared) {
-            Some(pages) if is_long && !is_held && fits => Ok(Moves::window(pages)),
+        let (sweep, window) = self.next_window(moves)?;
+        let fits = |window: &Range<u64>| {
+            // Merging moves the neighbors of a window's leaves too.
+            let growth = (window.end - window.start) * if sweep == Sweep::Merge { 2 } else { 1 };
+            (self.state.meta.high_water + growth) * u64::from(self.page_size()) < size_limit
+        };
+        match window.filter(|_| is_long || sweep == Sweep::Merge) {
+            // After its last window, a sweep has left one long gap for the end of the file.
+            Some(_) if moves.is_window && sweep != moves.sweep => Ok(round(moves.round + 1)),
+            Some(pages) if !is_held && fits(&pages) => Ok(Moves { sweep, ..Moves::window(pages) }),
+            _ if moves.is_window => Ok(round(moves.round + 1)),
             _ if self.is_worth_packing() && moves.packs < PACKS_MAX => Ok(Moves {
                 phase: Phase::Pack,
                 packs: moves.packs,
@@ -340,7 +370,7 @@ impl Db {
         // While an older view is held, a move takes free pages and gives none back.
         let batch = if self.is_held_back() && self.pending_pages > 0 { None } else { self.best_packing()? };
         if let Some(batch) = batch {
-            self.commit(&batch)?;
+            self.commit_with(Placement::Lowest, &batch)?;
             moves.packs += 1;
             moves.phase = Phase::Settle(SETTLE_COMMITS);
         } else {
@@ -360,8 +390,23 @@ impl Db {
         Ok(Moves { phase: Phase::Cut, ..Moves::round(moves.round, 0, moves.cleared) })
     }
 
+    /// The next window to clear, and the sweep that it belongs to.
+    fn next_window(&self, moves: &Moves) -> Result<(Sweep, Option<Range<u64>>)> {
+        let merges = match moves.sweep {
+            Sweep::Undecided => moves.packs == 0 && has_sparse_singles(&self.state, self.options.leaf_pages)?,
+            Sweep::Merge => true,
+            Sweep::Gaps => return Ok((Sweep::Gaps, self.window_with_gaps(moves.cleared))),
+        };
+        let live = self.live_pages();
+        if merges && moves.cleared < live {
+            let pages = (live / MERGE_WINDOWS).clamp(MERGE_WINDOW_PAGES_MIN, WINDOW_PAGES);
+            return Ok((Sweep::Merge, Some(moves.cleared..moves.cleared + pages)));
+        }
+        Ok((Sweep::Gaps, self.window_with_gaps(0)))
+    }
+
     /// The next window from page `from` on that has gaps; `None` when there are few gaps in all.
-    fn next_window(&self, from: u64) -> Option<Range<u64>> {
+    fn window_with_gaps(&self, from: u64) -> Option<Range<u64>> {
         let live = self.live_pages();
         let gaps = self.state.meta.high_water - live;
         let mut start = from;

@@ -3,9 +3,6 @@
 use crate::alloc::{Extent, FreePages};
 use crate::writeback::PageWriter;
 
-/// Pages taken from the allocator at once; what is left of a run goes back when the commit is built.
-const RUN: u64 = 256;
-
 /// A new page's place in the file and in the buffer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Built {
@@ -26,23 +23,29 @@ pub(crate) enum Output {
     Stream { writer: PageWriter, part_bytes: usize },
 }
 
+/// How a commit uses runs of free pages that are too short for a full leaf. A short leaf can waste half of its pages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Placement {
+    /// It uses them for leaves of at least two elements, and only if the file would otherwise grow.
+    Dense,
+    /// It leaves them free.
+    DenseOnly,
+    /// It uses the lowest run that has space for one element, and rewrites as few leaves as possible.
+    Lowest,
+}
+
 /// The pages of one commit under construction. No page in use changes, so a commit that cannot be built or has no room
 /// is dropped with [`NewPages::abandon`].
 pub(crate) struct NewPages {
     pub(crate) output: Output,
+    pub(crate) placement: Placement,
     page_size: usize,
     free: FreePages,
-    /// High-water mark of the old state. Like Go, a commit does not lower it, unless asked to.
-    old_high_water: u64,
     high_water: u64,
-    /// What is left of the run that pages are being taken from.
-    run: Extent,
-    /// Whether a run must have room for all that is wanted, while there is such a run.
-    seeks_long_runs: bool,
-    /// Runs taken from `free`, to be given back when the commit is abandoned.
+    /// The pages that were taken from `free`, to be given back when the commit is abandoned.
     taken: Vec<Extent>,
-    /// Ends of runs that were too short for a page.
-    left_over: Vec<Extent>,
+    /// No free run has this many pages. A commit frees none for itself, so that stays true.
+    too_long: u64,
     buffer: Vec<u8>,
     built: Vec<Built>,
     freed: Vec<Extent>,
@@ -58,33 +61,20 @@ pub(crate) struct Finished {
 }
 
 impl NewPages {
-    pub(crate) fn new(
-        mut free: FreePages,
-        mut buffer: Vec<u8>,
-        high_water: u64,
-        page_size: usize,
-    ) -> NewPages {
-        free.rewind();
+    pub(crate) fn new(free: FreePages, mut buffer: Vec<u8>, high_water: u64, page_size: usize) -> NewPages {
         buffer.clear();
         NewPages {
             output: Output::Buffer,
+            placement: Placement::Lowest,
             page_size,
             free,
-            old_high_water: high_water,
             high_water,
-            run: Extent { start: 0, pages: 0 },
-            seeks_long_runs: false,
             taken: Vec::new(),
-            left_over: Vec::new(),
+            too_long: u64::MAX,
             buffer,
             built: Vec::new(),
             freed: Vec::new(),
         }
-    }
-
-    /// From now on, prefers free pages that lie side by side to lower ones.
-    pub(crate) fn seek_long_runs(&mut self) {
-        self.seeks_long_runs = true;
     }
 
     pub(crate) fn page_size(&self) -> usize {
@@ -93,7 +83,7 @@ impl NewPages {
 
     /// High-water mark if the commit were finished now.
     pub(crate) fn high_water(&self) -> u64 {
-        if self.is_at_end(self.run) { self.run.start } else { self.high_water }
+        self.high_water
     }
 
     /// Free pages that the commit does not take, as far as they lie in long runs.
@@ -101,77 +91,57 @@ impl NewPages {
         self.free.in_runs()
     }
 
-    /// Whether `run` is the new end of the file, so that giving it back makes the file grow less.
-    fn is_at_end(&self, run: Extent) -> bool {
-        run.end() == self.high_water && run.start >= self.old_high_water
-    }
-
     /// Records that the running commit no longer uses `extent` of the old state.
     pub(crate) fn free(&mut self, extent: Extent) {
         self.freed.push(extent);
     }
 
-    /// How many consecutive pages there are for the next page: at least `min`, at most `want`.
-    /// [`NewPages::add`] takes them.
-    pub(crate) fn available(&mut self, min: u64, want: u64) -> u64 {
-        let ask = RUN.max(want);
-        let least = if self.seeks_long_runs { want } else { min };
-        if self.run.pages > 0 && self.run.pages < least {
-            // The pages behind the run may be free, too. Leaving the end of the run unused would leave gaps
-            // between long pages.
-            let behind = self.free.take_behind(self.run, least, ask);
-            if behind.pages > 0 {
-                self.taken.push(behind);
-                self.run.pages += behind.pages;
-            }
-        }
-        if self.seeks_long_runs && self.run.pages < want {
-            self.take_long_run(want, ask);
-        }
-        if self.run.pages < min {
-            self.put_back_run();
-            self.run = match self.free.run(min, ask) {
-                Some(extent) => {
-                    self.taken.push(extent);
-                    extent
-                }
-                None => {
-                    let extent = Extent { start: self.high_water, pages: ask };
-                    self.high_water += ask;
-                    extent
-                }
-            };
-        }
-        self.run.pages.min(want)
+    /// At least `min` and at most `want` free pages: those that follow the last page of this commit, so that both are
+    /// written at once, or else the lowest.
+    pub(crate) fn next_run(&mut self, min: u64, want: u64) -> Option<Extent> {
+        let following = self.taken.last().map(|last| self.free.run_at(last.end(), want));
+        following
+            .filter(|run| run.pages >= min)
+            .or_else(|| self.search(min, |free| free.lowest_run(min, want)))
     }
 
-    fn take_long_run(&mut self, want: u64, ask: u64) {
-        if let Some(extent) = self.free.run(want, ask) {
-            self.put_back_run();
-            self.taken.push(extent);
-            self.run = extent;
-        } else {
-            // Shorter runs are looked for from the front.
-            self.free.rewind();
-            self.seeks_long_runs = false;
-        }
+    /// A free run of at least `min` pages that is not much longer. That keeps long runs for the leaves that need them.
+    pub(crate) fn tightest_run(&mut self, min: u64) -> Option<Extent> {
+        self.search(min, |free| free.tightest_run(min))
     }
 
-    fn put_back_run(&mut self) {
-        let run = std::mem::replace(&mut self.run, Extent { start: 0, pages: 0 });
-        if self.is_at_end(run) {
-            self.high_water = run.start;
-        } else if run.pages > 0 {
-            self.left_over.push(run);
+    fn search(&mut self, min: u64, find: impl FnOnce(&mut FreePages) -> Option<Extent>) -> Option<Extent> {
+        if min >= self.too_long {
+            return None;
         }
+        let run = find(&mut self.free);
+        if run.is_none() {
+            self.too_long = min;
+        }
+        run
     }
 
-    /// Takes `pages` of those that [`NewPages::available`] promised. `write` is given the id and appends the
-    /// page's bytes; the rest of the last page is zeroed.
+    /// [`NewPages::add_in`] for a page whose length is fixed.
     pub(crate) fn add(&mut self, pages: u64, write: impl FnOnce(&mut Vec<u8>, u64)) -> u64 {
-        assert!(pages > 0 && pages <= self.run.pages, "{pages} pages of a run of {}", self.run.pages);
-        let id = self.run.start;
-        self.run = Extent { start: id + pages, pages: self.run.pages - pages };
+        let run = self.next_run(pages, pages);
+        self.add_in(run, pages, write)
+    }
+
+    /// Takes the first `pages` of a free run, or appends them to the file if there is none. `write` is given the id and
+    /// appends the page's bytes; the rest of the last page is zeroed.
+    pub(crate) fn add_in(
+        &mut self,
+        run: Option<Extent>,
+        pages: u64,
+        write: impl FnOnce(&mut Vec<u8>, u64),
+    ) -> u64 {
+        assert!(pages > 0, "a page has a header");
+        let id = run.map_or(self.high_water, |run| run.start);
+        if run.is_some() {
+            self.take(Extent { start: id, pages });
+        } else {
+            self.high_water += pages;
+        }
         match &mut self.output {
             Output::Discard => return id,
             Output::Stream { writer, part_bytes } if self.buffer.len() >= *part_bytes => {
@@ -190,6 +160,14 @@ impl NewPages {
         id
     }
 
+    fn take(&mut self, extent: Extent) {
+        self.free.take(extent);
+        match self.taken.last_mut() {
+            Some(last) if last.end() == extent.start => last.pages += extent.pages,
+            _ => self.taken.push(extent),
+        }
+    }
+
     /// Drops the commit and returns the free pages as they were before it, and the buffer.
     pub(crate) fn abandon(mut self) -> (FreePages, Vec<u8>) {
         for extent in self.taken {
@@ -200,21 +178,8 @@ impl NewPages {
     }
 
     /// Ends the building. The commit is then written; if that fails, the database takes no more commits. With
-    /// `lower`, free pages at the end of the file are left out of it.
+    /// `lower`, free pages at the end of the file are left out of it. Like upstream etcd, other commits keep them.
     pub(crate) fn finish(mut self, lower: bool) -> Finished {
-        self.put_back_run();
-        // Left-overs at the end of the file lower the high-water mark. Sorting makes sure that all of these
-        // are found, in whatever order they were left. The others are free pages below the mark.
-        self.left_over.sort_unstable();
-        while let Some(last) = self.left_over.last().copied()
-            && self.is_at_end(last)
-        {
-            self.high_water = last.start;
-            self.left_over.pop();
-        }
-        for extent in self.left_over {
-            self.free.release(extent);
-        }
         if lower {
             let pages = self.free.trailing(self.high_water);
             self.high_water -= pages;

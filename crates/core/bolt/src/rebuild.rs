@@ -14,19 +14,20 @@
 //! 4. Keys leave each level in strictly ascending order; an old file that breaks this is refused.
 //! 5. Every old page is either referenced by the new tree or recorded as freed, once.
 
+mod leaf_cut;
 mod shape;
 
 use bytes::Bytes;
 
+pub(crate) use self::leaf_cut::LeafShape;
+use self::leaf_cut::{Cut, Flush, LONG_LEAF_COUNT_MAX};
 use self::shape::child_bytes;
-pub(crate) use self::shape::{cut_branches, height, pair_pages};
+pub(crate) use self::shape::{cut_branches, height};
 use crate::alloc::Extent;
 use crate::batch::Op;
 use crate::error::{Error, Result};
-use crate::new_pages::NewPages;
-use crate::page::{
-    BUCKET_HEADER, COUNT_MAX, ELEMENT, Element, HEADER, Page, Pages, Root, write_branch, write_leaf,
-};
+use crate::new_pages::{NewPages, Placement};
+use crate::page::{BUCKET_HEADER, ELEMENT, Element, HEADER, Page, Pages, Root, write_branch, write_leaf};
 
 /// Entries are written out once this many pages' worth is waiting.
 const OPEN_PAGES: usize = 8;
@@ -51,18 +52,6 @@ pub(crate) struct LeafChanges<'a> {
     pub(crate) removed_root: Option<u64>,
 }
 
-/// How a level is written out.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Flush {
-    /// More follows: hold enough back that the rest is never too small.
-    KeepTail,
-    /// Nothing follows: the last two pages share what is left.
-    Close,
-    /// Nothing follows, and the tree grows at its end: fill the pages, as the next commit will rewrite the
-    /// last one.
-    CloseFull,
-}
-
 #[derive(Default)]
 struct Leaves<'a> {
     held: Option<Child<'a>>,
@@ -82,8 +71,7 @@ struct Branches<'a> {
 pub(crate) struct Rebuild<'n, 'a> {
     old: &'a Pages,
     new: &'n mut NewPages,
-    /// Bytes a leaf may have, header included, unless it holds one large element or a pair (see [`pair_pages`]).
-    leaf_bytes: usize,
+    shape: LeafShape,
     /// Whether the tree is the bucket of buckets, in which every put is a bucket.
     puts_are_buckets: bool,
     /// See [`crate::BucketChange::keeps_corrupt_leaves`].
@@ -105,11 +93,11 @@ impl<'n, 'a> Rebuild<'n, 'a> {
         leaf_pages: u32,
         puts_are_buckets: bool,
     ) -> Self {
-        let leaf_bytes = leaf_pages.max(1) as usize * new.page_size();
+        let shape = LeafShape { page_size: new.page_size(), usual_pages: leaf_pages.max(1) as usize };
         Rebuild {
             old,
             new,
-            leaf_bytes,
+            shape,
             puts_are_buckets,
             keeps_corrupt_leaves: false,
             leaves: Leaves::default(),
@@ -270,7 +258,7 @@ impl<'n, 'a> Rebuild<'n, 'a> {
         self.last_is_new = false;
         self.leaves.bytes += element.size();
         self.leaves.open.push(element);
-        if self.leaves.bytes > OPEN_PAGES * self.leaf_bytes {
+        if self.leaves.bytes > OPEN_PAGES * self.shape.capacity() {
             self.flush_leaves(Flush::KeepTail)?;
         }
         Ok(())
@@ -288,18 +276,16 @@ impl<'n, 'a> Rebuild<'n, 'a> {
         let open = std::mem::take(&mut self.leaves.open);
         let mut left = self.leaves.bytes;
         let mut start = 0;
-        let capacity = self.leaf_bytes - HEADER;
-        // The last element may form a pair with the next one.
-        while start < open.len()
-            && (flush != Flush::KeepTail || (left > 2 * capacity && start + 1 < open.len()))
-        {
-            let share = flush == Flush::Close && left > capacity && left <= 2 * capacity;
-            let target = if share { left.div_ceil(2) } else { capacity };
-            let (end, bytes, id) = self.write_one_leaf(&open[start..], left, target);
+        // The last elements may share a long leaf with the next ones.
+        let is_tail = |start: usize, left: usize, shape: LeafShape| {
+            left <= 2 * shape.capacity() || start + LONG_LEAF_COUNT_MAX >= open.len()
+        };
+        while start < open.len() && !(flush == Flush::KeepTail && is_tail(start, left, self.shape)) {
+            let (cut, id) = self.write_one_leaf(&open[start..], left, flush);
             self.changes.added.push((open[start].key, id));
             self.emit(0, open[start].key, id)?;
-            left -= bytes;
-            start += end;
+            left -= cut.bytes;
+            start += cut.count;
         }
         self.leaves.bytes = left;
         self.leaves.open = open;
@@ -307,34 +293,21 @@ impl<'n, 'a> Rebuild<'n, 'a> {
         Ok(())
     }
 
-    /// Writes a leaf of the first elements: about `target` of `left` bytes, as far as the current run of free
-    /// pages allows. Returns how many elements and bytes it took, and its page.
-    fn write_one_leaf(
-        &mut self,
-        elements: &[Element<'a>],
-        left: usize,
-        target: usize,
-    ) -> (usize, usize, u64) {
-        let page_size = self.new.page_size();
-        let pages_for = |bytes: usize| (HEADER + bytes).div_ceil(page_size) as u64;
-        let min = pages_for(elements[0].size());
-        let pair =
-            elements.get(1).and_then(|second| pair_pages(elements[0].size(), second.size(), page_size));
-        let want = pages_for(left.min(target)).max(pair.map_or(min, |pages| pages as u64));
-        let room = self.new.available(min, want) as usize * page_size - HEADER;
-        let mut bytes = 0;
-        let mut count = 0;
-        for element in elements.iter().take(COUNT_MAX) {
-            if bytes + element.size() > room || (bytes >= target && !(count == 1 && pair.is_some())) {
-                break;
+    /// Writes a leaf of the first of `elements`, which have `total` bytes, as the free pages allow. Returns its page too.
+    fn write_one_leaf(&mut self, elements: &[Element<'a>], total: usize, flush: Flush) -> (Cut, u64) {
+        let cuts = self.shape.cuts(elements.iter().map(Element::size), total, flush);
+        let (best, placement) = (cuts.best(u64::MAX), self.new.placement);
+        let run = cuts.run_lengths(best, placement).find_map(|min| {
+            if best.is_long && placement == Placement::Dense {
+                self.new.tightest_run(min)
+            } else {
+                self.new.next_run(min, best.pages)
             }
-            bytes += element.size();
-            count += 1;
-        }
-        let pages = pages_for(bytes);
-        let id =
-            self.new.add(pages, |buffer, id| write_leaf(buffer, id, pages as u32 - 1, &elements[..count]));
-        (count, bytes, id)
+        });
+        let cut = run.filter(|run| run.pages < best.pages).map_or(best, |run| cuts.best(run.pages));
+        let write =
+            |buffer: &mut Vec<u8>, id| write_leaf(buffer, id, cut.pages as u32 - 1, &elements[..cut.count]);
+        (cut, self.new.add_in(run, cut.pages, write))
     }
 
     /// A page of `height` is complete: it becomes an entry one level up.
@@ -379,7 +352,6 @@ impl<'n, 'a> Rebuild<'n, 'a> {
             }
             let bytes = HEADER + children.iter().map(child_bytes).sum::<usize>();
             let pages = bytes.div_ceil(self.new.page_size()) as u64;
-            self.new.available(pages, pages);
             let id = self.new.add(pages, |buffer, id| write_branch(buffer, id, pages as u32 - 1, children));
             self.emit(height, children[0].0, id)?;
             start = end;
@@ -406,6 +378,14 @@ impl<'n, 'a> Rebuild<'n, 'a> {
         level.open.is_empty() || (level.open.len() >= 2 && level.bytes >= enough)
     }
 
+    /// Whether the open entries of a level would waste so much of their pages that the next page is merged with them.
+    fn is_sparse(&self, height: usize) -> bool {
+        height == 0
+            && self.new.placement != Placement::Lowest
+            && self.has_open(0)
+            && self.shape.is_sparse(self.leaves.open.len(), self.leaves.bytes)
+    }
+
     fn has_open(&self, height: usize) -> bool {
         if height == 0 { !self.leaves.open.is_empty() } else { !self.branches[height - 1].open.is_empty() }
     }
@@ -421,7 +401,7 @@ impl<'n, 'a> Rebuild<'n, 'a> {
             if !pending {
                 continue;
             }
-            if !self.can_close(below) && !self.must_keep(id, height) {
+            if (!self.can_close(below) || self.is_sparse(below)) && !self.must_keep(id, height) {
                 return self.open(height, key, id);
             }
             self.flush(below, Flush::Close)?;
@@ -464,7 +444,6 @@ impl<'n, 'a> Rebuild<'n, 'a> {
                 return Ok(NewRoot::Inline(value));
             }
             if self.leaves.open.is_empty() {
-                self.new.available(1, 1);
                 let id = self.new.add(1, |buffer, id| write_leaf(buffer, id, 0, &[]));
                 self.changes.added.push((&[], id));
                 return Ok(NewRoot::Tree(id));

@@ -18,6 +18,10 @@ use crate::read::Bucket;
 /// Pages of a usual leaf. Its length is known only from its first page.
 const LEAF_PAGES: usize = 4;
 
+/// One commit of deletions may rewrite this share of the file even without free pages, but at least these bytes.
+const REWRITE_ONE_IN: u64 = 128;
+const REWRITE_BYTES_MIN: u64 = 256 << 10;
+
 /// Sizes of a database file, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sizes {
@@ -270,6 +274,23 @@ impl View {
             }
         }
         Near(guess)
+    }
+
+    /// How many of these ascending keys of the directory's bucket one commit should delete; at least one. A commit needs
+    /// space for a copy of each leaf that it changes, and only later commits can reuse the originals. Scattered deletions
+    /// would therefore double the file. No leaf is read.
+    pub fn deletions_per_commit(&self, keys: impl Iterator<Item = impl AsRef<[u8]>>) -> usize {
+        let State { directory, sizes, .. } = self.state();
+        let free = sizes.total - sizes.in_use;
+        let bytes = (free / 2).max(sizes.total / REWRITE_ONE_IN).max(REWRITE_BYTES_MIN);
+        let leaves_max = bytes.div_ceil((sizes.live / directory.len().max(1) as u64).max(1));
+        let (mut last, mut leaves) = (None, 0);
+        let is_within = |key: &_| {
+            let leaf = directory.guess(AsRef::as_ref(key)).map(|target| target.page);
+            leaves += u64::from(std::mem::replace(&mut last, leaf) != leaf);
+            leaves <= leaves_max
+        };
+        keys.take_while(is_within).count()
     }
 
     /// Tells the kernel to read the leaf that probably holds `key`, and does not wait for the device.

@@ -187,6 +187,11 @@ impl Store {
         self.active.ops()
     }
 
+    /// Deletions of compactions that are in no batch yet.
+    pub fn gathered_deletes(&self) -> usize {
+        self.active.view().deletes.len()
+    }
+
     /// About the size that the file will have: its size now, plus what waits to be written.
     pub fn size_estimate(&self) -> u64 {
         self.file.sizes().total + self.unflushed_bytes() as u64
@@ -215,11 +220,18 @@ impl Store {
     /// Takes what has been applied as a batch for the file, even if only the consistent index has moved. `None` if
     /// nothing has, or if the last batch has not been committed yet. Call this between transactions.
     pub fn freeze_all(&mut self) -> Option<Batch> {
-        self.freeze_pending().map(|pending| pending.build())
+        self.freeze(self.deletes_max).map(|pending| pending.build())
     }
 
-    /// As [`Store::freeze_all`], but leaves most of the work to the thread that commits the batch.
+    /// As [`Store::freeze_all`], but leaves most of the work to the thread that commits the batch. It also leaves
+    /// deletions of a compaction for later batches if they would make the file longer.
     pub fn freeze_pending(&mut self) -> Option<PendingBatch> {
+        let dead = self.active.dead_records();
+        let fitting = self.file.deletions_per_commit(dead.iter().map(|dead| dead.revision().key()));
+        self.freeze(if fitting < dead.len() { self.deletes_max.min(fitting) } else { self.deletes_max })
+    }
+
+    fn freeze(&mut self, deletes_max: usize) -> Option<PendingBatch> {
         if self.frozen.is_some() {
             return None;
         }
@@ -234,7 +246,7 @@ impl Store {
         if !self.has_changes() {
             return None;
         }
-        let (frozen, batch) = self.active.freeze(std::mem::take(&mut self.create), self.deletes_max);
+        let (frozen, batch) = self.active.freeze(std::mem::take(&mut self.create), deletes_max);
         self.frozen = Some(Arc::new(frozen));
         Some(batch)
     }

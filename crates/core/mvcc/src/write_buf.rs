@@ -295,6 +295,11 @@ impl WriteBuf {
         self.changes + self.view.deletes.len() + self.side.len()
     }
 
+    /// The records that compactions have removed, sorted.
+    pub(crate) fn dead_records(&self) -> Vec<DeadRecord> {
+        Dead::sorted(&self.view)
+    }
+
     /// Empties the buffer. Returns what readers keep seeing, and the batch for the file. The batch deletes at
     /// most `deletes_max` older records; the other deletes wait in the buffer.
     pub(crate) fn freeze(&mut self, create: Vec<Bucket>, deletes_max: usize) -> (Frozen, PendingBatch) {
@@ -374,10 +379,15 @@ struct Dead {
 }
 
 impl Dead {
+    fn sorted(view: &BufView) -> Vec<DeadRecord> {
+        let mut dead: Vec<DeadRecord> = view.deletes.iter().copied().collect();
+        dead.sort_unstable();
+        dead.dedup();
+        dead
+    }
+
     fn of(view: &BufView, deletes_max: usize) -> Dead {
-        let mut now: Vec<DeadRecord> = view.deletes.iter().copied().collect();
-        now.sort_unstable();
-        now.dedup();
+        let mut now = Dead::sorted(view);
         let own = view.first().map_or(now.len(), |first| now.partition_point(|dead| dead.revision() < first));
         let mut unwritten = now.split_off(own);
         let mut later = now.split_off(own.min(deletes_max));

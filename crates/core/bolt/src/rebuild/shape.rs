@@ -1,20 +1,8 @@
-//! The shape of a tree: its height, and how entries are divided among pages.
+//! The shape of a tree: its height, and how children are divided among branch pages.
 
 use super::Child;
 use crate::error::Result;
 use crate::page::{COUNT_MAX, ELEMENT, HEADER, HEIGHT_MAX, Pages};
-
-/// Two elements share a long leaf up to this size, which covers two values of 64 KiB with their keys. A read verifies the
-/// whole leaf, and beyond this size the unused part of a page hardly matters.
-const PAIR_BYTES_MAX: usize = 136 << 10;
-
-/// The pages of a leaf with just these two elements, if separate leaves would take more. Such a leaf may be longer than
-/// others. bbolt puts at least two elements into every leaf, so its file would otherwise be smaller.
-pub(crate) fn pair_pages(first: usize, second: usize, page_size: usize) -> Option<usize> {
-    let pages = |bytes: usize| (HEADER + bytes).div_ceil(page_size);
-    let together = pages(first + second);
-    (first + second <= PAIR_BYTES_MAX && together < pages(first) + pages(second)).then_some(together)
-}
 
 pub(super) fn child_bytes(child: &Child<'_>) -> usize {
     ELEMENT + child.0.len()

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use disk::Disk;
 use disk::mem::MemDisk;
 
+use crate::Options;
+use crate::bulk::BulkWriter;
 use crate::page::{ELEMENT, HEADER};
-use crate::tests::support::{check, open, puts, revision_key, small};
+use crate::tests::support::{PATH, check, dump, open, puts, revision_key, small};
 
 const PAGE: usize = 4096;
 const RECORDS: usize = 60;
@@ -24,9 +26,11 @@ fn values_of_up_to_64_kib_take_no_more_pages_than_in_bbolt() {
     /// The metas, the root bucket and a branch.
     const OTHER_BYTES: u64 = 4 * PAGE as u64;
     let keys: Vec<Vec<u8>> = (0..RECORDS as u64).map(|n| revision_key(n, 0)).collect();
-    for len in [1_000, 2_100, 4_200, 6_200, 8_200, 9_000, 10_300, 12_400, 17_000, 33_000, 65_536] {
+    for len in [1_000, 2_100, 4_200, 6_200, 8_200, 9_000, 10_300, 12_400, 17_000, 33_000, 46_000, 65_536] {
+        // Commits do not pair the largest values, because the file would grow far more under updates.
+        let percent = if len > 44 << 10 { 105 } else { 103 };
         let (value, limit) =
-            (vec![1; len], bbolt_bytes(ELEMENT + keys[0].len() + len) * 103 / 100 + OTHER_BYTES);
+            (vec![1; len], bbolt_bytes(ELEMENT + keys[0].len() + len) * percent / 100 + OTHER_BYTES);
         let entries: Vec<(&[u8], &[u8])> = keys.iter().map(|key| (&key[..], &value[..])).collect();
         for per_commit in [1, 7, RECORDS] {
             let disk = MemDisk::new();
@@ -44,5 +48,30 @@ fn values_of_up_to_64_kib_take_no_more_pages_than_in_bbolt() {
             let copied = crate::bulk::copy(&db.reader().view(), &disk, Path::new("/copy"), &small()).unwrap();
             assert!(copied <= limit, "{len} bytes: a copy has {copied} > {limit}");
         }
+    }
+}
+
+/// Earlier releases left such leaves under scattered updates. The waste counted as space in use, so no defragmentation
+/// released it.
+#[test]
+fn a_defragmentation_merges_leaves_of_one_record() {
+    // Two values of these sizes save no page by sharing a leaf, so the bulk writer gives each its own. Three do.
+    for len in [2_600, 6_200, 10_300] {
+        let disk = MemDisk::new();
+        let options = Options { leaf_pages: 1, ..small() };
+        let mut writer = BulkWriter::create(&disk, Path::new(PATH), &options).unwrap();
+        let value = vec![1; len];
+        writer
+            .bucket(b"key", 0, &mut |push| (0..2000).try_for_each(|n| push(&revision_key(n, 0), &value)))
+            .unwrap();
+        let before = writer.finish(1).unwrap();
+        let mut db = open(&disk, &small()).unwrap();
+        let content = dump(&db.reader().view());
+        while !db.defragment_step().unwrap().done {
+            assert!(db.sizes().total < before * 11 / 10, "{len}: {:?}, before {before}", db.sizes());
+        }
+        check(&db, "merged");
+        assert!(dump(&db.reader().view()) == content);
+        assert!(db.sizes().total < before * 93 / 100, "{len}: {:?}, before {before}", db.sizes());
     }
 }

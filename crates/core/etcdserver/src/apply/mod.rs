@@ -517,7 +517,7 @@ impl Applier {
             leases: self.lessor.view().clone(),
             reads_are_local: self.reads_are_local && self.cluster.members().len() == 1,
             quota: self.settings.quota,
-            compacting: self.store.is_compacting(),
+            compacting: self.store.is_compacting() || self.store.gathered_deletes() > 0,
         })
     }
 

@@ -74,6 +74,8 @@ const PAUSE_SHARE: u64 = 24;
 const PAUSE_AT_REST: u64 = MILLISECOND / 10;
 /// How long a step is postponed while the file is behind or being replaced.
 const PAUSE_BEHIND: u64 = 10 * MILLISECOND;
+/// A compaction pauses while this many of its deletions wait for a batch, because each batch sorts all of them.
+const GATHERED_DELETES_MAX: usize = 1 << 15;
 
 /// The state of the running compaction.
 #[derive(Debug)]
@@ -165,6 +167,7 @@ impl Member {
             now.mono_ns >= since + self.settings.batch_interval_ns
                 || store.unflushed_bytes() >= FLUSH_BYTES.min(self.unflushed_max())
                 || store.unflushed_ops() as u64 >= self.settings.batch_ops
+                || store.gathered_deletes() >= GATHERED_DELETES_MAX
         });
         // What is sent to a follower must be durable here first.
         let force = self.file.snapshot == SnapshotStep::Due || !self.file.building.is_empty();
@@ -205,7 +208,7 @@ impl Member {
         // Whoever waits relies on the consistent index in the file, so it is written even if no key has
         // changed.
         let mut batch = if is_awaited || store.has_changes() { store.freeze_pending() } else { None };
-        // When space is short, some deletions of a compaction may be left for a later batch.
+        // Some deletions of a compaction may be left for a later batch.
         let is_whole = store.unflushed_ops() == 0;
         self.file.unflushed_since = (!is_whole).then_some(now.mono_ns);
         if batch.is_none() && !is_awaited {
@@ -284,7 +287,7 @@ impl Member {
         if !is_due {
             return Ok(None);
         }
-        if self.is_installing || self.is_behind() {
+        if self.is_installing || self.is_behind() || self.awaits_deletes() {
             self.compaction.due = Some(now.mono_ns + PAUSE_BEHIND);
             return Ok(None);
         }
@@ -300,6 +303,14 @@ impl Member {
         self.is_dirty = true;
         self.file.unflushed_since.get_or_insert(now.mono_ns);
         Ok(Some(progress))
+    }
+
+    /// Whether the compaction must let its deletions, or those of the one before it, reach the file. On a full disk it
+    /// continues, because it may make the batch smaller.
+    fn awaits_deletes(&self) -> bool {
+        let deletes = self.applier.store().gathered_deletes();
+        let is_due = deletes >= GATHERED_DELETES_MAX || (deletes > 0 && self.compaction.ended.is_some());
+        is_due && self.room.retry_at().is_none()
     }
 
     /// Schedules the next step of a compaction after one that took `took_ns`.
