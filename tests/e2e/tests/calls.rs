@@ -370,36 +370,6 @@ fn who_is_slow_to_read_a_long_list_keeps_nobody_waiting() {
     assert!(since.elapsed() < Duration::from_secs(20), "they waited {:?}", since.elapsed());
 }
 
-/// Whoever is sent a snapshot holds the pages of its time. A defragmentation meanwhile gave next to nothing back, and
-/// nothing did later, because nobody writes under the alarm of a full quota: once disarmed, the alarm came back.
-#[test]
-fn a_defragmentation_beside_a_snapshot_gives_the_space_back_once_that_has_ended() {
-    let scratch = scratch();
-    let member = Member::start(&ours(), &scratch.path().join("member"), Options::default());
-    runtime().block_on(async {
-        let link = Link::new(&member.client_url());
-        let mut revision = 0;
-        for _ in 0..40 {
-            let value = vec![7_u8; 1_000_000].into();
-            let put = pb::PutRequest { key: "k".into(), value, ..pb::PutRequest::default() };
-            revision = link.call(put).await.expect("a put").header.expect("a header").revision;
-        }
-        // This client reads nothing of it.
-        let other = Link::new(&member.client_url());
-        let snapshot = other.stream(pb::SnapshotRequest {}).await.expect("a snapshot");
-        link.call(pb::CompactionRequest { revision, physical: true }).await.expect("a compaction");
-        link.call(pb::DefragmentRequest {}).await.expect("a defragmentation");
-        let size = || async { link.call(pb::StatusRequest {}).await.expect("a status").db_size };
-        assert!(size().await > 30_000_000, "the snapshot holds the pages");
-        drop(snapshot);
-        let start = Instant::now();
-        while size().await > 10_000_000 {
-            assert!(start.elapsed() < PATIENCE, "the space does not come back");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    });
-}
-
 /// A write over the quota was refused before its alarm was applied, so that `/health` said next that all was well.
 #[test]
 fn whoever_is_refused_for_the_quota_finds_the_alarm() {

@@ -161,6 +161,8 @@ pub(crate) struct Running {
     file_jobs: VecDeque<commit::Job>,
     /// The size limit of the defragmentation that the member has asked for, while that runs.
     defragment_limit: Option<u64>,
+    /// The defragmentation that an operator has requested, while that runs.
+    defragmentation: Option<mvcc::Defragmentation>,
     pub(crate) promise: Promise,
     effects: Vec<Effect>,
     /// The membership in the database file.

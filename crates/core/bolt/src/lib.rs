@@ -9,7 +9,7 @@
 //!
 //! Reading order: `page.rs`, `meta.rs`, `read.rs`, `view.rs` (how a file is read); `batch.rs`, `rebuild.rs`,
 //! `new_pages.rs`, `alloc.rs`, `commit.rs`, `writeback.rs`, `db.rs` (how it is changed); `directory.rs` (gets without
-//! branch pages); `moves.rs`, `join.rs`, `pack.rs` (defragmentation); `walk.rs`, `check.rs` (what a valid file is);
+//! branch pages); `moves.rs`, `join.rs`, `pack.rs`, `erase.rs` (defragmentation); `walk.rs`, `check.rs` (what a valid file is);
 //! `bulk.rs` (whole files at once); `checksums/` (detecting corruption); `scan.rs`, `checkpoint/` (opening without
 //! reading every leaf); `salvage.rs` (corrupt files). The bytes are in `docs/internals/formats/bolt.md`.
 
@@ -22,6 +22,7 @@ mod checksums;
 mod commit;
 mod db;
 mod directory;
+mod erase;
 mod error;
 mod join;
 mod meta;
@@ -44,6 +45,7 @@ pub use batch::{Batch, BucketChange, Op, PackedPuts, Reserve};
 pub use checksums::{Rescan, RescanReason};
 pub use commit::Committed;
 pub use db::{Db, Options, SyncMode, read_value};
+pub use erase::{Erasure, ErasureStep};
 pub use error::{Corruption, Error, Result};
 pub use meta::has_both_meta_pages;
 pub use moves::Progress;

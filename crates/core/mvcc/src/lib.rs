@@ -9,12 +9,13 @@
 //! Reading order: `revision.rs` and `kv.rs` (the bytes of a record), `schema.rs` (all that the file holds),
 //! `key_index/` (which revisions each key has), `write_buf.rs` and `pending_batch.rs` (what is not in the file yet),
 //! `records.rs` (file and buffers as one), `store.rs` and `write_txn.rs` (the writer), `view.rs` and `range.rs` (the
-//! readers), `event.rs` and `history.rs` (what watchers see), `watch/` (the hub), `compaction.rs`, `hash.rs`,
-//! `restore.rs`, `reclaimable.rs` (what a compaction would free), `accounting/` (sizes by prefix).
+//! readers), `event.rs` and `history.rs` (what watchers see), `watch/` (the hub), `compaction.rs`,
+//! `defragmentation.rs`, `hash.rs`, `restore.rs`, `reclaimable.rs` (what a compaction would free), `accounting/` (sizes by prefix).
 
 pub mod accounting;
 mod budget;
 mod compaction;
+mod defragmentation;
 mod error;
 pub mod event;
 pub mod gosort;
@@ -42,6 +43,7 @@ mod tests;
 
 pub use budget::{Budget, DiskAccess, Interruption, MemoryGuard};
 pub use compaction::CompactionProgress;
+pub use defragmentation::{Defragmentation, DefragmentationError, DefragmentationStep};
 pub use error::{Error, Result};
 pub use event::{Event, EventBatch, EventKind};
 pub use hash::{CompactionHash, HashKv, hash_file};

@@ -437,11 +437,13 @@ fn defragment_at_start(
     }
     let began = Instant::now();
     say_defragmenting(logger, path, sizes);
+    // An interrupted compaction continues only after the start, so this does not wait for one.
+    let mut defragmentation = mvcc::Defragmentation::new(0);
     loop {
-        let progress = recovered.db.defragment_step().map_err(|error| error.to_string())?;
+        let step = defragmentation.step(&mut recovered.db).map_err(|error| error.to_string())?;
         // The store's old view would pin pages that the next step needs.
         recovered.store.moved(recovered.db.reader().view());
-        if progress.done {
+        if step != mvcc::DefragmentationStep::Working {
             break;
         }
     }

@@ -2,9 +2,10 @@
 
 use bolt::Db;
 use cli::Exit;
+use mvcc::schema::FINISHED_COMPACT_REV;
 use mvcc::{CompactionProgress, Store};
 
-use crate::history::compacted;
+use crate::history::{compacted, compaction_mark};
 
 /// Records that one step looks at, and that one commit removes. Until it ends, a commit needs space for a copy of
 /// every page that it changes.
@@ -18,6 +19,19 @@ pub(crate) fn compact(db: &mut Db, revision: i64) -> Result<(), Exit> {
     }
     let (mut store, _) = Store::restore(db.reader().view()).map_err(Exit::error)?;
     store.schedule_compaction(revision).map_err(Exit::error)?;
+    run(db, store)
+}
+
+/// Finishes the compaction that was under way when a member stopped, if there is one.
+pub fn finish_compaction(db: &mut Db) -> Result<(), Exit> {
+    let view = db.reader().view();
+    if compaction_mark(&view, FINISHED_COMPACT_REV)? >= compacted(&view)? {
+        return Ok(());
+    }
+    run(db, Store::restore(view).map_err(Exit::error)?.0)
+}
+
+fn run(db: &mut Db, mut store: Store) -> Result<(), Exit> {
     loop {
         let is_done = store.compaction_step(STEP_RECORDS).map_err(Exit::error)? == CompactionProgress::Idle;
         if (is_done || store.unflushed_ops() >= STEP_RECORDS)

@@ -53,11 +53,13 @@ pub(crate) fn go_to(db: &mut Db, mut as_of: Replay<'_>, compact_to: i64) -> Resu
 
 /// The revision up to which the history is compacted, or about to be.
 pub fn compacted(view: &bolt::View) -> Result<i64, Exit> {
-    let mark = |name| {
-        let value = view.get(Bucket::Meta.name(), name).map_err(Exit::error)?;
-        Ok::<_, Exit>(value.and_then(schema::read_compact_rev).unwrap_or(0))
-    };
-    Ok(mark(schema::SCHEDULED_COMPACT_REV)?.max(mark(schema::FINISHED_COMPACT_REV)?))
+    let scheduled = compaction_mark(view, schema::SCHEDULED_COMPACT_REV)?;
+    Ok(scheduled.max(compaction_mark(view, schema::FINISHED_COMPACT_REV)?))
+}
+
+pub(crate) fn compaction_mark(view: &bolt::View, name: &[u8]) -> Result<i64, Exit> {
+    let value = view.get(Bucket::Meta.name(), name).map_err(Exit::error)?;
+    Ok(value.and_then(schema::read_compact_rev).unwrap_or(0))
 }
 
 fn go_back(db: &mut Db, wanted: i64) -> Result<(), Exit> {

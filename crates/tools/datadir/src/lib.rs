@@ -7,7 +7,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "log messages have a time")]
 
-mod compaction;
+pub mod compaction;
 pub mod database;
 mod edit;
 pub mod first_start;

@@ -81,6 +81,7 @@ impl Machine {
             checkpoints: None,
             file_jobs: std::collections::VecDeque::new(),
             defragment_limit: None,
+            defragmentation: None,
             promise,
             effects: Vec::new(),
             durable_cluster: cluster.clone(),

@@ -8,7 +8,7 @@ use etcdserver::install;
 use etcdserver::member::{Commit, FileState, Input as MemberInput};
 use etcdserver::membership::Cluster;
 use etcdserver::space::{self, DefragError};
-use mvcc::KeyReader;
+use mvcc::{Defragmentation, DefragmentationError, DefragmentationStep, KeyReader};
 
 use super::{Counted, Died, Input, Out, Running};
 
@@ -42,6 +42,7 @@ impl Running {
                 let (db, installed) =
                     install::install(disk, &self.config, &self.options.db, old, index, &before)?;
                 self.db = Some(db);
+                self.defragmentation = None;
                 self.file_cluster = installed.applier.cluster().clone();
                 self.durable_cluster = self.file_cluster.clone();
                 out.push(Out::Count(Counted::SnapshotInstalled));
@@ -115,24 +116,37 @@ impl Running {
             return Ok(true);
         }
         let Some(db) = self.db.as_mut() else { return Ok(false) };
-        let progress = match db.defragment_step_below(self.defragment_limit.unwrap_or(u64::MAX)) {
-            Ok(progress) => progress,
-            Err(error) if error.is_no_space() => {
+        let step = match self.defragment_limit {
+            Some(limit) if self.defragmentation.is_none() => db
+                .defragment_step_below(limit)
+                .map(|progress| progress.done)
+                .map_err(DefragmentationError::File),
+            _ => {
+                let compact_revision = self.member.applier().store().compact_revision();
+                let requested =
+                    self.defragmentation.get_or_insert_with(|| Defragmentation::new(compact_revision));
+                requested.step(db).map(|step| step == DefragmentationStep::Done)
+            }
+        };
+        let is_done = match step {
+            Ok(is_done) => is_done,
+            Err(DefragmentationError::File(error)) if !error.is_no_space() => return Err(error.into()),
+            Err(error) => {
                 self.defragmented(Err(DefragError::Interrupted(error.to_string())));
                 return Ok(false);
             }
-            Err(error) => return Err(error.into()),
         };
         let moved = MemberInput::Moved(state_of(db));
         self.inbox.push_back(Input::Member(moved));
-        if progress.done {
+        if is_done {
             self.defragmented(Ok(()));
         }
-        Ok(!progress.done)
+        Ok(!is_done)
     }
 
     /// Tells the member, if it has asked for the defragmentation.
     fn defragmented(&mut self, result: Result<(), DefragError>) {
+        self.defragmentation = None;
         if self.defragment_limit.take().is_some() {
             self.inbox.push_back(Input::Member(MemberInput::Space(space::Input::Defragmented(result))));
         }

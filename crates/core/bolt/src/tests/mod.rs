@@ -5,6 +5,7 @@ mod basics;
 mod bulk;
 mod checksums;
 mod cold_cache;
+mod erase;
 mod faults;
 mod hostile;
 mod leaf_size;

@@ -15,7 +15,7 @@ use rand::{Rng, SeedableRng};
 use crate::check::check_db;
 use crate::tests::support::{Changes, Model, PATH, checked, dump, open, puts, small};
 use crate::tests::traced::Traced;
-use crate::{Db, Options, SyncMode, View};
+use crate::{Db, Erasure, ErasureStep, Options, SyncMode, View};
 use planted::Fault;
 
 /// What recovery may find.
@@ -88,7 +88,7 @@ struct Run {
     changes: Changes,
     pins: Vec<(View, Model)>,
     options: Options,
-    /// Whether to defragment and hold views.
+    /// Whether to defragment, erase and hold views.
     busy: bool,
 }
 
@@ -140,6 +140,12 @@ impl Run {
             }
             if self.busy && self.changes.rng.random_range(0..12) == 0 {
                 while !db.defragment_step().map_err(|error| error.to_string())?.done {}
+            }
+            if self.busy && self.changes.rng.random_range(0..4) == 0 {
+                let mut erasure = Erasure::new(db);
+                while db.erase_step(&mut erasure).map_err(|error| error.to_string())? == ErasureStep::Working
+                {
+                }
             }
             check_db(db).map_err(|violations| violations[0].to_string())?;
         }

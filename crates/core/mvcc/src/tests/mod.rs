@@ -6,6 +6,7 @@ mod budget;
 mod checkpoint;
 mod concurrent;
 mod corruption;
+mod defragmentation;
 mod hostile;
 mod model;
 mod property;

@@ -12,7 +12,7 @@ use etcdserver::member::{Commit, FileState, Input};
 use etcdserver::membership::Cluster;
 use etcdserver::space::{self, AlarmRecord, DefragError};
 use etcdserver::supervisor::Failure;
-use telemetry::metrics::Gauge;
+use mvcc::{Defragmentation, DefragmentationError, DefragmentationStep};
 use tokio::sync::oneshot;
 
 use crate::mail::MemberInput;
@@ -27,7 +27,12 @@ pub(crate) enum Job {
     /// Give the network threads time to free the memory for a commit of so many bytes.
     AwaitMemory(usize),
     /// Move pages until the file is as small as it can be.
-    Defragment(oneshot::Sender<Result<(), String>>),
+    Defragment {
+        /// The values that were compacted at this revision are erased.
+        compact_revision: i64,
+        /// Receives the result.
+        done: oneshot::Sender<Result<(), String>>,
+    },
     /// Defragment because the member has decided to, keeping the file below this size.
     AutoDefragment { size_limit: u64 },
     /// Update the record of the quota alarm.
@@ -51,8 +56,10 @@ const HAND_OVER_POLL: Duration = Duration::from_micros(100);
 /// waits only for the shorter time.
 const HAND_OVERS_IN_VAIN: u32 = 4;
 const HAND_OVER_SHORT: Duration = Duration::from_millis(20);
-/// How often to look whether a view that has kept a defragmentation from its work is still held.
-const REST_POLL: Duration = Duration::from_secs(1);
+/// How often a defragmentation checks whether the compaction or the long read that it waits for has ended.
+const BLOCKED_POLL: Duration = Duration::from_millis(20);
+/// Requests that can wait for one defragmentation. Further ones are rejected.
+const WAITING_MAX: usize = 1024;
 /// How long the memory of a large commit is kept for the next one.
 const BUFFER_IDLE: Duration = Duration::from_millis(500);
 /// How long a commit waits for clients to be disconnected, and how often it checks. Small holders keep their memory.
@@ -61,28 +68,14 @@ const EVICTION_POLL: Duration = Duration::from_millis(2);
 /// How often a file that another process has locked is tried again, as in bbolt.
 const LOCK_POLL: Duration = Duration::from_millis(50);
 
-/// Those who wait for the defragmentation under way. The gauge says whether there is one.
-#[derive(Default)]
-struct Waiting(Vec<oneshot::Sender<Result<(), String>>>);
-
-impl Waiting {
-    fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    fn add(&mut self, done: oneshot::Sender<Result<(), String>>, gauge: &Gauge) {
-        self.0.push(done);
-        gauge.set(1);
-    }
-
-    /// The defragmentation has ended, with this result.
-    fn end(&mut self, result: &Result<(), String>, gauge: &Gauge) {
-        gauge.set(0);
-        for done in self.0.drain(..) {
-            // The receiver may have been dropped.
-            let _gone = done.send(result.clone());
-        }
-    }
+/// A defragmentation that clients have requested, and their responses.
+struct Requested {
+    defragmentation: Defragmentation,
+    /// The highest compact revision of the requests.
+    compact_revision: i64,
+    waiting: Vec<oneshot::Sender<Result<(), String>>>,
+    /// Whether its last step found nothing to do.
+    is_blocked: bool,
 }
 
 /// A defragmentation that the member has decided on.
@@ -96,7 +89,7 @@ struct Committer {
     shared: Arc<Shared>,
     db: bolt::Db,
     reader: bolt::Reader,
-    defragments: Waiting,
+    requested: Option<Requested>,
     automatic: Option<Automatic>,
     defragment_start: Instant,
     /// Sizes of the file when the defragmentation began.
@@ -105,10 +98,6 @@ struct Committer {
     handed_over: Instant,
     /// Steps of this defragmentation before which readers did not move on in time.
     in_vain: u32,
-    /// A view that was held for long kept the last defragmentation from giving back space. A second one will follow.
-    is_unfinished: bool,
-    /// This defragmentation is such a second one. No third follows.
-    is_second: bool,
 }
 
 /// Runs until it is told to close.
@@ -119,21 +108,17 @@ pub(crate) fn run(shared: &Arc<Shared>, db: bolt::Db) {
         shared: shared.clone(),
         db,
         reader,
-        defragments: Waiting::default(),
+        requested: None,
         automatic: None,
         defragment_start: Instant::now(),
         before,
         handed_over: Instant::now(),
         in_vain: 0,
-        is_unfinished: false,
-        is_second: false,
     };
     let mut jobs = Vec::new();
     loop {
-        if committer.is_unfinished {
-            committer.wait_for_jobs(REST_POLL, &mut jobs);
-            // Before the next commit, because readers need a moment to move on to the view after it.
-            committer.defragment_rest();
+        if committer.requested.as_ref().is_some_and(|requested| requested.is_blocked) {
+            committer.wait_for_jobs(BLOCKED_POLL, &mut jobs);
         } else if committer.is_defragmenting() {
             shared.commit.take(&mut jobs);
         } else if committer.db.has_large_buffer() {
@@ -174,9 +159,8 @@ impl Committer {
                     std::thread::sleep(EVICTION_POLL);
                 }
             }
-            Job::Defragment(done) => {
-                self.begin_defragmentation();
-                self.defragments.add(done, &self.shared.metrics.defrag_inflight);
+            Job::Defragment { compact_revision, done } => {
+                self.request_defragmentation(compact_revision, done);
             }
             Job::AutoDefragment { size_limit } => {
                 self.begin_defragmentation();
@@ -188,8 +172,29 @@ impl Committer {
         }
     }
 
+    /// A request that joins others begins their defragmentation anew if more has been compacted since they were made.
+    fn request_defragmentation(&mut self, compact_revision: i64, done: oneshot::Sender<Result<(), String>>) {
+        self.begin_defragmentation();
+        self.shared.metrics.defrag_inflight.set(1);
+        let defragmentation = || Defragmentation::new(compact_revision);
+        let requested = self.requested.get_or_insert_with(|| Requested {
+            defragmentation: defragmentation(),
+            compact_revision,
+            waiting: Vec::new(),
+            is_blocked: false,
+        });
+        if requested.waiting.len() >= WAITING_MAX {
+            let _gone = done.send(Err("etcdserver: too many requests".into()));
+            return;
+        }
+        if compact_revision > requested.compact_revision {
+            (requested.defragmentation, requested.compact_revision) = (defragmentation(), compact_revision);
+        }
+        requested.waiting.push(done);
+    }
+
     fn is_defragmenting(&self) -> bool {
-        !self.defragments.is_empty() || self.automatic.is_some()
+        self.requested.is_some() || self.automatic.is_some()
     }
 
     /// Begins a defragmentation, unless one is under way.
@@ -201,17 +206,24 @@ impl Committer {
         // Readers may not have moved on to the view after the last commit yet.
         self.handed_over = Instant::now();
         self.in_vain = 0;
-        (self.is_unfinished, self.is_second) = (false, false);
         self.before = self.db.sizes();
         say_defragmenting(&self.shared.logger, &self.shared.core.db_path(), self.before);
     }
 
     /// Tells everybody who waits for the defragmentation its result.
     fn end_defragmentation(&mut self, result: Result<(), DefragError>) {
-        let text = result.as_ref().copied().map_err(ToString::to_string);
-        self.defragments.end(&text, &self.shared.metrics.defrag_inflight);
+        self.respond(&result.as_ref().copied().map_err(ToString::to_string));
         if self.automatic.take().is_some() {
             super::space::deliver(&self.shared, space::Input::Defragmented(result));
+        }
+    }
+
+    /// Sends the result to the clients. The gauge changes first, so that they find no defragmentation under way.
+    fn respond(&mut self, result: &Result<(), String>) {
+        self.shared.metrics.defrag_inflight.set(0);
+        for done in self.requested.take().into_iter().flat_map(|requested| requested.waiting) {
+            // The receiver may have been dropped.
+            let _gone = done.send(result.clone());
         }
     }
 
@@ -257,7 +269,7 @@ impl Committer {
             &[("snapshot-index", index.into()), ("took", start.elapsed().into())],
         );
         shared.member.push(MemberInput::Member(Input::Installed(Box::new(installed))));
-        Some(Committer { shared, db, reader, before: sizes, in_vain: 0, is_unfinished: false, ..self })
+        Some(Committer { shared, db, reader, before: sizes, in_vain: 0, ..self })
     }
 
     /// Writes a batch. If there is no space, nothing is written and the member is told. It reacts to the full
@@ -294,15 +306,15 @@ impl Committer {
 
     /// Does one step, once readers have released the pages that the last step freed. Only then can other
     /// pages move there, and can the end of the file be cut off. A view that is kept for long (while a
-    /// snapshot is sent) is waited for only briefly. [`Committer::defragment_rest`] gives back the space that
-    /// it holds back.
+    /// snapshot is sent) is waited for only briefly. A requested defragmentation runs again after it.
     fn defragment_step(&mut self) {
-        if !self.is_defragmenting() {
-            return;
-        }
         // A client's request lifts the limits of an automatic run.
-        let automatic = self.automatic.filter(|_| self.defragments.is_empty());
-        if self.db.is_held_back() {
+        let (automatic, moves_pages) = match (&self.requested, self.automatic) {
+            (Some(requested), _) => (None, requested.defragmentation.moves_pages()),
+            (None, Some(automatic)) => (Some(automatic), true),
+            (None, None) => return,
+        };
+        if moves_pages && self.db.is_held_back() {
             let patience = if self.in_vain < HAND_OVERS_IN_VAIN { HAND_OVER } else { HAND_OVER_SHORT };
             if self.handed_over.elapsed() < patience {
                 std::thread::sleep(HAND_OVER_POLL);
@@ -313,22 +325,24 @@ impl Committer {
             }
             self.in_vain += 1;
         }
-        if let Some(run) = &mut self.automatic {
-            run.has_begun = true;
-        }
-        let result = match self.db.defragment_step_below(automatic.map_or(u64::MAX, |run| run.size_limit)) {
-            Ok(progress) if progress.done => Ok(()),
-            Ok(_) => {
+        let result = match self.advance_defragmentation() {
+            Ok(DefragmentationStep::Done) => Ok(()),
+            Ok(DefragmentationStep::Waiting) => {
+                // The second pass gives readers the full time again.
+                self.in_vain = 0;
+                return;
+            }
+            Ok(DefragmentationStep::Working) => {
                 self.handed_over = Instant::now();
                 return self.tell(Input::Moved);
             }
-            // Nothing was written, and the member can run without a defragmentation.
-            Err(error @ (bolt::Error::NoSpace { .. } | bolt::Error::Corrupt(_))) => {
-                Err(DefragError::Interrupted(error.to_string()))
-            }
-            Err(error) => self.fail("failed to defragment backend", &error),
+            // The database is unchanged, and the member can run without a defragmentation.
+            Err(
+                error @ (DefragmentationError::NoSpaceToErase
+                | DefragmentationError::File(bolt::Error::NoSpace { .. } | bolt::Error::Corrupt(_))),
+            ) => Err(DefragError::Interrupted(error.to_string())),
+            Err(DefragmentationError::File(error)) => self.fail("failed to defragment backend", &error),
         };
-        self.is_unfinished = automatic.is_none() && self.in_vain > 0 && !self.is_second && self.db.has_gaps();
         let took = self.defragment_start.elapsed();
         self.shared.metrics.backend_defrag.observe(took);
         let (path, after) = (self.shared.core.db_path(), self.db.sizes());
@@ -337,14 +351,19 @@ impl Committer {
         self.end_defragmentation(result);
     }
 
-    /// Begins the second defragmentation once nobody holds an older view. Without it the space would come back only
-    /// with many commits, if at all. Under the NOSPACE alarm there are hardly any: the alarm would come back instead.
-    fn defragment_rest(&mut self) {
-        if !self.db.is_held_back() {
-            let (done, _nobody) = oneshot::channel();
-            self.run_job(Job::Defragment(done));
-            self.is_second = true;
+    /// An automatic run only moves pages.
+    fn advance_defragmentation(&mut self) -> Result<DefragmentationStep, DefragmentationError> {
+        if let Some(run) = &mut self.automatic {
+            run.has_begun = true;
         }
+        if let Some(requested) = &mut self.requested {
+            let step = requested.defragmentation.step(&mut self.db)?;
+            requested.is_blocked = step == DefragmentationStep::Waiting;
+            return Ok(step);
+        }
+        let progress =
+            self.db.defragment_step_below(self.automatic.map_or(u64::MAX, |run| run.size_limit))?;
+        Ok(if progress.done { DefragmentationStep::Done } else { DefragmentationStep::Working })
     }
 
     fn close(mut self) {
@@ -352,8 +371,7 @@ impl Committer {
             self.fail("failed to sync backend", &error);
         }
         checksums::log_write_error(&self.shared.logger, &mut self.db);
-        let stopped = Err("etcdserver: server stopped".into());
-        self.defragments.end(&stopped, &self.shared.metrics.defrag_inflight);
+        self.respond(&Err("etcdserver: server stopped".into()));
         if let Err(error) = self.db.close() {
             self.shared.logger.error("failed to close backend", &[("error", error.to_string().into())]);
         }
@@ -409,17 +427,5 @@ mod tests {
         });
         assert_eq!((opened.unwrap().unwrap(), waits), (7, 3));
         assert!(when_free(locked, || false).is_none(), "the process stops");
-    }
-
-    #[test]
-    fn no_defragmentation_is_under_way_once_its_end_is_told() {
-        let (gauge, mut waiting) = (Gauge::default(), Waiting::default());
-        let (answers, mut told): (Vec<_>, Vec<_>) = (0..2).map(|_| oneshot::channel()).unzip();
-        answers.into_iter().for_each(|done| waiting.add(done, &gauge));
-        assert_eq!((gauge.get(), waiting.is_empty()), (1, false));
-        let replaced = Err("the database was replaced".to_owned());
-        waiting.end(&replaced, &gauge);
-        assert_eq!((gauge.get(), waiting.is_empty()), (0, true));
-        assert!(told.iter_mut().all(|told| told.try_recv() == Ok(replaced.clone())));
     }
 }

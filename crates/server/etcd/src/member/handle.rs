@@ -340,10 +340,11 @@ impl Shared {
         wait
     }
 
-    /// Has the commit thread defragment the database file. The answer arrives when that is done.
-    pub(crate) fn defragment(&self) -> oneshot::Receiver<Result<(), String>> {
+    /// Has the commit thread defragment the database file, and erase the values that were compacted at
+    /// `compact_revision`. The answer arrives when that is done.
+    pub(crate) fn defragment(&self, compact_revision: i64) -> oneshot::Receiver<Result<(), String>> {
         let (done, wait) = oneshot::channel();
-        self.commit.push(crate::member::commit::Job::Defragment(done));
+        self.commit.push(crate::member::commit::Job::Defragment { compact_revision, done });
         wait
     }
 }

@@ -26,8 +26,8 @@ use crate::member::handle::{Shared, State};
 /// Bytes queued for a stream beyond which its worker waits.
 const FEED_QUEUE_BYTES: usize = 1 << 20;
 
-/// Longest wait of a defragmentation for a compaction that is under way. `etcdctl defrag` gives up after five seconds
-/// in all.
+/// Longest wait for a compaction that is under way before a defragmentation begins to release space. It then needs a
+/// second pass.
 const COMPACTION_WAIT: Duration = Duration::from_secs(2);
 
 /// From this release on, members take every request about alarms.
@@ -120,6 +120,7 @@ impl Handler<'_> {
         let _checked: pb::DefragmentRequest = api::wire::decode(Bytes::copy_from_slice(message))?;
         let (shared, to) = (self.services.shared.clone(), self.reply_to(call));
         self.calls.insert(call, Waiting::Worker);
+        let compact_revision = shared.published.load().store.view.compact_revision();
         tokio::task::spawn_local(async move {
             // Deletions and compactions must be in the file first, so that their space can be freed. If the
             // disk has no room for that, defragmentation may make some. The view is dropped, because it would
@@ -127,7 +128,7 @@ impl Handler<'_> {
             let _or_too_long = tokio::time::timeout(COMPACTION_WAIT, compacted(&shared)).await;
             drop(shared.commit_now().await);
             shared.logger.info("starting defragment", &[]);
-            let answer = match shared.defragment().await {
+            let answer = match shared.defragment(compact_revision).await {
                 // No header in this answer, as in etcd.
                 Ok(Ok(())) => {
                     shared.logger.info("finished defragment", &[]);

@@ -1,4 +1,4 @@
-//! `defrag`: makes the database of a stopped member as small as it can be.
+//! `defrag`: makes the database of a stopped member as small as it can be, and erases compacted values.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -9,6 +9,7 @@ use cli::{Command, Exit, Flag, Invocation, Outcome, out};
 use etcdserver::Config;
 use gotext::quantity;
 
+use datadir::compaction::finish_compaction;
 use datadir::database::{close_member, lock_wait, open_member};
 use datadir::locate;
 use datadir::log::{Value, info};
@@ -65,8 +66,8 @@ fn defragment(dir: &Path, wait: Duration) -> Result<bolt::Sizes, Exit> {
     ];
     info("etcdutl/defrag.rs", "defragmenting", &fields);
     let shown_while = Busy::new(format!("defragmenting {in_use} of {total}"));
-    while !db.defragment_step().map_err(Exit::error)?.done {}
-    db.force().map_err(Exit::error)?;
+    finish_compaction(&mut db)?;
+    mvcc::Defragmentation::run(&mut db).map_err(Exit::error)?;
     drop(shown_while);
     let after = db.sizes();
     close_member(&config, db)?;
