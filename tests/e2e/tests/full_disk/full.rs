@@ -249,7 +249,7 @@ pub(crate) fn a_compaction_larger_than_the_reserve_is_swept_on_a_full_disk(setup
     member.kill();
     let file = std::fs::OpenOptions::new().write(true).open(setup.database()).expect("it is there");
     assert!(file.metadata().expect("it is there").len() > size + (1 << 20), "{size} bytes are in use");
-    file.set_len(size + (512 << 10)).expect("it can be cut");
+    file.set_len(size + (256 << 10)).expect("it can be cut");
     drop(file);
     small.fill_up();
     start_again(&mut member);
