@@ -22,6 +22,7 @@ mod rights;
 mod run;
 mod space;
 mod supervision;
+mod transfers;
 mod watchers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -220,8 +221,7 @@ pub(crate) struct World {
     upset_at: u64,
     /// When the leader was last asked to hand over, which loses none.
     moved_at: u64,
-    /// When each process, by machine and boot, was first told to take over as the leader.
-    told_to_lead: BTreeMap<(usize, u32), u64>,
+    transfers: transfers::Transfers,
     /// When a client last asked for another leader while there were faults.
     move_asked_at: Option<u64>,
 }

@@ -102,8 +102,10 @@ pub const STALL_ELECTIONS: u64 = 2;
 pub const FAR_RTT_NS: u64 = 10 * MILLISECOND;
 /// For how many election timeouts another member must be the better leader before leadership moves to it.
 pub const TRANSFER_STEADY_ELECTIONS: u64 = 2;
-/// For how many election timeouts after a transfer neither priority nor distance causes another one.
+/// For how many election timeouts neither priority nor distance moves a leader that a transfer has installed.
 pub const TRANSFER_HOLD_ELECTIONS: u64 = 600;
+/// The same after the first automatic transfer that fails. Each further failure quadruples it.
+pub const TRANSFER_RETRY_ELECTIONS: u64 = 5;
 /// Work that a read may do on a thread that others wait for, in the units of [`mvcc::Budget`]: a fraction of a
 /// millisecond. A read that needs more is done by a worker.
 pub const INLINE_READ_WORK: u64 = 16 << 10;

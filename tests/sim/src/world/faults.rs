@@ -127,12 +127,12 @@ impl World {
         }
     }
 
-    /// A leader hands over by itself. Unless its WAL stands still or it is isolated, it may not do so soon after it was
-    /// told to lead.
+    /// A leader hands over by itself. Unless its WAL stands still or it is isolated, it may not do so soon after a
+    /// transfer has installed it.
     pub(super) fn transferring(&mut self, member: usize, reason: TransferReason) {
         self.trace.note(self.now, member, "hands over", reason as u64, 0);
         let election = self.settings.election_ticks * self.tick_ns();
-        if let Some(told) = self.told_to_lead.get(&(member, self.members[member].boot)) {
+        if let Some(told) = self.transfers.installed_at((member, self.members[member].boot)) {
             let is_on_hold = (told + election..told + TRANSFER_HOLD_ELECTIONS * election).contains(&self.now);
             ensure!(
                 matches!(reason, TransferReason::Stall | TransferReason::Isolated) || !is_on_hold,

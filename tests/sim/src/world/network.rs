@@ -49,6 +49,7 @@ impl World {
             Counted::Elected { term } => {
                 self.counts.elections += 1;
                 self.history.elected(term, self.members[member].id);
+                self.transfers.elected(member, term);
                 self.elected(member);
             }
             Counted::SnapshotSaved => self.counts.snapshots += 1,
@@ -81,6 +82,9 @@ impl World {
         }
         self.race_with_disarm(to, &message);
         let kind = message.r#type();
+        if kind == MessageType::MsgVote && message.context() == b"CampaignTransfer" {
+            self.transfers.campaigns((from, self.members[from].boot), message.term());
+        }
         if matches!(kind, MessageType::MsgAppResp | MessageType::MsgVoteResp) {
             self.check_acknowledgement(from);
         }
@@ -143,10 +147,15 @@ impl World {
             }
             return;
         }
-        let is_told_to_lead = matches!(&input, Input::Raft(RaftInput::Message(message)) if message.r#type() == MessageType::MsgTimeoutNow);
+        let succeeded_term = match &input {
+            Input::Raft(RaftInput::Message(message)) if message.r#type() == MessageType::MsgTimeoutNow => {
+                Some(message.term())
+            }
+            _ => None,
+        };
         run.inbox.push_back(input);
-        if is_told_to_lead {
-            self.told_to_lead.entry((member, self.members[member].boot)).or_insert(self.now);
+        if let Some(term) = succeeded_term {
+            self.transfers.requested((member, self.members[member].boot), term, self.now);
         }
         let delay = self.timing.between(1_000, 40_000);
         self.wake(member, self.now + delay);

@@ -52,7 +52,7 @@ impl World {
             calm_since: None,
             upset_at: 0,
             moved_at: 0,
-            told_to_lead: BTreeMap::new(),
+            transfers: super::transfers::Transfers::default(),
             move_asked_at: None,
             settings,
         };

@@ -143,7 +143,6 @@ impl Node {
         if self.is_from_deaf_leader(&message) {
             return Ok(());
         }
-        self.notice_transfer(&message);
         self.notice_fencing(&message);
         self.notice_response(&message);
         let raft = &self.raft.raft;
@@ -195,6 +194,7 @@ impl Node {
             }
             eraftpb::MessageType::MsgAppend => self.take_append(message),
             eraftpb::MessageType::MsgRequestPreVote => self.take_pre_vote(message),
+            eraftpb::MessageType::MsgTimeoutNow => self.take_over(message),
             eraftpb::MessageType::MsgTransferLeader => {
                 self.append_batch();
                 self.raft_step(message);

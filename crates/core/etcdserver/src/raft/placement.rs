@@ -6,19 +6,22 @@
 //!    isolated one.
 //! 2. Priority and distance count only after they have favored the same member at every tick for a while. A round trip
 //!    that varies in that time shows congestion, which a transfer would only move to the next leader.
-//! 3. They do not count at all for a long time after any transfer. That leaves an operator's `move-leader` alone, and
-//!    limits automatic transfers to six per hour at the default election timeout.
+//! 3. They do not count at all for a long time on a leader that a transfer has installed. That leaves an operator's
+//!    `move-leader` alone. The pause ends when another member leads, so every further transfer needs an election first.
+//! 4. A transfer stops writes while it lasts, so each one that fails is followed by a longer pause.
 
 use std::cmp::Reverse;
 
 use planted::Fault;
-use raft::eraftpb::{Message, MessageType};
-use raft::{CAMPAIGN_TRANSFER, ProgressState};
+use raft::ProgressState;
+use raft::eraftpb::Message;
 
 use super::node::Node;
 use crate::config::LeaderPriority;
 use crate::effect::{RaftEffect, TransferReason};
-use crate::limits::{FAR_RTT_NS, STALL_ELECTIONS, TRANSFER_HOLD_ELECTIONS, TRANSFER_STEADY_ELECTIONS};
+use crate::limits::{
+    FAR_RTT_NS, STALL_ELECTIONS, TRANSFER_HOLD_ELECTIONS, TRANSFER_RETRY_ELECTIONS, TRANSFER_STEADY_ELECTIONS,
+};
 
 /// What a member knows about past and possible transfers of leadership.
 #[derive(Debug, Default)]
@@ -26,8 +29,10 @@ pub(crate) struct Placement {
     pub(super) priority: LeaderPriority,
     /// Whether this member's data differs from that of a majority.
     pub(super) is_isolated: bool,
-    /// When this member last began or witnessed a transfer.
-    pub(super) transferred_ns: Option<u64>,
+    /// Until when neither priority nor distance causes a transfer.
+    hold_until_ns: u64,
+    /// The pause after the last transfer that this member began, in election timeouts; 0 once another member has led.
+    retry_elections: u64,
     /// The member that would be a better leader, and since when.
     candidate: Option<(u64, u64)>,
     /// The shortest and the longest round trip to a quorum since it last varied by more than half.
@@ -48,6 +53,11 @@ impl Placement {
         Placement { priority, ..Placement::default() }
     }
 
+    /// Another member leads, so past transfers no longer matter.
+    pub(super) fn end_hold(&mut self) {
+        (self.hold_until_ns, self.retry_elections) = (0, 0);
+    }
+
     /// Notes a round trip to a quorum, and returns whether it is similar to the previous ones.
     fn observe_rtt(&mut self, rtt_ns: u64) -> bool {
         let (least, most) = (self.rtt_range_ns.0.min(rtt_ns), self.rtt_range_ns.1.max(rtt_ns));
@@ -58,17 +68,18 @@ impl Placement {
 }
 
 impl Node {
-    /// Notes whether a message is part of a transfer of leadership.
-    pub(super) fn notice_transfer(&mut self, message: &Message) {
-        let is_campaign =
-            message.msg_type == MessageType::MsgRequestVote && message.context == CAMPAIGN_TRANSFER;
-        // Learners get no vote requests. They see only that a leader which was alive has a successor.
-        let is_successor = matches!(message.msg_type, MessageType::MsgAppend | MessageType::MsgHeartbeat)
-            && message.term > self.raft.raft.term
-            && self.leader_seems_alive();
-        if is_campaign || is_successor || message.msg_type == MessageType::MsgTimeoutNow {
-            self.placement.transferred_ns = Some(self.now.mono_ns);
+    /// Takes the leader's request to succeed it. Raft ignores a stale one, which then installs nobody.
+    pub(super) fn take_over(&mut self, request: Message) {
+        let term = self.raft.raft.term.max(request.term);
+        self.raft_step(request);
+        if self.raft.raft.term > term {
+            self.hold_for(TRANSFER_HOLD_ELECTIONS);
         }
+    }
+
+    fn hold_for(&mut self, elections: u64) {
+        let until_ns = self.now.mono_ns + elections * self.election_ns;
+        self.placement.hold_until_ns = self.placement.hold_until_ns.max(until_ns);
     }
 
     /// Whether this member's data differs from that of a majority.
@@ -82,9 +93,7 @@ impl Node {
     }
 
     fn is_on_hold(&self) -> bool {
-        let until = |at_ns: u64| at_ns + TRANSFER_HOLD_ELECTIONS * self.election_ns;
-        self.placement.transferred_ns.is_some_and(|at_ns| self.now.mono_ns < until(at_ns))
-            && !Fault::LeadershipFlaps.is_on()
+        self.now.mono_ns < self.placement.hold_until_ns && !Fault::LeadershipFlaps.is_on()
     }
 
     /// Whether this leader is far enough from a quorum to ask if another member is closer.
@@ -189,7 +198,9 @@ impl Node {
         };
         self.placement.committed_before = self.committed();
         if let Some((to, reason)) = transfer {
-            self.placement.transferred_ns = Some(self.now.mono_ns);
+            self.placement.retry_elections =
+                (4 * self.placement.retry_elections).clamp(TRANSFER_RETRY_ELECTIONS, TRANSFER_HOLD_ELECTIONS);
+            self.hold_for(self.placement.retry_elections);
             self.effects.push(RaftEffect::Transferring { to, reason });
             self.transfer_leader(to);
         }

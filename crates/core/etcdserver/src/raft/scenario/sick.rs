@@ -130,6 +130,49 @@ fn a_member_with_a_low_priority_leads_only_when_it_must() {
     assert_eq!(sim.leader(), Some(other));
 }
 
+/// A planned restart suspended priorities for ten minutes, also for a witness that was elected later.
+#[test]
+fn a_transfer_protects_only_the_leader_that_it_installed() {
+    let (mut sim, first, [witness, second]) = three();
+    restart_with(&mut sim, witness, 0);
+    sim.config.leader_priority = LeaderPriority::default();
+    sim.tick(ALL, 5);
+    for (from, to) in [(first, witness), (witness, second)] {
+        sim.step(from, RaftInput::TransferLeader { to });
+        sim.tick(ALL, 50);
+        assert_eq!(sim.leader(), Some(to));
+    }
+    sim.cut.insert((second, first));
+    assert!(writes_at_once(&mut sim, second, 0));
+    sim.crash(second, usize::MAX);
+    while sim.leader().is_none() {
+        sim.tick(ALL, 1);
+    }
+    assert_eq!(sim.leader(), Some(witness));
+    sim.tick(ALL, 30);
+    assert_eq!(sim.leader(), Some(first));
+}
+
+#[test]
+fn a_failed_transfer_is_repeated_after_growing_pauses() {
+    let (mut sim, leader, [preferred, _]) = three();
+    sim.lost.insert(MessageType::MsgTimeoutNow as i32);
+    restart_with(&mut sim, preferred, 80);
+    let mut attempts = Vec::new();
+    let mut was_transferring = false;
+    for tick in 0..1_000 {
+        sim.tick(ALL, 1);
+        let is_transferring = sim.node(leader).unwrap().raft.raft.lead_transferee.is_some();
+        attempts.extend((is_transferring && !was_transferring).then_some(tick));
+        was_transferring = is_transferring;
+    }
+    let pauses: Vec<i32> = attempts.windows(2).map(|pair| (pair[1] - pair[0]) / 10).collect();
+    assert_eq!(pauses, [5 + 2, 20 + 2]);
+    sim.lost.clear();
+    sim.tick(ALL, 200);
+    assert_eq!(sim.leader(), Some(preferred));
+}
+
 /// One heartbeat interval, in which the messages from and to the `far` members take `delay_ms`.
 fn tick_with_distance(sim: &mut Sim, far: &[u64], delay_ms: u64) {
     ALL.iter().for_each(|id| sim.step(*id, RaftInput::Tick));
