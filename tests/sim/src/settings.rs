@@ -255,6 +255,7 @@ impl Settings {
             Buffers {
                 waiting: 48 << 10,
                 log: 24 << 10,
+                log_lagging: 48 << 10,
                 log_hard: 96 << 10,
                 snapshot_interval: 24 << 10,
                 apply_credit: 16 << 10,

@@ -39,8 +39,10 @@ pub const EARLY_READS_MAX: usize = 1_024;
 pub const FOLLOWER_ROUNDS_MAX: usize = 4_096;
 /// Bytes of entries handed to apply and not reported as applied. Beyond it no more entries are handed over.
 pub const APPLY_CREDIT_BYTES: u64 = 64 << 20;
-/// Bytes of applied entries kept in memory for followers that lag; a follower behind them gets a snapshot.
+/// Bytes of applied entries kept in memory although every follower has them.
 pub const LOG_BYTES_MAX: u64 = 64 << 20;
+/// The same limit while a follower lacks them. A follower that is further behind gets a snapshot.
+pub const LOG_BYTES_LAGGING_MAX: u64 = 512 << 20;
 /// The same limit for the only member of a cluster. A member that joins it and needs older entries gets a
 /// snapshot.
 pub const LOG_BYTES_ALONE: u64 = 4 << 20;
@@ -56,6 +58,8 @@ pub const ENTRY_OVERHEAD_BYTES: u64 = 192;
 /// The entries after a snapshot are kept while it is being sent to a follower, and then until the follower has
 /// made no progress for this time. All that is kept stays below [`LOG_BYTES_HARD_MAX`].
 pub const SNAPSHOT_RELEASE_DELAY_NS: u64 = 30 * SECOND;
+/// For how long a follower keeps entries for a lagging member after a leader last reported it. This outlasts elections.
+pub const LAG_REPORT_NS: u64 = 30 * SECOND;
 /// Delay before a snapshot that could not be sent is tried again.
 pub const SNAPSHOT_RETRY_NS: u64 = SECOND;
 /// A member whose disk was full takes part again once this much space is available beyond what waits to be
@@ -141,6 +145,8 @@ pub struct Buffers {
     pub unflushed: usize,
     /// Instead of [`LOG_BYTES_MAX`].
     pub log: u64,
+    /// Instead of [`LOG_BYTES_LAGGING_MAX`].
+    pub log_lagging: u64,
     /// Instead of [`LOG_BYTES_HARD_MAX`].
     pub log_hard: u64,
     /// Instead of [`SNAPSHOT_INTERVAL_BYTES`].
@@ -158,6 +164,7 @@ impl Default for Buffers {
             window: PROPOSAL_WINDOW_BYTES_MAX,
             unflushed: UNFLUSHED_BYTES_MAX,
             log: LOG_BYTES_MAX,
+            log_lagging: LOG_BYTES_LAGGING_MAX,
             log_hard: LOG_BYTES_HARD_MAX,
             snapshot_interval: SNAPSHOT_INTERVAL_BYTES,
             apply_credit: APPLY_CREDIT_BYTES,
@@ -180,6 +187,7 @@ impl Buffers {
             // Apply takes an entry of any size before it pauses, and a commit copies all changes once more.
             unflushed: (memory / 32).clamp(UNFLUSHED_BYTES_MIN, full.unflushed as u64) as usize,
             log: part(16, full.log),
+            log_lagging: (memory / 16).clamp(part(16, full.log), full.log_lagging),
             log_hard: part(4, full.log_hard).max(2 * few).min(full.log_hard),
             snapshot_interval: part(8, full.snapshot_interval),
             apply_credit: part(16, full.apply_credit),
@@ -200,7 +208,8 @@ impl Buffers {
 const _: () = assert!(RAFT_MESSAGE_BYTES_MAX + (REQUEST_BYTES_DEFAULT as u64) < APPLY_CREDIT_BYTES);
 // Entries handed to apply stay in the log until applied: the credit must not exceed what the log may hold.
 const _: () = assert!(APPLY_CREDIT_BYTES <= LOG_BYTES_HARD_MAX);
-const _: () = assert!(LOG_BYTES_MAX < LOG_BYTES_HARD_MAX);
+const _: () =
+    assert!(LOG_BYTES_MAX <= LOG_BYTES_LAGGING_MAX && 2 * LOG_BYTES_LAGGING_MAX <= LOG_BYTES_HARD_MAX);
 // The admitted requests of all members are in the leader's log.
 const _: () = assert!(16 * PROPOSAL_WINDOW_BYTES_MAX <= LOG_BYTES_HARD_MAX);
 // Catch-up entries are what remains after a cut: the cut step must be smaller, or nothing would ever remain.
@@ -223,6 +232,8 @@ mod tests {
             for memory in [64 << 20, 512 << 20, 4 << 30, u64::MAX] {
                 let buffers = Buffers::within(memory, request);
                 assert!(buffers.log <= buffers.log_hard && buffers.apply_credit <= buffers.log_hard);
+                assert!(buffers.log <= buffers.log_lagging && 2 * buffers.log_lagging <= buffers.log_hard);
+                assert!(buffers.log_lagging <= buffers.log.max(memory / 16));
                 assert!(8 * buffers.window <= buffers.log_hard);
             }
         }

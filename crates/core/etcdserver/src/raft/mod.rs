@@ -8,7 +8,8 @@
 //! the raft crate); `reads.rs`, `waiting.rs`, `window.rs`, `lease_clock.rs` (small state machines of their own); `lines.rs`
 //! (the crate's log lines in etcd's words); `alarms.rs` (requests that a leader drops); `handover.rs` (what apply gets,
 //! and when); `peers.rs` and `placement.rs` (the health of other members, and who should lead); `fencing.rs` (writes
-//! during an election); `silence.rs` (a leader that hangs); `participation.rs` and `demand.rs` (leaving raft, and returning).
+//! during an election); `silence.rs` (a leader that hangs); `participation.rs` and `demand.rs` (leaving raft, and returning);
+//! `retention.rs` (entries for followers that lag).
 
 mod alarms;
 mod announce;
@@ -31,6 +32,7 @@ mod placement;
 mod propose;
 mod reads;
 mod ready;
+mod retention;
 mod silence;
 mod start;
 mod timeouts;

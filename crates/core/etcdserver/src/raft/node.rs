@@ -400,6 +400,7 @@ impl Node {
         // Keepalives that waited for an aborted transfer must not wait for the next one too.
         self.work_off_lease_waiters();
         self.place_leader();
+        self.release_retained_entries();
         self.resize_window();
     }
 

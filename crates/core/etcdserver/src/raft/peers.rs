@@ -62,6 +62,9 @@ pub(super) struct PeerStatus {
     /// A leader's [`Node::has_quorum_without`] the receiver.
     #[prost(bool, tag = "17")]
     pub(super) is_receiver_dispensable: bool,
+    /// A leader's [`Node::slowest_match`].
+    #[prost(uint64, optional, tag = "18")]
+    slowest_match: Option<u64>,
 }
 
 /// How far the log of a follower goes.
@@ -105,6 +108,8 @@ pub(crate) struct Peers {
     reported_term: u64,
     /// What this member reports as its quota.
     own_quota: u64,
+    /// When a leader, which may be this member, last reported its [`Node::slowest_match`], and that index.
+    pub(super) reported_slowest_match: Option<(u64, u64)>,
 }
 
 impl Peers {
@@ -257,7 +262,9 @@ impl Node {
             return;
         }
         let (ping_ns, wants_survey) = (Some(self.now.mono_ns), self.wants_survey());
-        let status = PeerStatus { ping_ns, wants_survey, received: None, ..self.own_status() };
+        let slowest_match = self.slowest_match();
+        self.peers.reported_slowest_match = slowest_match.map(|index| (self.now.mono_ns, index));
+        let status = PeerStatus { ping_ns, wants_survey, slowest_match, received: None, ..self.own_status() };
         let is_bare = |m: &&mut Message| m.msg_type == MessageType::MsgHeartbeat && m.entries.is_empty();
         let mut messages = std::mem::take(&mut self.raft.raft.msgs);
         messages
@@ -305,6 +312,9 @@ impl Node {
         }
         if term != self.raft.raft.term {
             return;
+        }
+        if !is_response {
+            self.peers.reported_slowest_match = status.slowest_match.map(|index| (now_ns, index));
         }
         if status.ping_ns.is_some() {
             self.return_status(from, status, pending, is_response);

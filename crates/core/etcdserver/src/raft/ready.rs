@@ -245,45 +245,6 @@ impl Node {
         }
     }
 
-    /// Drops entries that followers no longer need. One that gets a snapshot, or goes on from one, needs all
-    /// that come after it, however slow its connection is. They are kept as far as memory allows.
-    pub(super) fn cut_log(&mut self) {
-        let needed_after = self.needed_after().unwrap_or(u64::MAX);
-        let bytes_max = if self.is_alone() { limits::LOG_BYTES_ALONE } else { self.buffers.log };
-        let (entries, hard_max) = (self.catch_up_entries, self.buffers.log_hard);
-        let has_several_learners = self.raft.raft.prs().conf().learners().len() > 1;
-        let log = self.raft.mut_store();
-        // A new member that replayed this history with another `--max-learners` would arrive at other members. Without the
-        // first entry it gets a snapshot, as from upstream, which drops that entry early.
-        if has_several_learners || self.depends_on_learner_limit {
-            log.keep_last(0, needed_after.min(1));
-        }
-        // Upstream compacts the raft log with every snapshot (`snapshotIfNeededAndCompactRaftLog`), so a small
-        // `--snapshot-count` forces a snapshot on a follower that lags. Our snapshots are written in the background;
-        // counting separately keeps the result independent of the disk's speed.
-        if self.applied.saturating_sub(self.log_compacted_at) > self.snapshot_count {
-            self.log_compacted_at = self.applied;
-            log.keep_last(entries, needed_after);
-        }
-        log.cut(entries, bytes_max, needed_after);
-        log.cut(u64::MAX, hard_max, u64::MAX);
-    }
-
-    /// The last entry of the follower that is furthest behind, among those that are still catching up.
-    fn needed_after(&mut self) -> Option<u64> {
-        let (now_ns, followers) = (self.now.mono_ns, self.raft.raft.prs());
-        let catching_up = &mut self.leading.as_mut()?.catching_up;
-        catching_up.retain(|id, follower| {
-            let matched = followers.get(*id).map_or(0, |progress| progress.matched);
-            if matched > follower.has {
-                follower.has = matched;
-                follower.until_ns = follower.until_ns.max(now_ns + limits::SNAPSHOT_RELEASE_DELAY_NS);
-            }
-            now_ns < follower.until_ns
-        });
-        catching_up.values().map(|follower| follower.has).min()
-    }
-
     pub(super) fn notice_snapshot_due(&mut self) {
         let entries = self.applied.saturating_sub(self.disk_snapshot);
         let due = entries > self.snapshot_count
