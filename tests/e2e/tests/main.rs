@@ -42,6 +42,7 @@ mod host;
 mod hostile;
 mod initial_auth;
 mod kubelet;
+mod lagging;
 mod limits;
 mod locks;
 mod lost_files;

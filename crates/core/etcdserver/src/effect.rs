@@ -182,6 +182,8 @@ pub struct LeaseQuestion {
     pub reply_to: ReplyTo,
     /// The lease asked about; `None` asks for all of them.
     pub lease: Option<i64>,
+    /// Whether the leader's keys of that lease are read after the answer.
+    pub keys: bool,
 }
 
 /// The answer to a [`LeaseQuestion`].

@@ -68,6 +68,11 @@ impl LeasesView {
         self.table.read().get(&id).map(|lease| lease.keys.iter().cloned().collect()).unwrap_or_default()
     }
 
+    /// How many keys the lease has.
+    pub fn key_count(&self, id: i64) -> usize {
+        self.table.read().get(&id).map_or(0, |lease| lease.keys.len())
+    }
+
     /// Calls `each` for the keys of the lease, until it returns an error.
     pub fn try_each_key(
         &self,

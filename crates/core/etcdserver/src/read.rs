@@ -179,12 +179,20 @@ pub fn members(published: &Published, caller: Caller<'_>) -> Result<Vec<Member>,
 /// this state. So while auth is on, keys that this state does not have are left out: they may have been written after
 /// a permission was taken away.
 pub fn lease_keys(published: &Published, caller: Caller<'_>, lease: i64) -> Result<Vec<Bytes>, ErrorCode> {
-    let mut keys = published.auth.lease_keys(caller, lease, &published.leases)?;
+    Ok(without_newer_keys(published, published.auth.lease_keys(caller, lease, &published.leases)?))
+}
+
+/// The same for a follower, which checks the permissions of its own caller.
+pub fn unchecked_lease_keys(published: &Published, lease: i64) -> Vec<Bytes> {
+    without_newer_keys(published, published.leases.keys(lease))
+}
+
+fn without_newer_keys(published: &Published, mut keys: Vec<Bytes>) -> Vec<Bytes> {
     if published.auth.enabled() {
         let view = &published.view;
         keys.retain(|key| view.key_state(key, view.revision()).is_some());
     }
-    Ok(keys)
+    keys
 }
 
 /// From this release on, members check permissions under an alarm, too.

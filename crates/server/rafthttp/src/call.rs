@@ -217,7 +217,7 @@ async fn about_lease(
     urls: &[String],
     path: &str,
     body: &[u8],
-) -> Result<Bytes, LeaseError> {
+) -> Result<Answer, LeaseError> {
     let mut last = LeaseError::Other("no address".into());
     for url in urls {
         let headers = [
@@ -226,7 +226,8 @@ async fn about_lease(
         ];
         let ask =
             Ask { headers: &headers, body: body.to_vec(), most: ANSWER_MAX, ..Ask::post(url, path, timeout) };
-        last = match ask.send(dialer).await.map_err(LeaseError::Other).and_then(|answer| of_lease(&answer)) {
+        let answer = ask.send(dialer).await.map_err(LeaseError::Other);
+        last = match answer.and_then(|answer| of_lease(&answer).map(|()| answer)) {
             Err(error @ LeaseError::Other(_)) => error,
             told => return told,
         };
@@ -236,9 +237,9 @@ async fn about_lease(
 
 /// What an answer says about a lease. That there is none counts only in the words of a member: something between the
 /// members may have a 404 of its own, and clients give up what they hold with a lease that is gone.
-fn of_lease(answer: &Answer) -> Result<Bytes, LeaseError> {
+fn of_lease(answer: &Answer) -> Result<(), LeaseError> {
     match answer.status {
-        StatusCode::OK => Ok(answer.body.clone()),
+        StatusCode::OK => Ok(()),
         StatusCode::NOT_FOUND if answer.text() == "lease not found" => {
             let is_mainstay = answer.headers.contains_key(MEMBER_HEADER);
             Err(if is_mainstay { LeaseError::NotFound } else { LeaseError::NotFoundUnconfirmed })
@@ -256,23 +257,32 @@ fn malformed(error: &prost::DecodeError) -> LeaseError {
 pub async fn renew_lease(by: (&Dialer, Duration), urls: &[String], id: i64) -> Result<i64, LeaseError> {
     let body = pb::LeaseKeepAliveRequest { id }.encode_to_vec();
     let answer = about_lease(by, urls, "/leases", &body).await?;
-    let answer = pb::LeaseKeepAliveResponse::decode(answer).map_err(|error| malformed(&error))?;
+    let answer = pb::LeaseKeepAliveResponse::decode(answer.body).map_err(|error| malformed(&error))?;
     if answer.id == id { Ok(answer.ttl) } else { Err(LeaseError::Other("lease: renew id mismatch".into())) }
 }
 
-/// Asks the leader how much time a lease has left.
+/// In a response with the keys of a lease: the revision of the permissions that the leader enforced when it read them.
+pub const AUTH_REVISION_HEADER: &str = "x-mainstay-auth-revision";
+
+/// What the leader reports about a lease.
+pub struct LeaseReport {
+    pub response: pb::LeaseTimeToLiveResponse,
+    /// See [`AUTH_REVISION_HEADER`]. Upstream etcd does not send it.
+    pub auth_revision: Option<u64>,
+}
+
+/// Asks the leader how much time a lease has left, and which keys it has if the request wants them.
 pub async fn lease_times(
     by: (&Dialer, Duration),
     urls: &[String],
-    id: i64,
-) -> Result<pb::LeaseTimeToLiveResponse, LeaseError> {
-    let question = pb::LeaseTimeToLiveRequest { id, keys: false };
-    let body =
-        lease_http::LeaseInternalRequest { lease_time_to_live_request: Some(question) }.encode_to_vec();
-    let answer = about_lease(by, urls, "/leases/internal", &body).await?;
-    let answer = lease_http::LeaseInternalResponse::decode(answer).map_err(|error| malformed(&error))?;
+    request: pb::LeaseTimeToLiveRequest,
+) -> Result<LeaseReport, LeaseError> {
+    let body = lease_http::LeaseInternalRequest { lease_time_to_live_request: Some(request) }.encode_to_vec();
+    let Answer { headers, body, .. } = about_lease(by, urls, "/leases/internal", &body).await?;
+    let auth_revision = headers.get(AUTH_REVISION_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
+    let answer = lease_http::LeaseInternalResponse::decode(body).map_err(|error| malformed(&error))?;
     match answer.lease_time_to_live_response {
-        Some(times) if times.id == id => Ok(times),
+        Some(response) if response.id == request.id => Ok(LeaseReport { response, auth_revision }),
         _ => Err(LeaseError::Other("lease: TTL id mismatch".into())),
     }
 }

@@ -117,7 +117,7 @@ impl World {
                 Input::Raft(RaftInput::Renew(vec![Renewal { reply_to: to, lease: *lease }]))
             }
             Request::Times(lease) => {
-                let question = LeaseQuestion { reply_to: to, lease: Some(*lease) };
+                let question = LeaseQuestion { reply_to: to, lease: Some(*lease), keys: false };
                 Input::Raft(RaftInput::LeaseTimes(vec![question]))
             }
             Request::Change(change) => {

@@ -200,11 +200,20 @@ impl AuthState {
         lease: i64,
         leases: &LeasesView,
     ) -> Result<Vec<Bytes>, ErrorCode> {
-        let keys = leases.keys(lease);
+        self.readable(caller, leases.keys(lease))
+    }
+
+    /// Returns the keys if the caller may read every one.
+    pub fn readable(&self, caller: Caller<'_>, keys: Vec<Bytes>) -> Result<Vec<Bytes>, ErrorCode> {
         if self.check_admin(caller).is_err() {
             keys.iter().try_for_each(|key| self.check_keys(caller, Access::Read, key, b""))?;
         }
         Ok(keys)
+    }
+
+    /// The revision of the permissions that are enforced; 0 while authentication is disabled.
+    pub fn enforced_revision(&self) -> u64 {
+        if self.enabled() { self.revision() } else { 0 }
     }
 
     /// Checks whether the caller may list all leases: administrators may, and users who may read every key of

@@ -15,7 +15,7 @@
 //! 6. An upstream successor drops that extension when it renews a lease itself. So while one is possible, a renewal is
 //!    acknowledged only if no successor can have been elected yet, not even early or by a transfer.
 //! 7. A lease is reported as missing or expired only after a quorum has confirmed this leader. A successor that it does
-//!    not know of yet may have granted or renewed the lease.
+//!    not know of yet may have granted or renewed the lease. The same holds for the keys of a lease.
 //! 8. While a keepalive waits here, those behind it on its stream cannot arrive. So expiry is delayed by as much.
 
 use std::collections::BTreeSet;
@@ -261,7 +261,8 @@ impl Node {
             Ask::Times(_) if !is_current => false,
             Ask::Times(question) => {
                 let times = question.lease.and_then(|id| self.leases.times(now_ns, id));
-                if times.is_none_or(|(_, left)| left <= 0) && !self.confirm_leadership(waiter) {
+                let may_be_stale = question.keys || times.is_none_or(|(_, left)| left <= 0);
+                if may_be_stale && !self.confirm_leadership(waiter) {
                     return false;
                 }
                 let times =

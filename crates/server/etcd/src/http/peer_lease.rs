@@ -10,6 +10,7 @@ use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use etcdserver::effect::{LeaseQuestion, Renewal, ReplyTo};
 use prost::Message;
+use rafthttp::call::AUTH_REVISION_HEADER;
 
 use super::peer::whole;
 use super::{set, text, typed};
@@ -38,7 +39,7 @@ pub(super) async fn answer(shared: &Arc<Shared>, request: Request) -> Response {
     let mut response = match answer {
         // The two paths have different status codes for the same error.
         Err((_, why)) if is_internal && why == NOT_LEADING.1 => text(StatusCode::INTERNAL_SERVER_ERROR, why),
-        Ok(bytes) => typed(StatusCode::OK, "application/protobuf", bytes),
+        Ok(response) => response,
         Err((status, why)) => text(status, why),
     };
     rafthttp::link::identify(shared.member_id, &head.headers, response.headers_mut());
@@ -66,22 +67,22 @@ async fn ask(shared: &Shared, input: impl FnOnce(ReplyTo) -> MemberInput) -> Res
     }
 }
 
-async fn keep_alive(shared: &Shared, body: &[u8]) -> Result<Vec<u8>, Refusal> {
+async fn keep_alive(shared: &Shared, body: &[u8]) -> Result<Response, Refusal> {
     let request = pb::LeaseKeepAliveRequest::decode(body).map_err(|_| MALFORMED)?;
     let lease = request.id;
     let told = ask(shared, |reply_to| MemberInput::Renew(vec![Renewal { reply_to, lease }])).await?;
-    Ok(pb::LeaseKeepAliveResponse { header: None, id: lease, ttl: told.left }.encode_to_vec())
+    Ok(protobuf(&pb::LeaseKeepAliveResponse { header: None, id: lease, ttl: told.left }))
 }
 
-async fn time_to_live(shared: &Shared, body: &[u8]) -> Result<Vec<u8>, Refusal> {
+async fn time_to_live(shared: &Shared, body: &[u8]) -> Result<Response, Refusal> {
     let request = internal::LeaseInternalRequest::decode(body).map_err(|_| MALFORMED)?;
     // An empty request makes Go's handler panic, which breaks the connection. Here it is refused as
     // malformed.
     let asked = request.lease_time_to_live_request.ok_or(MALFORMED)?;
-    let lease = Some(asked.id);
-    let told =
-        ask(shared, |reply_to| MemberInput::LeaseTimes(vec![LeaseQuestion { reply_to, lease }])).await?;
-    let keys = if asked.keys { shared.published.load().store.leases.keys(asked.id) } else { Vec::new() };
+    let question = |reply_to| LeaseQuestion { reply_to, lease: Some(asked.id), keys: asked.keys };
+    let told = ask(shared, |reply_to| MemberInput::LeaseTimes(vec![question(reply_to)])).await?;
+    let store = &shared.published.load().store;
+    let keys = if asked.keys { etcdserver::read::unchecked_lease_keys(store, asked.id) } else { Vec::new() };
     let response = pb::LeaseTimeToLiveResponse {
         header: Some(pb::ResponseHeader::default()),
         id: asked.id,
@@ -89,5 +90,14 @@ async fn time_to_live(shared: &Shared, body: &[u8]) -> Result<Vec<u8>, Refusal> 
         granted_ttl: told.granted,
         keys,
     };
-    Ok(internal::LeaseInternalResponse { lease_time_to_live_response: Some(response) }.encode_to_vec())
+    let mut response =
+        protobuf(&internal::LeaseInternalResponse { lease_time_to_live_response: Some(response) });
+    if asked.keys {
+        response.headers_mut().insert(AUTH_REVISION_HEADER, store.auth.enforced_revision().into());
+    }
+    Ok(response)
+}
+
+fn protobuf(message: &impl Message) -> Response {
+    typed(StatusCode::OK, "application/protobuf", message.encode_to_vec())
 }

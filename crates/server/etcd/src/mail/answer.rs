@@ -24,6 +24,8 @@ pub(crate) enum Mail {
     Renewed(Vec<(Renewal, i64)>),
     /// Answers about leases.
     LeaseTimes(Vec<(LeaseQuestion, LeaseTimes)>),
+    /// The leader's answer about a lease, with its keys. The caller's permission to read them has not been checked.
+    LeaseKeys(LeaseQuestion, LeaseTimes, Vec<bytes::Bytes>),
     /// Requests that the member refused.
     Refused(Vec<(ReplyTo, Status)>),
     /// Changes of keys, in order. The published view already has them.

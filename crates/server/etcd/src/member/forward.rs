@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use api::Status;
 use api::error::ErrorCode;
+use api::etcdserverpb::LeaseTimeToLiveRequest;
 use etcdserver::effect::{Asker, LeaseQuestion, LeaseTimes, Renewal, ReplyTo};
-use rafthttp::call::{self, LeaseError};
+use rafthttp::call::{self, LeaseError, LeaseReport};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -21,6 +22,8 @@ use crate::member::handle::Shared;
 
 /// Most requests under way at once. The time that a request waits for a place counts towards its timeout.
 const UNDER_WAY_MAX: usize = 256;
+/// A request for the keys of a lease takes a further place for each so many keys, because its response is buffered.
+const KEYS_PER_PLACE: usize = 1_024;
 /// Most requests that may wait or be under way. Further ones are refused with "too many requests".
 const WAITING_MAX: usize = 1 << 14;
 /// Pause before the leader is looked up and asked again.
@@ -49,6 +52,8 @@ impl Forward {
 /// Forwards what the member thread hands over, for as long as the process runs. Must run on a `LocalSet`.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let places = Arc::new(Semaphore::new(UNDER_WAY_MAX));
+    // Separate, so that keepalives do not wait behind large responses.
+    let key_places = Arc::new(Semaphore::new(UNDER_WAY_MAX));
     let waiting = Arc::new(Semaphore::new(WAITING_MAX));
     let catch_up = Rc::new(CatchUp::default());
     let mut batch = Vec::new();
@@ -65,10 +70,17 @@ pub(crate) async fn run(shared: Arc<Shared>) {
                 refuse(&shared, forward, ErrorCode::TooManyRequests);
                 continue;
             };
-            let (shared, places, catch_up) = (shared.clone(), places.clone(), catch_up.clone());
+            let (places, count) = match forward {
+                Forward::Times(LeaseQuestion { lease: Some(lease), keys: true, .. }) => {
+                    let keys = shared.published.load().store.leases.key_count(lease);
+                    (key_places.clone(), (1 + keys / KEYS_PER_PLACE).min(UNDER_WAY_MAX / 2))
+                }
+                _ => (places.clone(), 1),
+            };
+            let (shared, catch_up) = (shared.clone(), catch_up.clone());
             tokio::task::spawn_local(async move {
                 let deadline = Instant::now() + shared.request_timeout();
-                let place = tokio::time::timeout_at(deadline, places.acquire_owned()).await;
+                let place = tokio::time::timeout_at(deadline, places.acquire_many_owned(count as u32)).await;
                 let leader = || shared.published.load().role.leader;
                 if let Err(why) = in_time(deadline, leader, pass_on(&shared, &catch_up, forward)).await {
                     refuse(&shared, forward, why);
@@ -154,11 +166,9 @@ async fn ask(shared: &Arc<Shared>, catch_up: &CatchUp, urls: &[String], forward:
         },
         Forward::Times(question) => {
             let lease = question.lease?;
-            match call::lease_times(by, urls, lease).await {
-                Ok(answer) => {
-                    let times = LeaseTimes::One { granted: answer.granted_ttl, left: answer.ttl };
-                    return Some(Mail::LeaseTimes(vec![(question, times)]));
-                }
+            match call::lease_times(by, urls, LeaseTimeToLiveRequest { id: lease, keys: question.keys }).await
+            {
+                Ok(report) => return Some(mail_of(shared, question, report).await),
                 Err(error) => (lease, error, Mail::LeaseTimes(vec![(question, LeaseTimes::None)])),
             }
         }
@@ -174,6 +184,25 @@ async fn ask(shared: &Arc<Shared>, catch_up: &CatchUp, urls: &[String], forward:
         LeaseError::NotFound | LeaseError::NotFoundUnconfirmed => Some(not_found),
         LeaseError::Other(_) => None,
     }
+}
+
+/// Passes the leader's report on. With older permissions than the leader's, this member would show keys that were written
+/// after the access to them was revoked, so it then catches up first.
+async fn mail_of(shared: &Shared, question: LeaseQuestion, report: LeaseReport) -> Mail {
+    let LeaseReport { response, auth_revision } = report;
+    let is_outdated = {
+        let state = shared.published.load();
+        auth_revision
+            .map_or(state.absence.is_some(), |revision| revision != state.store.auth.enforced_revision())
+    };
+    if question.keys
+        && is_outdated
+        && let Err(status) = shared.read_index().await
+    {
+        return Mail::Refused(vec![(question.reply_to, status)]);
+    }
+    let times = LeaseTimes::One { granted: response.granted_ttl, left: response.ttl };
+    Mail::LeaseKeys(question, times, response.keys)
 }
 
 /// Tells whether this member lags, and must therefore not contradict the leader. Keepalives are answered in order, so

@@ -17,7 +17,7 @@ use authn::Credentials;
 use budget::{Action, Charge, Use};
 use bytes::Bytes;
 use etcdserver::apply::request::Range;
-use etcdserver::effect::{LeaseQuestion, ReplyTo};
+use etcdserver::effect::ReplyTo;
 use grpc::{Metadata, Replies};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use transport::net::io::Stream;
@@ -408,9 +408,6 @@ impl Services {
             }
             kept => match client.calls.entry(to.stream).or_insert(kept) {
                 Waiting::Watch { delayed, .. } => (delayed.take(), Ok(())),
-                Waiting::TimeToLive { id, .. } => {
-                    return self.turn.questions.push(LeaseQuestion { reply_to: to, lease: Some(*id) });
-                }
                 _ => return,
             },
         };

@@ -37,8 +37,11 @@ impl Services {
             Mail::Renewed(renewed) => self.deliver_renewed(renewed, clients),
             Mail::LeaseTimes(answers) => {
                 for (question, times) in answers {
-                    self.deliver_lease_times(question, times, clients);
+                    self.deliver_lease_times(question, times, None, clients);
                 }
+            }
+            Mail::LeaseKeys(question, times, keys) => {
+                self.deliver_lease_times(question, times, Some(keys), clients);
             }
             Mail::Refused(refused) => self.deliver_refusals(refused, clients),
             Mail::Events(batches) => self.deliver_events(&batches, clients),
@@ -90,13 +93,6 @@ impl Services {
                         .any(|absence| status == absence.status()) =>
                     {
                         return services.decline(replies, call, &status);
-                    }
-                    // Upstream needs no read index for this call, and reports why it cannot forward it.
-                    Some(Waiting::TimeToLive { .. })
-                        if status == ErrorCode::Timeout.into()
-                            && services.shared.published.load().role.leader == 0 =>
-                    {
-                        ErrorCode::NoLeader.into()
                     }
                     _ => status,
                 };

@@ -50,12 +50,11 @@ impl Handler<'_> {
             state.store.auth.check_lease(caller, Access::Read, request.id, &state.store.leases)?;
         }
         let reply_to = self.reply_to(call);
-        if request.keys && !self.state().store.reads_are_local {
-            // The keys come from this member's state, which must first include every acknowledged write.
-            self.services.turn.reads.push(reply_to);
-        } else {
-            self.services.turn.questions.push(LeaseQuestion { reply_to, lease: Some(request.id) });
-        }
+        self.services.turn.questions.push(LeaseQuestion {
+            reply_to,
+            lease: Some(request.id),
+            keys: request.keys,
+        });
         self.calls.insert(call, Waiting::TimeToLive { id: request.id, keys: request.keys, identity });
         Ok(())
     }
@@ -64,7 +63,7 @@ impl Handler<'_> {
         let _checked: pb::LeaseLeasesRequest = api::wire::decode(Bytes::copy_from_slice(message))?;
         let identity = self.identity()?;
         let reply_to = self.reply_to(call);
-        self.services.turn.questions.push(LeaseQuestion { reply_to, lease: None });
+        self.services.turn.questions.push(LeaseQuestion { reply_to, lease: None, keys: false });
         self.calls.insert(call, Waiting::Leases(identity));
         Ok(())
     }
@@ -149,10 +148,12 @@ impl Services {
         self.touch(connection, client);
     }
 
+    /// `leader_keys` are the keys of the lease, if another member has answered.
     pub(super) fn deliver_lease_times(
         &mut self,
         question: LeaseQuestion,
         times: LeaseTimes,
+        leader_keys: Option<Vec<Bytes>>,
         clients: &mut Clients,
     ) {
         let to = question.reply_to;
@@ -161,18 +162,21 @@ impl Services {
             return;
         };
         self.with_call(to, clients, |services, waiting, replies, call| {
-            let status = match encode_times(&services.shared.published.load_full(), waiting, times) {
-                Ok(None) => return,
-                Ok(Some(response)) if services.admits_response(response.len(), to.connection, replies) => {
-                    replies.reply_bytes(call, response.into());
-                    return;
-                }
-                Ok(Some(_)) => {
-                    services.report_shortage(Action::Rejected, Use::Responses, &source.remote);
-                    ErrorCode::TooManyRequests.into()
-                }
-                Err(status) => status,
-            };
+            let status =
+                match encode_times(&services.shared.published.load_full(), waiting, times, leader_keys) {
+                    Ok(None) => return,
+                    Ok(Some(response))
+                        if services.admits_response(response.len(), to.connection, replies) =>
+                    {
+                        replies.reply_bytes(call, response.into());
+                        return;
+                    }
+                    Ok(Some(_)) => {
+                        services.report_shortage(Action::Rejected, Use::Responses, &source.remote);
+                        ErrorCode::TooManyRequests.into()
+                    }
+                    Err(status) => status,
+                };
             replies.reply_status(call, status.code, &status.message);
         });
     }
@@ -183,6 +187,7 @@ fn encode_times(
     state: &State,
     waiting: Option<Waiting>,
     times: LeaseTimes,
+    leader_keys: Option<Vec<Bytes>>,
 ) -> Result<Option<Vec<u8>>, Status> {
     let (store, mut out) = (&state.store, Vec::new());
     put_header(&mut out, &store.ids, store.view.revision());
@@ -196,9 +201,14 @@ fn encode_times(
             api::wire::put_int(2, id, &mut out);
             api::wire::put_int(3, left, &mut out);
             api::wire::put_int(4, granted, &mut out);
-            if keys {
+            // A member that lags may still have the keys of a lease that the leader has revoked.
+            if keys && matches!(times, LeaseTimes::One { .. }) {
                 // Checked again: keys may have been attached to the lease since.
-                let keys = read::lease_keys(store, authn::caller(identity.as_deref()), id)?;
+                let caller = authn::caller(identity.as_deref());
+                let keys = match leader_keys {
+                    Some(keys) => store.auth.readable(caller, keys)?,
+                    None => read::lease_keys(store, caller, id)?,
+                };
                 keys.iter().for_each(|key| api::wire::put_bytes(5, key, &mut out));
             }
         }

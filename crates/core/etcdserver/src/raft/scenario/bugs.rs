@@ -518,7 +518,7 @@ fn a_renewal_is_answered_once_a_next_leader_would_know_of_it() {
     sim.crash(leader, 0);
     sim.tick(&others, 60);
     let next = others.iter().copied().find(|id| sim.node(*id).unwrap().role().is_leader).unwrap();
-    let question = LeaseQuestion { reply_to: reply_to(next, 2), lease: Some(7) };
+    let question = LeaseQuestion { reply_to: reply_to(next, 2), lease: Some(7), keys: false };
     sim.step(next, RaftInput::LeaseTimes(vec![question]));
     sim.settle();
     let is_whole = |told: &Told| matches!(told, Told::LeaseTimes(_, LeaseTimes::One { left: 90.., .. }));

@@ -293,7 +293,7 @@ fn renewed_and_ended(loss: Loss, phase: usize) -> (u64, u64) {
         if std::mem::take(&mut is_shared) {
             renew(&mut sim, next, stream);
         }
-        let question = LeaseQuestion { reply_to: reply_to(next, stream), lease: Some(LEASE) };
+        let question = LeaseQuestion { reply_to: reply_to(next, stream), lease: Some(LEASE), keys: false };
         sim.step(next, RaftInput::LeaseTimes(vec![question]));
         sim.settle();
         if sim.told.iter().any(|told| matches!(told, Told::LeaseTimes(_, LeaseTimes::None))) {

@@ -9,7 +9,7 @@ use crate::config::Config;
 use crate::effect::{LeaseQuestion, LeaseTimes, Proposal, RaftInput};
 
 fn time_to_live(sim: &mut Sim, member: u64, lease: i64) {
-    let question = LeaseQuestion { reply_to: reply_to(member, 1), lease: Some(lease) };
+    let question = LeaseQuestion { reply_to: reply_to(member, 1), lease: Some(lease), keys: false };
     sim.step(member, RaftInput::LeaseTimes(vec![question]));
     sim.settle();
 }

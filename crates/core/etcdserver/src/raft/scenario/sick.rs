@@ -5,7 +5,7 @@ use prost::Message as _;
 
 use super::harness::{Sim, Told, put, reply_to};
 use crate::config::{Config, LeaderPriority};
-use crate::effect::{Proposal, RaftInput, ReplyTo};
+use crate::effect::{LeaseQuestion, Proposal, RaftInput, ReplyTo};
 use crate::limits::{RAFT_INFLIGHT_MAX, TRANSFER_HOLD_ELECTIONS, WAITING_MAX};
 use crate::now::MILLISECOND;
 
@@ -412,4 +412,22 @@ fn a_member_whose_disk_hangs_helps_to_replace_the_leader_only_after_it_recovers(
     stall(&mut sim, others[0], false);
     sim.settle();
     assert_eq!(terms(&mut sim), [term + 1; 2]);
+}
+
+/// A successor may have attached further keys.
+#[test]
+fn the_keys_of_a_lease_wait_for_a_quorum_and_its_time_does_not() {
+    let (mut sim, leader, others) = three();
+    let body = api::etcdserverpb::LeaseGrantRequest { id: 7, ttl: 100 }.encode_to_vec().into();
+    sim.step(leader, RaftInput::Propose(vec![Proposal { field: 8, body, ..put(leader, 0) }]));
+    sim.settle();
+    sim.cut.extend(others.map(|id| (id, leader)));
+    let ask = |stream, keys| LeaseQuestion { reply_to: reply_to(leader, stream), lease: Some(7), keys };
+    sim.step(leader, RaftInput::LeaseTimes(vec![ask(1, false), ask(2, true)]));
+    sim.settle();
+    let answered = |sim: &Sim| sim.told.iter().filter(|told| matches!(told, Told::LeaseTimes(..))).count();
+    assert_eq!(answered(&sim), 1);
+    sim.cut.clear();
+    sim.tick(ALL, 7);
+    assert_eq!(answered(&sim), 2);
 }

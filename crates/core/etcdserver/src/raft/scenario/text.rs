@@ -152,7 +152,7 @@ impl Runner {
         let lease = words.get(3).map(|id| number(id) as i64);
         let input = match (words[0], lease) {
             ("renew", Some(lease)) => RaftInput::Renew(vec![Renewal { reply_to, lease }]),
-            (_, lease) => RaftInput::LeaseTimes(vec![LeaseQuestion { reply_to, lease }]),
+            (_, lease) => RaftInput::LeaseTimes(vec![LeaseQuestion { reply_to, lease, keys: false }]),
         };
         self.sim.step(at, input);
     }
