@@ -297,7 +297,9 @@ fn reads_that_wait_for_apply_have_a_limit_and_a_time_out() {
 #[test]
 fn reads_have_a_time_out_although_raft_ticks_during_an_apply() {
     let mut follower = Follower::start();
-    follower.reads(0..1);
+    // That of a client would go on waiting while entries are applied.
+    let read = ReplyTo { asker: Asker::Task, connection: 0, stream: 0 };
+    follower.say(Input::Raft(RaftInput::ReadIndex(vec![read])));
     follower.confirm(follower.last.index() + 100);
     let reply_to = ReplyTo { asker: Asker::Network(0), connection: 0, stream: 1 };
     for _ in 0..8 {
@@ -308,7 +310,7 @@ fn reads_have_a_time_out_although_raft_ticks_during_an_apply() {
         follower.member.tick(follower.now).unwrap();
         follower.run();
     }
-    assert_eq!(follower.refused, [(ReplyTo { stream: 0, ..reply_to }, Status::from(ErrorCode::Timeout))]);
+    assert_eq!(follower.refused, [(read, Status::from(ErrorCode::Timeout))]);
 }
 
 /// Alerts watch the number of failed proposals, so reads must not count.

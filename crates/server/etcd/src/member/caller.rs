@@ -43,9 +43,16 @@ impl Shared {
     /// after its entry was committed. So it is known here once this member has everything that is committed now, even
     /// if the log is not as long as the token says: then it is from before the cluster was restored from a backup.
     pub(crate) async fn token_known(&self, index: u64) {
-        let known = either(self.applied(index), self.read_index());
-        // Without a leader nobody can say what is committed. Then the token is refused after this time.
-        let _or_never = tokio::time::timeout(self.request_timeout(), known).await;
+        loop {
+            let before = self.published.load().store.applied;
+            let known = either(self.applied(index), self.read_index());
+            // Without a leader nobody can say what is committed, so only a member that is catching up waits longer.
+            if tokio::time::timeout(self.request_timeout(), known).await.is_ok()
+                || self.published.load().store.applied == before
+            {
+                return;
+            }
+        }
     }
 
     /// Waits until an entry is applied here and its effects are published.
