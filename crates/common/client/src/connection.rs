@@ -6,6 +6,9 @@
 //! - A closed connection stays closed. It never reconnects by itself; the pool opens another one.
 //! - A connection that takes no new calls is not open, however long the calls on it still last.
 
+mod frames;
+mod keepalive;
+
 use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -22,6 +25,8 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
+use self::frames::Frames;
+use self::keepalive::Watchdog;
 use crate::endpoint::{Endpoint, Target};
 use crate::proxy::{self, Proxy};
 use crate::tls;
@@ -45,7 +50,7 @@ pub enum Window {
     /// The most that gRPC-Go allows. For a client that reads its few calls promptly.
     #[default]
     Largest,
-    /// As much as the round trip of the TCP handshake requires. For a client whose calls may stall in large numbers.
+    /// As much as the round trip to the server requires. For a client whose calls may stall in large numbers.
     ByDistance,
 }
 
@@ -63,8 +68,10 @@ impl Window {
 
 /// Time limit for one attempt to connect, as in gRPC, independent of the caller's deadline.
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(20);
-/// Servers close the connections of clients that ping more often than this.
-const KEEPALIVE_MIN: Duration = Duration::from_secs(10);
+/// How often a connection is replaced by one with another [`Window`]. The second time corrects a slow first response.
+const REDIALS_MAX: usize = 2;
+/// The most bytes that wait in the socket, ahead of pings and small requests.
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
 /// Calls after which another connection is opened. Each call takes a number, of which there are 2^30.
 const CALLS_MAX: u32 = 1 << 29;
 /// Most calls at a time on one connection. Members refuse more than 100,000, and do not tell.
@@ -193,10 +200,42 @@ pub(crate) fn io_text(error: &io::Error) -> String {
 
 /// Opens a connection. The error is the text that gRPC puts into `connection error: desc = "..."`.
 pub(crate) async fn dial(endpoint: &Endpoint, dial: &Dial) -> Result<Connection, String> {
-    let until = Instant::now() + ATTEMPT_LIMIT;
+    let began = Instant::now();
+    let mut opened = attempt(endpoint, dial, None, ATTEMPT_LIMIT).await?;
+    let (limit, mut round_trip) = (Duration::from_secs(1) + 2 * began.elapsed(), opened.round_trip);
+    // A sidecar or tunnel completes the TCP handshake itself. The distance then shows only after the window is announced.
+    for _ in 0..REDIALS_MAX {
+        let needed = dial.window.bytes(round_trip);
+        if (needed / 2..=needed * 2).contains(&opened.window) {
+            break;
+        }
+        // The connection works, so a failure to improve it is no error.
+        let Ok(next) = attempt(endpoint, dial, Some(round_trip), limit).await else { break };
+        round_trip = round_trip.min(next.round_trip);
+        opened = next;
+    }
+    Ok(opened.connection)
+}
+
+/// A new connection, with the window of its calls and the round trip that opening it has shown.
+struct Opened {
+    connection: Connection,
+    window: u32,
+    round_trip: Duration,
+}
+
+async fn attempt(
+    endpoint: &Endpoint,
+    dial: &Dial,
+    round_trip: Option<Duration>,
+    limit: Duration,
+) -> Result<Opened, String> {
+    let until = Instant::now() + limit;
     // `open` has the same time limit, and its error names the address that did not answer. So this timer is
     // slightly later.
-    match tokio::time::timeout_at(until + Duration::from_millis(100), open(endpoint, dial, until)).await {
+    match tokio::time::timeout_at(until + Duration::from_millis(100), open(endpoint, dial, round_trip, until))
+        .await
+    {
         Ok(result) => result,
         Err(_) => {
             Err(format!("transport: Error while dialing: dial tcp {}: i/o timeout", endpoint.authority()))
@@ -204,14 +243,21 @@ pub(crate) async fn dial(endpoint: &Endpoint, dial: &Dial) -> Result<Connection,
     }
 }
 
-async fn open(endpoint: &Endpoint, dial: &Dial, until: Instant) -> Result<Connection, String> {
+/// Without a known `round_trip`, the window follows from that of the TCP handshake.
+async fn open(
+    endpoint: &Endpoint,
+    dial: &Dial,
+    round_trip: Option<Duration>,
+    until: Instant,
+) -> Result<Opened, String> {
     let began = Instant::now();
     let (stream, ends, counters) = match &endpoint.target {
         Target::Tcp(address) => connect_tcp(address, dial, until).await,
         Target::Unix(path) => connect_unix(path).await,
     }
     .map_err(|why| format!("transport: Error while dialing: {why}"))?;
-    let window = dial.window.bytes(began.elapsed());
+    let (to_connect, connected) = (began.elapsed(), Instant::now());
+    let window = dial.window.bytes(round_trip.unwrap_or(to_connect));
     let stream = match &dial.tls {
         None => stream,
         Some(tls) => handshake(endpoint, dial, &tls.load().await, stream)
@@ -231,25 +277,29 @@ async fn open(endpoint: &Endpoint, dial: &Dial, until: Instant) -> Result<Connec
         report,
         closing: Some(closing),
         counters: Arc::clone(&counters),
+        watchdog: dial.keepalive_time.map(|time| Watchdog::new(time, dial.keepalive_timeout)),
     };
     let channel = over(endpoint, dial, window, stream).await?;
     // Wait for the server's first frame, or for the end of the connection.
     let end = state.wait_for(|state| *state != State::Opening).await.map(|state| state.clone());
     match end {
-        Ok(State::Closed(why)) => Err(format!("error reading server preface: {why}")),
-        Err(_) => Err("error reading server preface: EOF".into()),
-        Ok(State::Leaving) => Err("the server is not accepting new calls".into()),
-        Ok(_) => Ok(Connection {
-            channel,
-            state,
-            calls: AtomicU32::new(0),
-            lasting: Arc::default(),
-            pausing: Arc::default(),
-            counters: Arc::downgrade(&counters),
-            peer,
-            closer: Some(closer),
-        }),
+        Ok(State::Closed(why)) => return Err(format!("error reading server preface: {why}")),
+        Err(_) => return Err("error reading server preface: EOF".into()),
+        Ok(State::Leaving) => return Err("the server is not accepting new calls".into()),
+        Ok(_) => {}
     }
+    let connection = Connection {
+        channel,
+        state,
+        calls: AtomicU32::new(0),
+        lasting: Arc::default(),
+        pausing: Arc::default(),
+        counters: Arc::downgrade(&counters),
+        peer,
+        closer: Some(closer),
+    };
+    let round_trips = if dial.tls.is_some() { 2 } else { 1 };
+    Ok(Opened { connection, window, round_trip: to_connect.max(connected.elapsed() / round_trips) })
 }
 
 type Ends = (String, String);
@@ -271,6 +321,8 @@ async fn connect_tcp(
     let proxy = Proxy::for_grpc(address).filter(|_| dial.may_use_proxy);
     let stream = proxy::connect_grpc(proxy, address, until).await?;
     limit_silence(&stream, dial);
+    // Sandboxes such as gVisor lack the option.
+    let _unsupported = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
     let ends =
         stream.peer_addr().and_then(|remote| Ok((remote.to_string(), stream.local_addr()?.to_string())));
     let ends = ends.map_err(|error| format!("dial tcp {address}: {}", io_text(&error)))?;
@@ -324,8 +376,8 @@ async fn over(endpoint: &Endpoint, dial: &Dial, window: u32, stream: Observed) -
         .http2_max_header_list_size(1 << 20);
     if let Some(time) = dial.keepalive_time {
         settings = settings
-            .http2_keep_alive_interval(time.max(KEEPALIVE_MIN))
-            .keep_alive_timeout(dial.keepalive_timeout)
+            .http2_keep_alive_interval(keepalive::interval(time))
+            .keep_alive_timeout(keepalive::NEVER)
             .keep_alive_while_idle(false);
     }
     let mut only = Some(TokioIo::new(stream));
@@ -339,64 +391,6 @@ async fn over(endpoint: &Endpoint, dial: &Dial, window: u32, stream: Observed) -
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// Follows the frames of a server.
-#[derive(Default)]
-struct Frames {
-    /// The type of the last one, and what is left of its payload.
-    kind: u8,
-    left: usize,
-    /// As much as there is of the head of the next one, or of the next setting.
-    part: Vec<u8>,
-    /// How many calls the server takes at a time, if it has told a limit.
-    calls_max: Option<u32>,
-    is_leaving: bool,
-    /// Whether response data has arrived since this was last cleared.
-    has_data: bool,
-}
-
-impl Frames {
-    /// Takes the next bytes. Returns the state that they tell, if any.
-    fn take(&mut self, mut new: &[u8]) -> Option<State> {
-        let mut is_told = false;
-        while !new.is_empty() {
-            if self.left > 0 && self.kind != FRAME_SETTINGS {
-                let payload = self.left.min(new.len());
-                self.left -= payload;
-                self.has_data |= self.kind == FRAME_DATA;
-                new = &new[payload..];
-                continue;
-            }
-            let size = if self.left > 0 { SETTING } else { FRAME_HEAD };
-            let (part, rest) = new.split_at(new.len().min(size - self.part.len()));
-            self.part.extend_from_slice(part);
-            new = rest;
-            if self.part.len() == size {
-                is_told |= self.read();
-                self.part.clear();
-            }
-        }
-        let places = self.calls_max.unwrap_or(PLACES_MAX).clamp(1, PLACES_MAX) as usize;
-        is_told.then_some(if self.is_leaving { State::Leaving } else { State::Open(places) })
-    }
-
-    /// Reads a head or a setting. Returns whether that may have changed the state.
-    fn read(&mut self) -> bool {
-        let number = |at: usize| u32::from_be_bytes([0, 1, 2, 3].map(|n| self.part[at + n]));
-        if self.left == 0 {
-            self.left = (number(0) >> 8) as usize;
-            self.kind = self.part[3];
-            self.is_leaving |= self.kind == FRAME_GOAWAY;
-        } else {
-            if self.part.starts_with(&SETTING_CALLS) {
-                self.calls_max = Some(number(2));
-            }
-            // Whoever sends a payload of another length loses the connection.
-            self.left = self.left.saturating_sub(SETTING);
-        }
-        self.kind == FRAME_GOAWAY || self.kind == FRAME_SETTINGS && self.left == 0
-    }
-}
-
 /// A stream that reports when the server's first frame has arrived, how many calls the server takes, and when the
 /// connection has ended.
 struct Observed {
@@ -408,9 +402,18 @@ struct Observed {
     /// The other end of the [`Closer`], while that exists.
     closing: Option<oneshot::Receiver<()>>,
     counters: Arc<Counters>,
+    /// `None` without keepalives.
+    watchdog: Option<Watchdog>,
 }
 
 impl Observed {
+    /// Fails if the server has not responded to a ping. Only an operation that must wait checks this, so that a client
+    /// which was paused first sees what has arrived.
+    fn check_keepalive(&mut self, cx: &mut TaskContext<'_>) -> io::Result<()> {
+        let checked = self.watchdog.as_mut().map_or(Ok(()), |watchdog| watchdog.check(cx));
+        checked.inspect_err(|error| self.close(&io_text(error)))
+    }
+
     /// Fails once the [`Closer`] has been used. Reads and writes both check this, because either may be blocked.
     fn check_closer(&mut self, cx: &mut TaskContext<'_>) -> io::Result<()> {
         let Some(Poll::Ready(signal)) = self.closing.as_mut().map(|closing| Pin::new(closing).poll(cx))
@@ -436,15 +439,41 @@ impl Observed {
         if let Some(state) = self.frames.take(new) {
             self.report.send_replace(state);
         }
+        if let Some(watchdog) = &mut self.watchdog {
+            watchdog.received(self.frames.pongs);
+        }
         if std::mem::take(&mut self.frames.has_data) {
             self.counters.reads.fetch_add(1, Ordering::Relaxed);
         }
         Ok(())
     }
 
-    fn count_write(&self, write: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+    /// Takes the result of writing `bufs`.
+    fn count_write(
+        &mut self,
+        cx: &mut TaskContext<'_>,
+        bufs: &[io::IoSlice<'_>],
+        write: Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
         if let Poll::Ready(Ok(bytes)) = &write {
             self.counters.written_bytes.fetch_add(*bytes as u64, Ordering::Relaxed);
+        }
+        let Some(watchdog) = &mut self.watchdog else { return write };
+        match write {
+            Poll::Ready(Ok(mut left)) => bufs.iter().for_each(|buf| {
+                let part = &buf[..left.min(buf.len())];
+                left -= part.len();
+                watchdog.written(part);
+            }),
+            Poll::Ready(Err(_)) => {}
+            Poll::Pending => watchdog.write_blocked(),
+        }
+        // The HTTP/2 library reads nothing while its ping cannot be written.
+        if write.is_pending() {
+            self.check_keepalive(cx)?;
+        } else if watchdog.check(cx).is_err() {
+            // The same task reads, and fails unless something has arrived.
+            cx.waker().wake_by_ref();
         }
         write
     }
@@ -481,7 +510,8 @@ impl AsyncRead for Observed {
             }
             Poll::Ready(Ok(())) if room > 0 => self.close("EOF"),
             Poll::Ready(Err(error)) => self.close(&io_text(error)),
-            _ => {}
+            Poll::Ready(Ok(())) => {}
+            Poll::Pending => self.check_keepalive(cx)?,
         }
         polled
     }
@@ -491,7 +521,7 @@ impl AsyncWrite for Observed {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         self.check_closer(cx)?;
         let write = Pin::new(&mut self.stream).poll_write(cx, buf);
-        self.count_write(write)
+        self.count_write(cx, &[io::IoSlice::new(buf)], write)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<io::Result<()>> {
@@ -510,7 +540,7 @@ impl AsyncWrite for Observed {
     ) -> Poll<io::Result<usize>> {
         self.check_closer(cx)?;
         let write = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
-        self.count_write(write)
+        self.count_write(cx, bufs, write)
     }
 
     fn is_write_vectored(&self) -> bool {

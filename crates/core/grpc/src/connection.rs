@@ -139,6 +139,8 @@ pub struct Connection {
     pub(crate) peer_stream_window: i64,
     pub(crate) recv_window: i64,
     pub(crate) recv_unacked: u32,
+    /// When the connection's window was last replenished.
+    pub(crate) replenished_ms: u64,
     /// Bytes of requests that the current `receive` has decompressed.
     pub(crate) decompressed: usize,
 }
@@ -185,6 +187,7 @@ impl Connection {
             max_stream: 0,
             peer_stream_window: 65_535,
             recv_unacked: 0,
+            replenished_ms: now_ms,
             decompressed: 0,
             stopped_early: false,
         }

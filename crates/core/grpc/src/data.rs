@@ -6,6 +6,7 @@ use crate::frame::{self, Head, be32, flag};
 use crate::hpack::name::Name;
 use crate::limits::{
     PARTIAL_MAX_BYTES, PLAIN_BODY_MAX_BYTES, SPARE_STREAM_BYTES, SPARE_STREAMS_MAX, UNREAD_PAUSE_BYTES,
+    UPLOAD_ACK_MS,
 };
 use crate::message::{self, GunzipError, PREFIX_BYTES, code};
 use crate::reply::Replies;
@@ -73,15 +74,27 @@ impl Connection {
         }
         self.recv_unacked += n as u32;
         if self.recv_unacked >= self.settings.connection_window / 2 {
-            frame::put_window_update(self.replies.out.buf(), 0, self.recv_unacked);
-            self.recv_window += i64::from(self.recv_unacked);
-            self.recv_unacked = 0;
+            self.give_connection_window();
         }
         Ok(())
     }
 
+    fn give_connection_window(&mut self) {
+        frame::put_window_update(self.replies.out.buf(), 0, self.recv_unacked);
+        self.recv_window += i64::from(self.recv_unacked);
+        self.recv_unacked = 0;
+        self.replenished_ms = self.replies.now_ms;
+    }
+
     fn give_stream_window(&mut self, slot: usize, n: usize) {
-        self.replies.streams.at(slot).recv_unacked += n as u32;
+        let s = self.replies.streams.at(slot);
+        s.recv_unacked += n as u32;
+        if !s.body.is_empty()
+            && self.recv_unacked > 0
+            && self.replies.now_ms >= self.replenished_ms + UPLOAD_ACK_MS
+        {
+            self.give_connection_window();
+        }
         self.replies.replenish(slot);
     }
 

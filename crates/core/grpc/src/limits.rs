@@ -82,6 +82,10 @@ pub(crate) const DRAINED_BYTES: usize = 16 * 1024;
 /// read nothing while they wait for window, and neither side would ever go on.
 pub const UNREAD_PAUSE_BYTES: usize = 8 * 1024 * 1024;
 
+/// While a request is arriving, the connection's window is replenished this often. A client's keepalive ping waits behind
+/// its upload, and it closes the connection unless it hears from the server in the meantime.
+pub(crate) const UPLOAD_ACK_MS: u64 = 1_000;
+
 /// Number of calls that were answered before the client closed its side. Beyond it, the oldest is reset with
 /// NO_ERROR.
 pub(crate) const ENDED_MAX: usize = 128;

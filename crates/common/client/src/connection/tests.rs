@@ -192,3 +192,33 @@ fn the_window_of_a_call_covers_a_distant_link() {
         |window: Window| [0, 20, 150, u64::MAX].map(|ms| window.bytes(Duration::from_millis(ms)) >> 20);
     assert_eq!((mebibytes(Window::Largest), mebibytes(Window::ByDistance)), ([16; 4], [1, 5, 16, 16]));
 }
+
+/// Behind a sidecar or tunnel, the TCP handshake is local. A proxy took a distant member for a near one.
+#[tokio::test]
+async fn the_window_follows_the_time_until_the_server_responds() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = Endpoint::parse(&listener.local_addr().unwrap().to_string());
+    let settings = Dial {
+        tls: None,
+        server_name: None,
+        keepalive_time: None,
+        keepalive_timeout: LIMIT,
+        may_use_proxy: false,
+        window: Window::ByDistance,
+    };
+    let mut servers = Vec::new();
+    let distant = async {
+        loop {
+            let (mut server, _) = listener.accept().await.unwrap();
+            server.read_exact(&mut [0; PREFACE]).await.unwrap();
+            let announced = next(&mut server, FRAME_SETTINGS).await;
+            let window = announced.chunks(SETTING).find(|setting| setting.starts_with(&[0, 4])).unwrap();
+            let window = u32::from_be_bytes(window[2..].try_into().unwrap());
+            tokio::time::sleep(Duration::from_millis(70)).await;
+            server.write_all(&frame(FRAME_SETTINGS, 0, 0, &[])).await.unwrap();
+            servers.push((window, server));
+        }
+    };
+    tokio::select! { connection = dial(&endpoint, &settings) => assert!(connection.is_ok()), () = distant => {} }
+    assert!(servers.len() <= 2 && servers.last().unwrap().0 >= CALL_WINDOW_MAX / 2);
+}

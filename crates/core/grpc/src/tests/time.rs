@@ -225,3 +225,19 @@ fn graceful_close_does_not_depend_on_the_clients_acknowledgement() {
     at(&mut p, 6000).unwrap();
     assert!(p.c.is_closed());
 }
+
+/// Clients closed the connection during a slow upload, because their ping waited behind it and the server was silent.
+#[test]
+fn a_slow_upload_is_acknowledged_every_second() {
+    let mut p = Pair::new(Settings::default());
+    p.head(1, "/t.T/Unary", &[], false);
+    p.flush();
+    p.control.clear();
+    for part in prefixed(&[0; 100_000]).chunks(1_000).take(40) {
+        p.now += 250;
+        p.frame(kind::DATA, 0, 1, part);
+    }
+    p.flush();
+    let updates = p.control.iter().filter(|(kind, ..)| *kind == kind::WINDOW_UPDATE);
+    assert_eq!(Vec::from_iter(updates.map(|(.., payload)| frame::be32(payload))), [4_000; 10]);
+}

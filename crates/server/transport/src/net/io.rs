@@ -17,8 +17,8 @@ use crate::net::session::Session;
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 const KEEPALIVE_EACH: Duration = Duration::from_secs(15);
 const KEEPALIVE_PROBES: u32 = 9;
-/// The size to which Linux grows a send buffer by default (`net.ipv4.tcp_wmem`).
-const SEND_BUFFER_BYTES: usize = 4 << 20;
+/// The most unsent bytes in a socket. On a slow link, a keepalive response waits behind them, and Linux would allow 4 MiB.
+const UNSENT_BYTES_MAX: usize = 128 << 10;
 /// How long the other side may take to read why its connection ends.
 pub(crate) const LINGER: Duration = Duration::from_millis(200);
 /// Bytes of each read from it in the meantime.
@@ -209,10 +209,10 @@ impl Stream {
         }
         // Sandboxes such as gVisor lack the option. Their clients must be served all the same.
         let _unsupported = match &self.socket {
-            Socket::Tcp(stream, _) if bytes < SEND_BUFFER_BYTES => {
-                socket2::SockRef::from(stream).set_tcp_notsent_lowat(bytes as u32)
+            Socket::Tcp(stream, _) => {
+                socket2::SockRef::from(stream).set_tcp_notsent_lowat(bytes.min(UNSENT_BYTES_MAX) as u32)
             }
-            Socket::Tcp(..) | Socket::Unix(_) => Ok(()),
+            Socket::Unix(_) => Ok(()),
         };
     }
 
@@ -370,6 +370,20 @@ mod tests {
         assert!(socket.read(&mut [0; 8]).is_err());
         assert!(stream.peer_addr().is_err());
         assert_eq!((socket.remote(), socket.name()), (from.to_string(), format!("tcp {at}->{from}")));
+    }
+
+    /// On a slow link, keepalive responses waited for seconds behind a large response in the socket.
+    #[tokio::test]
+    async fn a_socket_holds_few_unsent_bytes_however_much_memory_is_free() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (accepted, remote) = listener.accept().await.unwrap();
+        let stream = Stream::plain(Socket::accepted(accepted, remote).unwrap());
+        let Socket::Tcp(socket, _) = &stream.socket else { panic!("TCP") };
+        for (allowance, limit) in [(1 << 30, 128 << 10), (32 << 10, 32 << 10)] {
+            stream.limit_unsent(allowance);
+            assert_eq!(socket2::SockRef::from(socket).tcp_notsent_lowat().unwrap(), limit);
+        }
     }
 
     /// After 64 KiB the connection used to be closed, which resets it if more arrives.
