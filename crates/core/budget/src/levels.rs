@@ -112,11 +112,6 @@ impl Budget {
         bytes > self.capacity() / 2
     }
 
-    /// Whether there is memory for what could also be read again from the history.
-    pub fn is_plentiful(&self) -> bool {
-        self.used() < self.capacity() / 3
-    }
-
     /// The current pressure.
     #[inline]
     pub fn pressure(&self) -> Pressure {

@@ -21,7 +21,8 @@ use grpc::limits::SHARE_MIN_BYTES;
 use mvcc::watch::{Hub, HubOutput, Kind, Pace};
 use mvcc::{EventBatch, View};
 
-use crate::memory::{Overdraft, Permit, WatchMemory};
+use crate::memory::{Permit, WatchMemory};
+use crate::overdraft::{BATCH_INTERVAL_MS, Overdraft};
 use crate::response::{Content, NoMemory, Response, encode};
 
 /// The work in one slice, which takes about a millisecond. The unit is one byte written to a socket.
@@ -106,6 +107,8 @@ pub struct Delivery {
     /// By stream.
     overdrafts: BTreeMap<u64, Overdraft>,
     waits: BTreeMap<u64, Wait>,
+    /// When full streams are next offered a batch of history; `None` if there were none at the last look.
+    next_batch_ms: Option<u64>,
     copying_streams: BTreeSet<u64>,
     /// The streams that have lost a watcher for lack of memory. The caller takes them after each slice.
     pub cancelled_streams: Vec<u64>,
@@ -134,6 +137,7 @@ impl Delivery {
             lacks_permit: false,
             overdrafts: BTreeMap::new(),
             waits: BTreeMap::new(),
+            next_batch_ms: None,
             copying_streams: BTreeSet::new(),
             cancelled_streams: Vec::new(),
             outputs: Vec::new(),
@@ -196,6 +200,37 @@ impl Delivery {
         });
     }
 
+    /// Lets full streams queue more history if that is due, and returns when to call again. `unsendable_bytes` is
+    /// [`Replies::unsendable_bytes`] of a stream.
+    pub fn extend_queues(
+        &mut self,
+        now_ms: u64,
+        mut unsendable_bytes: impl FnMut(u64) -> usize,
+    ) -> Option<u64> {
+        let is_due = self.next_batch_ms.take_if(|due_ms| *due_ms <= now_ms).is_some();
+        if self.hub.full_streams().is_empty() {
+            self.next_batch_ms = None;
+            return None;
+        }
+        if is_due && self.memory.allows_history_overdraft() {
+            for (stream, overdraft) in &mut self.overdrafts {
+                let watchers = self.hub.lagging_watchers(*stream);
+                if watchers > 0
+                    && !self.waits.contains_key(stream)
+                    && overdraft.begin_batch(unsendable_bytes(*stream), watchers)
+                {
+                    self.hub.stream_drained(*stream);
+                }
+            }
+        }
+        Some(*self.next_batch_ms.get_or_insert(now_ms + BATCH_INTERVAL_MS))
+    }
+
+    /// Whether a stream has become full since [`Delivery::extend_queues`] has found none.
+    pub fn needs_timer(&self) -> bool {
+        self.next_batch_ms.is_none() && !self.hub.full_streams().is_empty()
+    }
+
     /// One of the streams that wait for memory.
     pub fn waiting_stream(&self) -> Option<u64> {
         self.waits.keys().next().copied()
@@ -231,9 +266,13 @@ impl Delivery {
             let before = unsendable.saturating_sub(response.bytes());
             let overdraft =
                 self.overdrafts.entry(response.stream).or_insert_with(|| Overdraft::above(before));
-            if !self.memory.is_plentiful()
-                || unsendable > overdraft.extend(response.revisions(), response.bytes())
-            {
+            overdraft.add(response.bytes(), unsendable);
+            let takes_more = if self.is_history {
+                overdraft.count_history(response.revisions()) && self.memory.allows_history_overdraft()
+            } else {
+                overdraft.count_live(response.revisions()) && self.memory.allows_live_overdraft()
+            };
+            if !takes_more {
                 self.hub.stream_full(response.stream);
             }
         }

@@ -7,6 +7,7 @@
 
 mod delivery;
 mod memory;
+mod overdraft;
 pub mod pacing;
 mod response;
 #[cfg(test)]

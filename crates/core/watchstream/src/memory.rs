@@ -15,12 +15,13 @@ const QUEUES_SHARE: usize = 8;
 const QUEUES_BYTES_MAX: usize = 64 << 20;
 /// One stream may queue this fraction of what is left, up to a maximum.
 const STREAM_SHARE: usize = 8;
-const STREAM_BYTES_MAX: usize = 4 << 20;
+pub(crate) const STREAM_BYTES_MAX: usize = 4 << 20;
 const _: () = assert!(2 * STREAM_BYTES_MAX <= grpc::limits::UNREAD_PAUSE_BYTES);
-/// Upstream queues 128 responses for a stream, whatever their size (`chanBufLen` in watchable_store.go). Four full spans and
-/// the current one cover as many revisions.
-const SPAN_REVISIONS: usize = 32;
-const SPANS: usize = 5;
+/// Streams may exceed their allowance until events take this fraction of the budget. History stops earlier, so that a
+/// long replay does not take the queues of watchers that are only briefly behind. Both stop when all clients hold two
+/// thirds, before other requests would have to wait.
+const LIVE_OVERDRAFT_SHARE: usize = 2;
+const HISTORY_OVERDRAFT_SHARE: usize = 3;
 /// What a thread is assumed to need while it reads history or matches a large revision.
 const SCRATCH_BYTES: usize = 64 << 20;
 
@@ -69,9 +70,19 @@ impl WatchMemory {
         (self.allowance_left() / STREAM_SHARE).max(guaranteed).min(STREAM_BYTES_MAX)
     }
 
-    /// Whether streams may exceed their allowance by an [`Overdraft`].
-    pub(crate) fn is_plentiful(&self) -> bool {
-        self.budget.is_plentiful()
+    /// Whether live events may exceed the allowance of their stream; see `overdraft.rs`.
+    pub(crate) fn allows_live_overdraft(&self) -> bool {
+        self.allows_overdraft(LIVE_OVERDRAFT_SHARE)
+    }
+
+    /// The same for history.
+    pub(crate) fn allows_history_overdraft(&self) -> bool {
+        self.allows_overdraft(HISTORY_OVERDRAFT_SHARE)
+    }
+
+    fn allows_overdraft(&self, share: usize) -> bool {
+        self.budget.used_for(Use::Watches) < self.budget.capacity() / share
+            && self.budget.used() < self.budget.capacity() / 3 * 2
     }
 
     /// The bytes that are available to a response of this size. It must leave some for smaller ones, so the largest wait first.
@@ -89,33 +100,5 @@ impl WatchMemory {
     /// Whether a response would not fit even if the member held nothing else.
     pub(crate) fn is_too_large(&self, bytes: usize) -> bool {
         bytes + self.common_allowance() > self.budget.capacity_max()
-    }
-}
-
-/// The size of the last revisions that a stream has queued beyond its allowance. A compaction cannot take them away.
-pub(crate) struct Overdraft {
-    /// What the stream had queued before.
-    base: usize,
-    /// Bytes, newest first.
-    spans: [usize; SPANS],
-    /// The revisions in the newest span.
-    revisions: usize,
-}
-
-impl Overdraft {
-    pub(crate) fn above(base: usize) -> Overdraft {
-        Overdraft { base: base.min(STREAM_BYTES_MAX), spans: [0; SPANS], revisions: 0 }
-    }
-
-    /// Notes a response, and returns the bytes that the stream may have queued.
-    pub(crate) fn extend(&mut self, revisions: usize, bytes: usize) -> usize {
-        self.spans[0] += bytes;
-        self.revisions += revisions;
-        for _ in 0..(self.revisions / SPAN_REVISIONS).min(SPANS) {
-            self.spans.rotate_right(1);
-            self.spans[0] = 0;
-        }
-        self.revisions %= SPAN_REVISIONS;
-        self.base + self.spans.iter().sum::<usize>()
     }
 }

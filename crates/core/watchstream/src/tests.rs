@@ -120,6 +120,17 @@ impl Server {
         slices
     }
 
+    /// Lets tenths of a second pass, in which no client reads.
+    fn idle(&mut self, tenths: usize) {
+        for _ in 0..tenths {
+            self.run();
+            self.now_ms += 100;
+            let replies = self.connection.replies();
+            self.delivery.extend_queues(self.now_ms, |stream| replies.unsendable_bytes(stream as u32));
+        }
+        self.run();
+    }
+
     /// Reads a stream to its end. Returns the revisions in each response.
     fn read(&mut self, call: u32) -> Vec<Vec<i64>> {
         let mut responses = Vec::new();
@@ -190,7 +201,7 @@ fn stalled_streams_hold_little_and_miss_nothing() {
                 copied.set(server.connection.replies().paced_bytes());
             }
         }
-        assert!(server.budget.used() < 44 << 20, "{value}: {}", server.budget.used());
+        assert!(server.budget.used() < 66 << 20, "{value}: {}", server.budget.used());
         assert!(server.connection.replies().buffered(calls[0]) < (2 << 20) + 161 * value);
         server.put("b", value);
         assert_eq!(server.read(other), [[puts + 2]]);
@@ -347,6 +358,43 @@ fn a_stream_queues_as_many_revisions_as_upstream_while_memory_is_plentiful() {
         }
         server.store.schedule_compaction(129).unwrap();
         assert_eq!(server.read(call).concat() == Vec::from_iter(2..130), is_complete);
+    }
+}
+
+/// A compaction cancelled a slow watcher whose history upstream would have queued.
+#[test]
+fn a_slow_replay_is_queued_at_upstreams_rate_within_the_budget() {
+    for (memory, others, tenths, is_complete) in
+        [(256, 0, 12, true), (256, 60, 12, true), (256, 0, 1, false), (32, 0, 12, false)]
+    {
+        let mut server = Server::with_memory(memory << 20);
+        let _others = server.budget.charge(Use::Responses, others << 20);
+        (0..2_500).for_each(|_| server.put("a", 5_000));
+        (0..7_500).for_each(|_| server.put("a", 10));
+        server.run();
+        let call = server.watch("a", 2);
+        server.idle(tenths);
+        assert!(server.budget.used_for(Use::Watches) < server.budget.capacity() / 2);
+        server.store.schedule_compaction(10_001).unwrap();
+        assert_eq!(server.read(call).concat() == Vec::from_iter(2..10_002), is_complete, "{memory} {tenths}");
+    }
+}
+
+#[test]
+fn a_stream_that_live_events_have_filled_queues_more_only_once_its_client_reads() {
+    for reads in [false, true] {
+        let mut server = Server::with_memory(256 << 20);
+        let call = server.watch("a", 0);
+        for _ in 0..1_200 {
+            server.put("a", 10_000);
+            server.run();
+        }
+        if reads {
+            server.take(call);
+        }
+        server.idle(5);
+        server.store.schedule_compaction(1_201).unwrap();
+        assert_eq!(server.read(call).concat().last() == Some(&1_201), reads);
     }
 }
 

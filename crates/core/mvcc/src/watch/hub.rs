@@ -381,6 +381,11 @@ impl Hub {
         &self.full
     }
 
+    /// How many watchers of a stream have yet to be sent history.
+    pub fn lagging_watchers(&self, stream: u64) -> usize {
+        self.streams.get(&stream).map_or(0, |on| on.lagging.len())
+    }
+
     /// Whether any watcher needs history and can take it, unless that waits for a prefetch.
     pub fn needs_history(&self) -> bool {
         self.behind.has_work() && !self.behind.awaits_disk()

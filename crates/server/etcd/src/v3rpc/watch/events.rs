@@ -34,7 +34,7 @@ impl Services {
             return self.unreadable(&error, clients);
         }
         self.send_slice(&state, clients);
-        if self.watch.delivery.outlook() != Outlook::Idle {
+        if self.watch.delivery.outlook() != Outlook::Idle || self.watch.delivery.needs_timer() {
             self.watch_wake.notify_one();
         }
     }
@@ -54,13 +54,19 @@ impl Services {
             self.report_watch_shortage(Action::Delayed, stream, clients);
         }
         self.send_slice(&state, clients);
+        let next_batch = self.watch.delivery.extend_queues(now, |stream| {
+            let (connection, call) = place_of(stream);
+            clients
+                .get_mut(&connection)
+                .map_or(0, |client| client.connection.replies().unsendable_bytes(call))
+        });
         let WatchService { delivery, owners, ticks, .. } = &self.watch;
         let longest = match delivery.outlook() {
             Outlook::Exhausted => EXHAUSTED_SLEEP_MS,
             _ if owners.is_some() => CHECK_INTERVAL_MS,
             _ => IDLE_SLEEP_MS,
         };
-        let next = ticks.first().map_or(u64::MAX, |(at, _)| *at);
+        let next = ticks.first().map_or(u64::MAX, |(at, _)| *at).min(next_batch.unwrap_or(u64::MAX));
         (delivery.outlook(), Duration::from_millis(next.saturating_sub(now).clamp(1, longest)))
     }
 
