@@ -96,3 +96,29 @@ fn with_enough_memory_the_proxy_neither_closes_nor_waits_for_a_slow_watcher() {
         }
     });
 }
+
+#[test]
+fn streams_that_fail_are_counted() {
+    use e2e::raw::{self, Raw, flag, kind};
+    let scratch = tempfile::tempdir().unwrap();
+    let member =
+        harness::Member::start(&harness::ours(), &scratch.path().join("data"), harness::Options::default());
+    let mut connection = Raw::open(&member.endpoint());
+    let (malformed, oversized) = (raw::message(b"\x0a\x05"), vec![0, 0x7f, 0, 0, 0]);
+    let paths = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
+    let calls = paths.into_iter().flat_map(|path| [(path, &malformed), (path, &oversized)]);
+    for ((path, data), stream) in calls.zip((1..).step_by(2)) {
+        connection.send(&raw::frame(kind::HEADERS, flag::END_HEADERS, stream, &raw::request_headers(path)));
+        connection.send(&raw::frame(kind::DATA, 0, stream, data));
+        assert!(connection.end_of(stream, harness::PATIENCE).is_some());
+    }
+    // A stream that its client closes has not failed.
+    assert!(connection.call(9, paths[1], b"").is_some());
+    let (_, page) = member.http("/metrics").unwrap();
+    let series =
+        page.lines().filter_map(|line| line.strip_prefix("etcd_network_server_stream_failures_total"));
+    assert_eq!(
+        Vec::from_iter(series),
+        [r#"{API="lease-keepalive",Type="receive"} 2"#, r#"{API="watch",Type="receive"} 2"#]
+    );
+}

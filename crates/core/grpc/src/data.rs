@@ -12,6 +12,7 @@ use crate::message::{self, GunzipError, PREFIX_BYTES, code};
 use crate::reply::Replies;
 use crate::sink::{PlainRequest, Sink};
 use crate::stream::Kind;
+use crate::tally::Event;
 
 impl Connection {
     #[inline]
@@ -327,6 +328,9 @@ impl Connection {
         if owed {
             let call = (id, s.method, s.opened_ms);
             self.replies.tally.ended(call, code, text);
+            if matches!(code, code::INTERNAL | code::RESOURCE_EXHAUSTED) {
+                self.replies.tally.add(call.1, Event::ReceiveFailed);
+            }
         } else if code == code::RESOURCE_EXHAUSTED && s.is_answerable() && s.kind.one_request() && !s.plain {
             sink.on_rejected(s.method, &s.meta);
         }

@@ -92,6 +92,9 @@ impl Replies {
 
     /// Ends a stream and frees its queue at once. Clients see `Unavailable`, but not the message, which is for the tally.
     pub fn evict(&mut self, call: u32, message: &str) {
+        if let Some(slot) = self.streams.find(call) {
+            self.tally.add(self.streams.at(slot).method, crate::tally::Event::SendFailed);
+        }
         self.finish(call, code::UNAVAILABLE, message);
         if let Some(slot) = self.streams.find(call) {
             self.reset_slot(slot, Reason::Refused);

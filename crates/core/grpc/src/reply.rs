@@ -291,6 +291,7 @@ impl Replies {
     ) -> Result<(), Finish> {
         let max = self.message_max;
         if len > max {
+            self.tally.add(self.streams.at(slot).method, crate::tally::Event::SendFailed);
             let text = format!("grpc: trying to send message larger than max ({len} vs. {max})");
             return Err(Finish::Status(code::RESOURCE_EXHAUSTED, text.into()));
         }

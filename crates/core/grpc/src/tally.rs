@@ -7,6 +7,10 @@ pub enum Event {
     Sent,
     /// A call that the sink knew of ended with this status code.
     Ended(i32),
+    /// Such a call ended because a message of its client was malformed or too large.
+    ReceiveFailed,
+    /// Such a call ended because a message was too large to send, or because its client did not read.
+    SendFailed,
 }
 
 /// How often one kind of event happened to calls of one method.

@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use api::methods::Method;
 use client::file_thread::FileThread;
 use config::Config;
 use config::flags::GATES;
@@ -285,6 +286,19 @@ fn server(page: &mut Page, shared: &Shared, state: &State) {
         ("etcd_network_client_grpc_sent_bytes_total", sum(threads, |thread| &thread.sent_bytes)),
     ] {
         page.value(name, value);
+    }
+    for (api, method) in [("lease-keepalive", Method::LeaseKeepAlive), ("watch", Method::Watch)] {
+        let receives = sum(threads, |thread| &thread.receive_failures[method as usize]);
+        let sends = sum(threads, |thread| &thread.send_failures[method as usize]);
+        for (kind, count) in
+            [("receive", receives), ("send", sends)].into_iter().filter(|(_, count)| *count > 0.0)
+        {
+            page.labelled(
+                "etcd_network_server_stream_failures_total",
+                &[("API", api), ("Type", kind)],
+                count,
+            );
+        }
     }
     let promotions = &shared.metrics.promotions;
     page.value("etcd_server_learner_promote_successes", promotions.succeeded.get() as f64);

@@ -377,6 +377,7 @@ impl Handler<'_> {
             _ => return,
         };
         if let Err(status) = handled {
+            self.services.metrics().receive_failures[method as usize].bump(1);
             self.fail(replies, id, method, status);
         }
     }

@@ -3,6 +3,7 @@
 use api::Status;
 use api::error::{Code, ErrorCode};
 use api::etcdserverpb as pb;
+use api::methods::Method;
 use api::wire::{Fields, Malformed, Value};
 use budget::{Action, Use};
 use bytes::Bytes;
@@ -73,7 +74,10 @@ impl Handler<'_> {
         let Some(Waiting::KeepAlive { renewals, .. }) = self.calls.get_mut(&call) else { return };
         match lease_to_renew(message) {
             Ok(lease) => renewals.push(lease),
-            Err(status) => renewals.end_with(Err(on_stream(status.into()))),
+            Err(status) => {
+                self.services.metrics().receive_failures[Method::LeaseKeepAlive as usize].bump(1);
+                renewals.end_with(Err(on_stream(status.into())));
+            }
         }
         self.renew(replies, call);
     }

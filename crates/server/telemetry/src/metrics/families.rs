@@ -112,6 +112,7 @@ static FAMILIES: &[Family] = &[
     family("etcd_network_peer_round_trip_time_seconds", Kind::Histogram, "Round-trip time to peers.").with(&["To"]),
     family("etcd_network_peer_sent_bytes_total", Kind::Counter, "Bytes sent to peers.").with(&["To"]),
     family("etcd_network_peer_sent_failures_total", Kind::Counter, "Failures to send to peers.").with(&["To"]),
+    family("etcd_network_server_stream_failures_total", Kind::Counter, "Watch and keepalive streams that failed to send or receive a message.").with(&["API", "Type"]),
     family("etcd_network_snapshot_receive_failures", Kind::Counter, "Failures to receive a snapshot.").with(&["From"]),
     family("etcd_network_snapshot_receive_inflights_total", Kind::Gauge, "Snapshots being received.").with(&["From"]),
     family("etcd_network_snapshot_receive_success", Kind::Counter, "Snapshots received.").with(&["From"]),

@@ -91,6 +91,9 @@ pub struct Thread {
     pub started: Box<[Counter]>,
     pub received: Box<[Counter]>,
     pub sent: Box<[Counter]>,
+    /// By method: calls that ended because a message could not be received, or not be sent.
+    pub receive_failures: Box<[Counter]>,
+    pub send_failures: Box<[Counter]>,
     /// By method, then by code.
     pub(crate) handled: Box<[[Counter; CODES.len()]]>,
     /// By method, with `--metrics=extensive`.
@@ -124,6 +127,8 @@ impl Thread {
             started: by_method(),
             received: by_method(),
             sent: by_method(),
+            receive_failures: by_method(),
+            send_failures: by_method(),
             handled: methods::TABLE.iter().map(|_| Default::default()).collect(),
             handling: extensive.then(|| methods::TABLE.iter().map(|_| CallTimes::default()).collect()),
             clients: ClientVersions::default(),
@@ -193,6 +198,8 @@ impl Thread {
                 // Counted when the call ends: etcd counts one answer per unary call, even if it is an error.
                 Event::Sent if kind == Kind::Unary => {}
                 Event::Sent => self.sent[method].bump(count),
+                Event::ReceiveFailed => self.receive_failures[method].bump(count),
+                Event::SendFailed => self.send_failures[method].bump(count),
                 Event::Ended(code) => {
                     let code = usize::try_from(code).ok().filter(|code| *code < CODES.len()).unwrap_or(2);
                     self.handled[method][code].bump(count);
