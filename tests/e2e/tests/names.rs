@@ -195,3 +195,23 @@ fn server_names_that_are_not_dns_names_are_accepted() {
         assert!(rejected.contains("certificate is valid for etcd.1, not etcd.2"), "{rejected}");
     });
 }
+
+/// A restore rejected a host name in `--initial-cluster` beside its own address.
+#[test]
+fn a_restore_resolves_a_name_that_differs_from_the_advertised_url() {
+    with_names(|names| {
+        let dir = tempfile::tempdir().unwrap();
+        let snapshot = Cluster::start(&[&ours()], dir.path(), &[]).save(dir.path());
+        names.know(&[Record::host(HOSTS[0])]);
+        for (address, code) in [("127.0.0.2", 1), ("127.0.0.1", 0)] {
+            let data_dir = format!("--data-dir={}", dir.path().join("restored").display());
+            let cluster = format!("--initial-cluster=default=http://{}:2380", HOSTS[0]);
+            let advertised = format!("--initial-advertise-peer-urls=http://{address}:2380");
+            let output = run(
+                &ours().etcdutl.unwrap(),
+                &["snapshot", "restore", &snapshot, &data_dir, &cluster, &advertised],
+            );
+            assert_eq!(output.code, code, "{output:?}");
+        }
+    });
+}

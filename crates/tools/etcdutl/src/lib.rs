@@ -1,6 +1,6 @@
 //! The command line for files of a member.
 //!
-//! Must not know: the network.
+//! Must not know: the network, except for resolving the peer URLs of a restored member.
 //!
 //! Reading order: [`command`] (one file per command), then the modules that do their work: `inspect/`
 //! and `recovery/`. Restores are in the `datadir` crate.

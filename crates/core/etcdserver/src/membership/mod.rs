@@ -6,8 +6,9 @@
 //!
 //! Reading order: `member.rs` (one member and its JSON), `cluster.rs` (all members, and every change),
 //! `conf_state.rs` (voters and learners for raft, and how they are stored), `v2_snapshot.rs` (the JSON in
-//! `.snap` files).
+//! `.snap` files), `addresses.rs` (peer URLs with host names).
 
+pub mod addresses;
 mod cluster;
 mod conf_state;
 pub mod join_id;

@@ -13,6 +13,7 @@ use config::discovery::{Discovery, Service};
 use config::{Config, value};
 use etcdserver::bootstrap::{Existing, check_founding, check_joining};
 use etcdserver::membership::Member;
+use etcdserver::membership::addresses::{advertises_its_own, means_the_same};
 use rafthttp::call;
 use telemetry::logging::{Field, Logger};
 use telemetry::runtime;
@@ -77,7 +78,7 @@ pub(super) fn before_first_start(
     if !core.new_cluster {
         return Ok(runtime.block_on(join(dialer, logger, core))?);
     }
-    core.advertise_checked = advertises_the_same(core, logger);
+    core.advertise_checked = advertises_its_own(core, &mut patient(logger, first_address));
     runtime.block_on(check_not_bootstrapped(dialer, core))?;
     if let Discovery::Service(service) = &config.discovery {
         runtime.block_on(discover(service, logger, core))?;
@@ -93,7 +94,8 @@ pub(super) fn find_initial_members(
     logger: &Logger,
     core: &mut etcdserver::Config,
 ) -> Result<(), Failure> {
-    core.advertise_checked = core.new_cluster && advertises_the_same(core, logger);
+    core.advertise_checked =
+        core.new_cluster && advertises_its_own(core, &mut patient(logger, first_address));
     match &config.discovery {
         Discovery::Service(service) if core.new_cluster => {
             runtime::of_one_thread()?.block_on(discover(service, logger, core))
@@ -130,13 +132,6 @@ async fn discover(service: &Service, logger: &Logger, core: &mut etcdserver::Con
     }
     core.initial_cluster = members;
     Ok(())
-}
-
-/// Whether this member's URLs in the initial cluster and its advertised URLs have the same addresses.
-fn advertises_the_same(core: &etcdserver::Config, logger: &Logger) -> bool {
-    let own = core.initial_cluster.iter().filter(|(name, _)| *name == core.name);
-    let own: Vec<String> = own.flat_map(|(_, urls)| urls.iter().cloned()).collect();
-    !own.is_empty() && means_the_same(&own, &core.advertise_peer_urls, &mut patient(logger, first_address))
 }
 
 fn first_address(host: &str) -> io::Result<SocketAddr> {
@@ -176,34 +171,6 @@ fn patient(
         logger.warn("failed to resolve URL Host", &fields);
         std::thread::sleep(NAMES_PAUSE);
     }
-}
-
-/// Whether two lists of URLs have the same addresses. `localhost` is not resolved, as in etcd, and neither is
-/// anything if the lists are equal.
-fn means_the_same(
-    a: &[String],
-    b: &[String],
-    find: &mut dyn FnMut(&value::Address) -> Option<SocketAddr>,
-) -> bool {
-    let sorted = |urls: &[String]| {
-        let mut urls = urls.to_vec();
-        urls.sort();
-        urls
-    };
-    let mut resolved = |urls: &[String]| -> Option<Vec<String>> {
-        let mut all = Vec::new();
-        for url in urls {
-            let url = value::parse_url(url).ok()?;
-            if url.is_unix() || url.hostname() == "localhost" {
-                all.push(url.to_string());
-                continue;
-            }
-            all.push(format!("{}://{}", url.scheme, find(&url)?));
-        }
-        all.sort();
-        Some(all)
-    };
-    a.len() == b.len() && (sorted(a) == sorted(b) || resolved(a).is_some_and(|a| resolved(b) == Some(a)))
 }
 
 /// Peer URLs of all other members, in Go's order.

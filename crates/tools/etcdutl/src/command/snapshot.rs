@@ -1,12 +1,15 @@
 //! `snapshot`. Its two commands are part of `etcdctl` as well, where Go's etcd had them before 3.6.
 
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use api::url;
 use cli::json::Writer;
 use cli::table;
 use cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Kind, Outcome, out, path_of};
 use etcdserver::Config;
+use etcdserver::membership::addresses::advertises_its_own;
 use gotext::quantity;
 use mvcc::Store;
 use mvcc::schema::{self, Bucket};
@@ -20,6 +23,10 @@ pub(super) static COMMAND: Command = Command {
     children: &[&RESTORE, &STATUS],
     ..Command::EMPTY
 };
+
+/// For how long host names are looked up, as in upstream etcd, and the pause after a failure.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
+const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 
 /// `snapshot restore`.
 pub static RESTORE: Command = Command {
@@ -126,7 +133,24 @@ pub fn restore_config(invocation: &Invocation, members: &str) -> Result<Config, 
         ..Config::default()
     };
     datadir::locate::in_image(&mut config.data_dir, config.wal_dir.as_mut());
+    let deadline = Instant::now() + RESOLVE_TIMEOUT;
+    config.advertise_checked = advertises_its_own(&config, &mut |url| resolve(url, deadline));
     Ok(config)
+}
+
+/// The address of a URL. A failed lookup is repeated, because the name of a new pod may be published after it starts.
+fn resolve(url: &url::Address, deadline: Instant) -> Option<SocketAddr> {
+    loop {
+        match url.host.to_socket_addrs() {
+            // Upstream prefers IPv4, which sorts first.
+            Ok(addresses) => return addresses.min(),
+            Err(error) => cli::err(&format!("Warning: failed to resolve the host of {url}: {error}\n")),
+        }
+        if Instant::now() + RESOLVE_PAUSE >= deadline {
+            return None;
+        }
+        std::thread::sleep(RESOLVE_PAUSE);
+    }
 }
 
 struct Status {
