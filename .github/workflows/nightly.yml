@@ -163,6 +163,8 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: cargo xtask peers 3.7.5
       - run: cargo xtask test e2e/setup_hosts
+      - if: ${{ !cancelled() }}
+        run: PROPERTY_SEED="$GITHUB_RUN_NUMBER" cargo xtask test e2e/arbiter
 
   life:
     runs-on: ubuntu-24.04

@@ -7,6 +7,7 @@
 
 mod addresses;
 mod advisories;
+mod arbiter;
 mod audit;
 mod autopilot;
 mod backup;
