@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use gotext::for_shell;
 
 use crate::policy::Conflict;
-use crate::restore::diff::advice;
 
 /// An error of this crate. Its message describes the problem and, where possible, what to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,10 +77,6 @@ pub enum Error {
     Request(client::Error),
     /// The cluster did not deliver what was requested.
     Disrupted(Disruption),
-    /// A restore into a cluster failed before it wrote anything.
-    Compare(client::Error),
-    /// A restore into a cluster failed, and may have written some of the keys.
-    Incomplete(client::Error),
     /// The request selects no state of the backup, or an uncertain one, as described.
     Target(String),
     /// Files that the selected state needs are missing or corrupt, as described.
@@ -119,8 +114,6 @@ pub enum Disruption {
     SnapshotStalled,
     /// The snapshot does not match its checksum.
     SnapshotCorrupt,
-    /// A transaction returned fewer responses than it had requests.
-    IncompleteResponse,
 }
 
 impl Error {
@@ -184,14 +177,6 @@ impl fmt::Display for Error {
             Error::Encryption(cause) => write!(f, "encryption failed: {cause}"),
             Error::Request(error) => error.fmt(f),
             Error::Disrupted(disruption) => disruption.fmt(f),
-            Error::Compare(error) => {
-                write!(f, "cannot read from the cluster, and nothing was changed: {error}{}", advice(error))
-            }
-            Error::Incomplete(error) => write!(
-                f,
-                "the restore is incomplete: {error}{}. Run the command again to restore the remaining keys",
-                advice(error)
-            ),
             Error::AuthNotSaved => f.write_str(
                 "authentication was enabled in the cluster, but the backup has no intact full snapshot with its \
                  users and roles. To restore the keys with authentication disabled, use --allow-auth-disabled",
@@ -226,7 +211,6 @@ impl fmt::Display for Disruption {
             Disruption::SnapshotCorrupt => {
                 "the snapshot is corrupt: its checksum does not match; save it again"
             }
-            Disruption::IncompleteResponse => "the cluster returned an incomplete transaction response",
         })
     }
 }

@@ -14,6 +14,7 @@ use api::ErrorCode;
 use api::etcdserverpb::{RangeRequest, ResponseHeader};
 use api::mvccpb::KeyValue;
 use client::{Client, Config, Context};
+use keyspace::cluster::is_too_large;
 use prost::Message;
 use snapcopy::Sha256;
 
@@ -23,7 +24,6 @@ use super::feed::{Begun, Feed, now};
 use super::history::{Claim, History, Succession, Verdict, decide};
 use super::log::log;
 use super::probe::read_at;
-use super::restore::diff::is_too_large;
 use super::sample::{Evidence, Sample};
 use super::{Life, Store, encryption, record};
 use crate::{Disruption, Error};

@@ -65,6 +65,8 @@ pub struct Command {
     /// Whether Go's tool lacks this command. An abbreviation that is unambiguous in Go's tool keeps its
     /// meaning.
     pub is_new: bool,
+    /// The exit code for an invalid command line.
+    pub misuse_code: i32,
     /// What it does; a command without it shows its help.
     pub run: Option<fn(&Invocation) -> Outcome>,
 }
@@ -85,6 +87,7 @@ impl Command {
         choices: &[],
         children: &[],
         is_new: false,
+        misuse_code: ERROR,
         run: None,
     };
 }
@@ -128,7 +131,7 @@ pub const INTERRUPTED: i32 = 5;
 /// Wrong arguments.
 pub const BAD_ARGUMENTS: i32 = 128;
 /// The exit code that shells report for a process that wrote to a pipe without a reader.
-const BROKEN_PIPE: i32 = 141;
+pub const BROKEN_PIPE: i32 = 141;
 
 #[allow(
     clippy::needless_pass_by_value,
@@ -213,7 +216,7 @@ pub fn main(tool: &'static Tool) -> i32 {
         Err(misuse) => {
             err(&misuse.shown);
             let message = tool.repeats_errors.then_some(misuse.message);
-            Err(Exit { code: ERROR, message })
+            Err(Exit { code: misuse.code, message })
         }
     };
     match outcome {

@@ -31,6 +31,8 @@ pub struct Misuse {
     pub message: String,
     /// The message and the usage, as they are shown on standard error.
     pub shown: String,
+    /// The exit code.
+    pub code: i32,
 }
 
 /// What a valid command line requests.
@@ -70,7 +72,7 @@ pub fn read(tool: &'static Tool, arguments: Vec<Vec<u8>>) -> Result<Read, Misuse
     }
     let misused = |message: String| {
         let shown = format!("Error: {message}\n{}\n", usage(tool, &path));
-        Misuse { message, shown }
+        Misuse { message, shown, code: command.misuse_code }
     };
     let flags = flags_of(&path);
     let parsed = parse_flags(&flags, arguments).map_err(&misused)?;
@@ -173,7 +175,7 @@ fn find(tool: &'static Tool, mut arguments: Vec<Vec<u8>>) -> Result<Found, Misus
             let message =
                 format!("unknown command {name:?} for {:?}{}", tool.root.name, suggestions(command, &name));
             let shown = format!("Error: {message}\nRun '{} --help' for usage.\n", tool.root.name);
-            return Err(Misuse { message, shown });
+            return Err(Misuse { message, shown, code: command.misuse_code });
         }
         break;
     }

@@ -22,9 +22,11 @@ pub struct Progress {
     done: u64,
     started: Instant,
     drawn: Option<Instant>,
+    /// When it began, or was last removed.
+    quiet_since: Instant,
     is_shown: bool,
-    /// Whether `total` and `done` are numbers of files instead of bytes.
-    counts_files: bool,
+    /// What `total` and `done` count, if not bytes.
+    unit: Option<&'static str>,
 }
 
 impl Progress {
@@ -32,15 +34,32 @@ impl Progress {
     #[must_use]
     pub fn new(what: &'static str, total: Option<u64>) -> Progress {
         let is_shown = std::io::stderr().is_terminal();
-        Progress { what, total, done: 0, started: Instant::now(), drawn: None, is_shown, counts_files: false }
+        let started = Instant::now();
+        Progress { what, total, done: 0, started, drawn: None, quiet_since: started, is_shown, unit: None }
     }
 
     /// Like [`Progress::new`], for work that is counted in files.
     #[must_use]
     pub fn files(what: &'static str, total: u64) -> Progress {
-        let mut progress = Progress::new(what, Some(total));
-        progress.counts_files = true;
+        let mut progress = Progress::counting(what, "files");
+        progress.of(total);
         progress
+    }
+
+    /// Like [`Progress::new`], for work that is counted in another unit than bytes.
+    #[must_use]
+    pub fn counting(what: &'static str, unit: &'static str) -> Progress {
+        let mut progress = Progress::new(what, None);
+        progress.unit = Some(unit);
+        progress
+    }
+
+    /// Removes the line, so that other text can be printed. It returns once that has paused for a while.
+    pub fn clear(&mut self) {
+        if self.drawn.take().is_some() {
+            err("\r\x1b[K");
+        }
+        self.quiet_since = Instant::now();
     }
 
     /// Sets the total once it is known.
@@ -51,12 +70,13 @@ impl Progress {
     /// Adds to the bytes that are done.
     pub fn add(&mut self, bytes: u64) {
         self.done += bytes;
-        let last = self.drawn.unwrap_or(self.started);
+        let last = self.drawn.unwrap_or(self.quiet_since);
         if self.is_shown && last.elapsed() >= REFRESH {
             self.drawn = Some(Instant::now());
-            let text = match self.total {
-                Some(total) if self.counts_files => format!("{}: {} of {total} files", self.what, self.done),
-                total => line(self.what, self.done, total, self.started.elapsed()),
+            let text = match (self.total, self.unit) {
+                (Some(total), Some(unit)) => format!("{}: {} of {total} {unit}", self.what, self.done),
+                (None, Some(unit)) => format!("{}: {} {unit}", self.what, self.done),
+                (total, None) => line(self.what, self.done, total, self.started.elapsed()),
             };
             err(&format!("\r\x1b[K{text}"));
         }
@@ -65,9 +85,7 @@ impl Progress {
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        if self.drawn.is_some() {
-            err("\r\x1b[K");
-        }
+        self.clear();
     }
 }
 

@@ -1,5 +1,6 @@
-//! Dates, and the names of environment variables.
+//! Dates, keys, and the names of environment variables.
 
+use gotext::{quote, unquote};
 use time::format_description::well_known::{Rfc2822, Rfc3339};
 
 /// A Unix time in UTC as `2006-01-02T15:04:05`.
@@ -67,6 +68,38 @@ pub fn local_zone_at(unix_millis: i64) -> String {
     zone(offset.map_or(0, time::UtcOffset::whole_seconds), ":")
 }
 
+/// A key as it is, or quoted if it is not plain text.
+#[must_use]
+pub fn shown_key(key: &[u8]) -> String {
+    let quoted = quote(key);
+    let inside = &quoted[1..quoted.len() - 1];
+    if inside.as_bytes() == key && !key.is_empty() { inside.to_owned() } else { quoted }
+}
+
+/// The key that was typed: as it is, or quoted if it is shown so. No command line can hold a zero byte, and its text is
+/// UTF-8.
+#[must_use]
+pub fn typed_key(text: &str) -> Vec<u8> {
+    match unquote(text.as_bytes()) {
+        Some((key, b"")) if shown_key(&key) == text => key,
+        _ => text.as_bytes().to_vec(),
+    }
+}
+
+/// Text without quotes, in which control characters and invalid UTF-8 are escaped.
+#[must_use]
+pub fn escaped(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    // Quotes and backslashes are common in values, and harmless to a terminal.
+    for part in bytes.split_inclusive(|byte| matches!(byte, b'"' | b'\\')) {
+        let kept = part.last().filter(|byte| matches!(byte, b'"' | b'\\'));
+        let quoted = quote(&part[..part.len() - usize::from(kept.is_some())]);
+        text.push_str(&quoted[1..quoted.len() - 1]);
+        text.extend(kept.copied().map(char::from));
+    }
+    text
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -94,5 +127,19 @@ mod tests {
     fn time_zones_are_written_as_go_writes_them() {
         assert_eq!([0, 7200, -12600, 20700].map(|offset| zone(offset, "")), ["Z", "+0200", "-0330", "+0545"]);
         assert_eq!(zone(-12600, ":"), "-03:30");
+    }
+
+    #[test]
+    fn only_what_a_terminal_would_not_show_is_escaped() {
+        assert_eq!(escaped(b"{\"a\\b\":\x1b[2J\xff\r\xc3\xa9}"), r#"{"a\b":\x1b[2J\xff\ré}"#);
+    }
+
+    /// Keys that are no text were listed, and then no version of them was found.
+    #[test]
+    fn a_key_can_be_typed_as_it_is_shown_key() {
+        for key in [&b"/app/a"[..], b"\xff\x00\x01", b"a\nb", b"\"a\"", b"a\\b", b"", "\u{fc}".as_bytes()] {
+            assert_eq!(typed_key(&shown_key(key)), key, "{}", shown_key(key));
+        }
+        assert_eq!(typed_key("\"a\""), b"\"a\"", "these quotes belong to the key");
     }
 }

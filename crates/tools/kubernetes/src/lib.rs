@@ -12,7 +12,7 @@ mod yaml;
 
 use std::fmt;
 
-pub use object::{Encoding, Object, decode, name, readable};
+pub use object::{Encoding, ManagedFields, Object, decode, name, parse, readable};
 
 /// Why a value cannot be decoded. The texts name fields, and never quote their values.
 #[derive(Clone, Debug, PartialEq, Eq)]

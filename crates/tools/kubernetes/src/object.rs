@@ -47,6 +47,39 @@ pub struct Object {
     pub unknown: Vec<String>,
 }
 
+/// Whether a view includes `metadata.managedFields`, the bookkeeping of server-side apply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ManagedFields {
+    /// As stored.
+    Shown,
+    /// As `kubectl get` does by default.
+    Hidden,
+}
+
+impl Object {
+    /// The object with or without its `managedFields`.
+    #[must_use]
+    pub fn with(mut self, managed_fields: ManagedFields) -> Object {
+        let metadata = self.fields.get_mut("metadata").and_then(serde_json::Value::as_object_mut);
+        if let Some(metadata) = metadata.filter(|_| managed_fields == ManagedFields::Hidden) {
+            metadata.remove("managedFields");
+        }
+        self
+    }
+
+    /// The object as YAML, followed by a comment for each unknown field.
+    ///
+    /// # Errors
+    /// YAML cannot represent it.
+    pub fn yaml(&self) -> Result<String, Error> {
+        let mut text = yaml::text(&self.fields).map_err(Error::Yaml)?;
+        for what in &self.unknown {
+            text.push_str(&format!("# not known here, and left out: {what}\n"));
+        }
+        Ok(text)
+    }
+}
+
 /// Decodes protobuf or JSON, and checks the envelope and the type of every known field. Of a custom resource, only the
 /// metadata is known.
 ///
@@ -102,22 +135,22 @@ pub fn name(value: &[u8]) -> Option<String> {
     Some(format!("{} {} {place}{name}", text(kind, 1), text(kind, 2)))
 }
 
+/// Decodes a value for display, without the checks of [`decode`]. `None` if it is not an object in protobuf or JSON.
+///
+/// # Errors
+/// The value is protobuf that is malformed or of an unknown kind.
+pub fn parse(value: &[u8]) -> Result<Option<Object>, Error> {
+    if let Some(envelope) = value.strip_prefix(HEAD) {
+        return convert(envelope).map(Some);
+    }
+    let fields = serde_json::from_slice::<serde_json::Value>(value).ok();
+    let fields = fields.filter(|fields| fields.get("apiVersion").is_some() && fields.get("kind").is_some());
+    Ok(fields.map(|fields| Object { fields, unknown: Vec::new() }))
+}
+
 /// A value in readable form: an object as YAML, anything else unchanged.
 pub fn readable(value: &[u8]) -> Result<Vec<u8>, Error> {
-    if let Some(envelope) = value.strip_prefix(HEAD) {
-        let object = convert(envelope)?;
-        let mut text = yaml::text(&object.fields).map_err(Error::Yaml)?;
-        for what in object.unknown {
-            text.push_str(&format!("# not known here, and left out: {what}\n"));
-        }
-        return Ok(text.into_bytes());
-    }
-    match serde_json::from_slice::<serde_json::Value>(value) {
-        Ok(object) if object.get("apiVersion").is_some() && object.get("kind").is_some() => {
-            Ok(yaml::text(&object).map_err(Error::Yaml)?.into_bytes())
-        }
-        _ => Ok(value.to_vec()),
-    }
+    parse(value)?.map_or_else(|| Ok(value.to_vec()), |object| object.yaml().map(String::into_bytes))
 }
 
 fn field(message: &[u8], number: u32) -> Option<&[u8]> {

@@ -2,13 +2,12 @@
 //!
 //! Reading order: `reader.rs` (fetches and checks files), `target.rs` (from flags to a timeline and a revision),
 //! `replay.rs` (runs the plan of `../past.rs`, avoiding corrupt files), `rebuild.rs` (adds compaction and leases from
-//! `states.rs`, and `users.rs`), then its users: `data_dir.rs`, `mirror.rs`, and `diff.rs` with `apply.rs`. `verify.rs` and
-//! `deletions.rs` only read.
+//! `states.rs`, and `users.rs`), then its users: `data_dir.rs` and `mirror.rs`. `verify.rs`, `deletions.rs` and
+//! `key_history.rs` only read.
 
-pub mod apply;
 pub mod data_dir;
 pub mod deletions;
-pub mod diff;
+pub mod key_history;
 pub mod mirror;
 pub mod point;
 pub mod reader;

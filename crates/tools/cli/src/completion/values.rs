@@ -44,7 +44,7 @@ impl Values {
         Some(match CHOICES.iter().find(|(name, _)| *name == flag.name) {
             _ if flag.kind == Kind::Bool => return None,
             Some((_, words)) => Values::Words(words),
-            None if last_word == "dir" => Values::Directories,
+            None if last_word == "dir" || flag.name == "backup" => Values::Directories,
             None if is_private_key || FILE_FLAGS.contains(&last_word) => Values::Files,
             None => Values::Unknown,
         })

@@ -1,10 +1,8 @@
 //! The representations of a value.
 
-use std::borrow::Cow;
 use std::fmt::Write;
 
-/// Indentation can multiply the size of JSON. Beyond this, the value is shown as text.
-const INDENTED_MAX: usize = 16 << 20;
+use keyspace::lines::indent_json;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
@@ -72,48 +70,6 @@ impl<'a> Decoded<'a> {
     }
 }
 
-/// Two values in the most readable format in which they differ.
-pub(crate) fn comparable<'a>(old: &'a [u8], new: &'a [u8]) -> (Cow<'a, [u8]>, Cow<'a, [u8]>) {
-    let (one, other) = (Decoded::new(old), Decoded::new(new));
-    let or_empty = |text: Option<Vec<u8>>, raw: &[u8]| text.or(raw.is_empty().then(Vec::new));
-    let mut pairs = [(one.yaml, other.yaml), (one.json, other.json)].into_iter();
-    let decoded =
-        pairs.find_map(|(one, other)| or_empty(one, old).zip(or_empty(other, new)).filter(|(a, b)| a != b));
-    decoded.map_or((old.into(), new.into()), |(one, other)| (one.into(), other.into()))
-}
-
-/// Changes only white space, so that the order of fields and the digits of numbers stay as they are stored.
-fn indent_json(raw: &[u8]) -> Option<Vec<u8>> {
-    if !matches!(raw.trim_ascii_start().first(), Some(b'{' | b'[')) {
-        return None;
-    }
-    serde_json::from_slice::<serde::de::IgnoredAny>(raw).ok()?;
-    let (mut out, mut depth) = (Vec::new(), 0);
-    let (mut in_string, mut is_escaped, mut last) = (false, false, 0);
-    for &byte in raw {
-        if in_string {
-            in_string = is_escaped || byte != b'"';
-            is_escaped = !is_escaped && byte == b'\\';
-            out.push(byte);
-        } else if !byte.is_ascii_whitespace() {
-            let (opened, closes) = (matches!(last, b'{' | b'['), matches!(byte, b'}' | b']'));
-            depth = depth + usize::from(opened) - usize::from(closes);
-            if opened != closes || last == b',' {
-                out.push(b'\n');
-                out.resize(out.len() + 2 * depth, b' ');
-            } else if last == b':' {
-                out.push(b' ');
-            }
-            out.push(byte);
-            (in_string, last) = (byte == b'"', byte);
-        }
-        if out.len() > INDENTED_MAX {
-            return None;
-        }
-    }
-    Some(out)
-}
-
 /// Like `hexdump -C`, for bytes that start at `offset` of a value.
 pub(crate) fn hex_dump(bytes: &[u8], offset: usize) -> String {
     let mut out = String::new();
@@ -125,24 +81,4 @@ pub(crate) fn hex_dump(bytes: &[u8], offset: usize) -> String {
         writeln!(out, "{:08x}  {pairs:<47}  {shown}", offset + row * 16).expect("a string accepts any text");
     }
     out
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn indenting_keeps_order_digits_and_strings() {
-        let indented = indent_json(br#"{"z":[1.10, {}],"a":"\\\",{ :"}"#).unwrap();
-        let expected = "{\n  \"z\": [\n    1.10,\n    {}\n  ],\n  \"a\": \"\\\\\\\",{ :\"\n}";
-        assert_eq!(String::from_utf8(indented).unwrap(), expected);
-        assert_eq!(indent_json(b"{]"), None);
-        assert_eq!(indent_json(&[vec![b'['; 100_000], vec![b']'; 100_000]].concat()), None);
-    }
-
-    #[test]
-    fn values_that_differ_only_in_white_space_are_compared_as_stored() {
-        let (old, new) = comparable(b"[1]", b"[ 1]");
-        assert_eq!((&*old, &*new), (&b"[1]"[..], &b"[ 1]"[..]));
-    }
 }

@@ -13,10 +13,10 @@ pub(crate) mod versions;
 
 use std::time::Duration;
 
-use api::error::Code;
 use api::etcdserverpb::{RangeRequest, RangeResponse};
 use api::mvccpb::KeyValue;
-use client::{Client, Context, Rpc};
+use client::{Client, Rpc};
+use keyspace::cluster::{Cluster, Consistency, successor};
 
 use crate::error::Error;
 
@@ -31,13 +31,17 @@ pub(crate) struct Store {
 }
 
 impl Store {
+    fn cluster(&self) -> Cluster<'_> {
+        Cluster { client: &self.client, timeout: self.timeout, consistency: Consistency::Serializable }
+    }
+
     pub(crate) async fn call<R: Rpc>(&self, request: R) -> Result<R::Response, Error> {
-        Ok(self.client.call(request, Context::timeout(self.timeout)).await?)
+        Ok(self.cluster().call(request).await?)
     }
 
     /// Revision 0 is the current one.
     pub(crate) async fn get(&self, key: &[u8], revision: i64) -> Result<Option<KeyValue>, Error> {
-        Ok(self.call(RangeRequest { revision, ..range(key, &[]) }).await?.kvs.pop())
+        Ok(self.cluster().get(key, revision).await?)
     }
 
     pub(crate) async fn first(&self, prefix: &[u8]) -> Result<Option<KeyValue>, Error> {
@@ -48,24 +52,12 @@ impl Store {
             .pop())
     }
 
-    /// The store's revision. Unlike a status request, this needs only the permission to read the key.
     pub(crate) async fn revision(&self, key: &[u8]) -> Result<i64, Error> {
-        let response = self.call(RangeRequest { count_only: true, ..range(key, &[]) }).await?;
-        Ok(response.header.unwrap_or_default().revision)
+        Ok(self.cluster().revision(key).await?)
     }
 
-    /// Returns fewer keys than the limit if the response would be too large.
-    async fn batch(&self, mut request: RangeRequest) -> Result<RangeResponse, Error> {
-        loop {
-            match self.call(request.clone()).await {
-                Err(Error::Cluster(error))
-                    if error.code() == Code::ResourceExhausted && request.limit > 8 =>
-                {
-                    request.limit = (request.limit / 16).max(8);
-                }
-                result => return result,
-            }
-        }
+    async fn batch(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+        Ok(self.cluster().page(request).await?)
     }
 }
 
@@ -76,11 +68,6 @@ fn range(key: &[u8], end: &[u8]) -> RangeRequest {
         serializable: true,
         ..RangeRequest::default()
     }
-}
-
-/// The first possible key after this one.
-fn successor(key: &[u8]) -> Vec<u8> {
-    [key, &[0]].concat()
 }
 
 fn contains(haystack: &[u8], needle: &str) -> bool {

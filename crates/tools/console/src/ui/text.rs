@@ -1,6 +1,7 @@
 //! Shows arbitrary bytes. Invisible characters and invalid UTF-8 become escape sequences, which are marked so that they
 //! differ from the same characters in the data.
 
+use keyspace::lines::boundary;
 use maud::{Markup, html};
 use usage::Key;
 
@@ -79,15 +80,6 @@ pub(crate) fn label(bytes: &[u8], width: usize) -> String {
 /// Whether a text area returns these bytes unchanged.
 pub(crate) fn is_editable(bytes: &[u8]) -> bool {
     str::from_utf8(bytes).is_ok_and(|text| text.chars().all(|c| is_visible(c) || matches!(c, '\n' | '\t')))
-}
-
-/// The last position up to `at` that does not split a character.
-pub(crate) fn boundary(bytes: &[u8], at: usize) -> usize {
-    let at = at.min(bytes.len());
-    (at.saturating_sub(3)..=at)
-        .rev()
-        .find(|at| bytes.get(*at).is_none_or(|byte| byte & 0xc0 != 0x80))
-        .unwrap_or(at)
 }
 
 /// A line of YAML or indented JSON, with its field name highlighted.

@@ -20,17 +20,14 @@ pub(crate) async fn page(visit: &Visit<'_>) -> Result<Page, Error> {
     let revision = visit.params.optional("rev")?.unwrap_or(0);
     let shown = if revision == 0 { current.clone() } else { store.get(&key, revision).await? };
     let head = html! { (staleness(&app.feed.cluster())) (breadcrumbs(app, &key)) };
-    let Some(shown) = shown else { return Ok(Page::fixed("Key", html! { (head) (absent(visit)) })) };
-    // The history starts at the current version, unless the key was deleted after the shown one.
-    let newest = match visit.params.optional("upto")? {
-        Some(revision) => store.get(&key, revision).await?.map(|kv| Version { kv, revision }),
-        None => current
-            .clone()
-            .filter(|kv| kv.create_revision == shown.create_revision)
-            .map(|kv| Version { kv, revision: 0 }),
+    // The history starts at the current revision, unless the key was deleted after the shown version.
+    let life = |kv: &Option<KeyValue>| kv.as_ref().map(|kv| kv.create_revision);
+    let start = if shown.is_some() && life(&shown) != life(&current) { revision } else { 0 };
+    let history = versions::up_to(&store, &key, visit.params.optional("upto")?.unwrap_or(start)).await?;
+    let history = card("History", "", versions_list(visit, &history, shown.as_ref(), current.as_ref()));
+    let Some(shown) = shown else {
+        return Ok(Page::fixed("Key", html! { (head) div.split { (absent(visit)) (history) } }));
     };
-    let history =
-        versions::up_to(&store, newest.unwrap_or_else(|| Version { kv: shown.clone(), revision })).await?;
     let is_current = current.as_ref().is_some_and(|current| current.mod_revision == shown.mod_revision);
     let body = html! {
         (head)
@@ -43,7 +40,7 @@ pub(crate) async fn page(visit: &Visit<'_>) -> Result<Page, Error> {
         section.card { (facts(&shown)) }
         div.split {
             (value::render(visit, &store, &shown).await?)
-            (card("History", "", versions_list(visit, &history, &shown, current.as_ref())))
+            (history)
         }
     };
     Ok(Page::fixed("Key", body).with_tools(actions(visit, &shown, current.as_ref())))
@@ -57,7 +54,7 @@ fn absent(visit: &Visit<'_>) -> Markup {
     };
     html! {
         section.card {
-            (empty(title, "A deleted key can be read at an earlier revision until that is compacted."))
+            (empty(title, "Until they are compacted, the history lists the versions of a deleted key."))
             form.centered action="key" {
                 input type="hidden" name="key" value=(visit.params.text("key"));
                 input type="number" name="rev" min="1" required placeholder="Revision" aria-label="Revision";
@@ -101,24 +98,39 @@ fn actions(visit: &Visit<'_>, shown: &KeyValue, current: Option<&KeyValue>) -> M
 fn versions_list(
     visit: &Visit<'_>,
     history: &Versions,
-    shown: &KeyValue,
+    shown: Option<&KeyValue>,
     current: Option<&KeyValue>,
 ) -> Markup {
     let here = || visit.here().without("offset");
-    let is_current = |kv: &KeyValue| current.is_some_and(|current| current.mod_revision == kv.mod_revision);
+    let is =
+        |one: Option<&KeyValue>, kv: &KeyValue| one.is_some_and(|one| one.mod_revision == kv.mod_revision);
+    let link = |kv: &KeyValue, revision: i64| match current {
+        _ if is(current, kv) => here().without("rev"),
+        Some(current) if current.create_revision == kv.create_revision => here().with("rev", revision),
+        // The list stays the same when a version of an earlier life is selected.
+        _ => here().with("rev", revision).with("upto", history.list[0].readable_at),
+    };
+    let oldest = history.list.last().and_then(|version| version.kv.as_ref());
     html! {
-        ol #history .versions { @for Version { kv, revision } in &history.list {
-            @let link = here().with("rev", if is_current(kv) { String::new() } else { revision.to_string() });
-            li { a href=(link) aria-current=[(kv.mod_revision == shown.mod_revision).then_some("true")] {
-                span { "Revision " (kv.mod_revision) }
-                @if is_current(kv) { (badge(Tone::Good, "Current")) }
-                span.muted { "Version " (kv.version) " · " (units::bytes(kv.value.len() as u64)) }
+        ol #history .versions { @for Version { written_at, kv, readable_at } in &history.list {
+            li { @match kv {
+                Some(kv) => a href=(link(kv, *readable_at)) aria-current=[is(shown, kv).then_some("true")] {
+                    span { "Revision " (written_at) }
+                    @if is(current, kv) { (badge(Tone::Good, "Current")) }
+                    span.muted { "Version " (kv.version) " · " (units::bytes(kv.value.len() as u64)) }
+                },
+                None => div { span { "Revision " (written_at) } (badge(Tone::Bad, "Deleted")) },
             } }
         } }
         footer { @match history.earlier {
+            Earlier::Nothing if history.list.is_empty() => "There are no earlier versions.",
             Earlier::Nothing => "The key was created here.",
-            Earlier::Compacted => "Earlier versions have been compacted.",
-            Earlier::More(revision) => a href=(here().with("upto", revision).with("rev", revision)) { "Earlier versions" },
+            Earlier::Compacted if oldest.is_some_and(|kv| kv.version > 1) => "Earlier versions have been compacted.",
+            Earlier::Compacted => "Any earlier versions have been compacted.",
+            Earlier::More(revision) if oldest.is_some_and(|kv| kv.version > 1) => {
+                a href=(here().with("upto", revision).with("rev", revision)) { "Earlier versions" }
+            },
+            Earlier::More(revision) => a href=(here().with("upto", revision)) { "Search earlier revisions" },
         } }
     }
 }

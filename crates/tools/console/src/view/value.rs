@@ -1,6 +1,7 @@
 //! A value in the selected representation. Large values are shown one part at a time.
 
 use api::mvccpb::KeyValue;
+use keyspace::lines::boundary;
 use maud::{Markup, html};
 
 use crate::app::Visit;
@@ -83,7 +84,8 @@ fn part(visit: &Visit<'_>, all: &[u8], format: Format) -> Result<Markup, Error> 
         @match format {
             Format::Hex => pre.code.hex { (hex_dump(shown, start)) },
             Format::Text => div.code.numbered[start == 0] { @for line in lines { div { (text::inline(line)) } } },
-            Format::Yaml | Format::Json => div.code.numbered[start == 0] { @for line in lines { div { (text::field_line(line)) } } },
+            Format::Yaml => div.code.numbered[start == 0] { (folded(&lines.collect::<Vec<_>>())) },
+            Format::Json => div.code.numbered[start == 0] { (field_lines(&lines.collect::<Vec<_>>())) },
         }
         @if shown.len() < all.len() {
             footer {
@@ -97,9 +99,32 @@ fn part(visit: &Visit<'_>, all: &[u8], format: Format) -> Result<Markup, Error> 
     })
 }
 
+fn field_lines(lines: &[&[u8]]) -> Markup {
+    html! { @for line in lines { div { (text::field_line(line)) } } }
+}
+
+/// A Kubernetes object, with `metadata.managedFields` closed at first. That field is often longer than the rest.
+fn folded(lines: &[&[u8]]) -> Markup {
+    let mut metadata = (0..).zip(lines).skip_while(|(_, line)| **line != b"metadata:").skip(1);
+    let found =
+        metadata.find(|(_, line)| **line == b"  managedFields:" || !line.is_empty() && line[0] != b' ');
+    let Some((at, _)) = found.filter(|(_, line)| line[0] == b' ') else { return field_lines(lines) };
+    let (before, (head, rest)) = (&lines[..at], (lines[at], &lines[at + 1..]));
+    let is_inside = |line: &&&[u8]| line.starts_with(b"  - ") || line.starts_with(b"    ");
+    let (inside, after) = rest.split_at(rest.iter().take_while(is_inside).count());
+    html! {
+        (field_lines(before))
+        details {
+            summary { (text::field_line(head)) " " span.badge.neutral { (units::plural(inside.len() as u64, "line")) } }
+            (field_lines(inside))
+        }
+        (field_lines(after))
+    }
+}
+
 /// The length of the first part. It ends with a line if it can.
 fn text_part(text: &[u8]) -> usize {
-    let limit = text::boundary(text, TEXT_PART);
+    let limit = boundary(text, TEXT_PART);
     let line_ends: Vec<usize> = (1..=limit).filter(|end| text[end - 1] == b'\n').take(LINES_MAX).collect();
     let is_complete = limit == text.len() && line_ends.len() < LINES_MAX;
     line_ends.last().copied().filter(|_| !is_complete).unwrap_or(limit)

@@ -5,6 +5,7 @@ use api::etcdserverpb::{RangeRequest, RangeResponse};
 use cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Outcome};
 use client::{Client, Context, Error};
 
+use super::data::decode;
 use crate::global::{Session, block_on};
 use crate::print::Format;
 
@@ -16,6 +17,7 @@ pub(super) static COMMAND: Command = Command {
     flags: &[
         Flag::text("consistency", "l", "read consistency: linearizable (l) or serializable (s)"),
         Flag::switch("count-only", "print only the number of keys"),
+        Flag::switch("decode", "print Kubernetes objects as YAML"),
         Flag::switch("from-key", "read this key and all keys after it in byte order"),
         Flag::switch("keys-only", "print the keys without values"),
         Flag::int("limit", "maximum number of keys to return"),
@@ -27,6 +29,7 @@ pub(super) static COMMAND: Command = Command {
         Flag::switch("prefix", "read all keys that have this key as a prefix"),
         Flag::switch("print-value-only", "print only the values (with the \"simple\" output format)"),
         Flag::int("rev", "revision to read at"),
+        decode::SHOW_MANAGED_FIELDS,
         Flag::text("sort-by", "", "field to sort by: CREATE, KEY, MODIFY, VALUE or VERSION"),
         Flag::switch("stream", "read with the RangeStream RPC"),
     ],
@@ -45,6 +48,9 @@ fn run(invocation: &Invocation) -> Outcome {
             return Err(Exit::arguments("print-value-only is only for `--write-out=simple`"));
         }
         session.printer.value_only = true;
+    }
+    if let Some(fields) = decode::managed_fields(invocation)? {
+        return decode::get(&session, request, fields);
     }
     block_on(async {
         let client = session.client().await?;
@@ -93,6 +99,9 @@ pub(super) fn request(invocation: &Invocation) -> Result<RangeRequest, Exit> {
             "get command needs one argument as key and an optional argument as range_end",
         ));
     };
+    if invocation.path.len() == 1 && invocation.switch("decode") {
+        return Err(Exit::arguments("--decode is not supported in a transaction"));
+    }
     let (prefix, from_key) = (invocation.switch("prefix"), invocation.switch("from-key"));
     if prefix && from_key {
         return Err(Exit::arguments(

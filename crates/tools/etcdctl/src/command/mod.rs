@@ -9,15 +9,21 @@ mod check;
 mod compaction;
 mod completion;
 mod console;
+mod data;
 mod defrag;
 mod del;
+mod diff;
 mod doctor;
 mod downgrade;
 mod elect;
 mod endpoint;
+mod export;
 mod get;
+mod history;
+mod import;
 mod lease;
 mod lock;
+mod ls;
 mod make_mirror;
 mod member;
 mod move_leader;
@@ -58,8 +64,13 @@ static ROOT: Command = Command {
     children: &[
         &compaction::COMMAND,
         &del::COMMAND,
+        &diff::COMMAND,
+        &export::COMMAND,
         &get::COMMAND,
+        &history::COMMAND,
+        &import::COMMAND,
         &lease::COMMAND,
+        &ls::COMMAND,
         &put::COMMAND,
         &txn::COMMAND,
         &watch::COMMAND,

@@ -125,9 +125,8 @@ fn skeleton(help: &str) -> Vec<String> {
 fn help_has_the_shape_of_gos() {
     let mut root = skeleton(&command_help(&TOOL, &[&ROOT]));
     // Upstream etcdctl 3.7 has none of these.
-    root.retain(|line| {
-        !["backup", "certs", "console", "doctor", "setup", "standby", "top"].contains(&line.as_str())
-    });
+    let added = "backup certs console diff doctor export history import ls setup standby top";
+    root.retain(|line| !added.split(' ').any(|name| name == line));
     assert_eq!(root, skeleton(GO_ROOT));
     let mut seen = 0;
     // The separator counts only at the start of a line, because descriptions contain command lines too.
@@ -139,6 +138,9 @@ fn help_has_the_shape_of_gos() {
         // These left Go's etcdctl in 3.6; ours keeps them.
         if name == "snapshot" {
             ours.retain(|line| line != "restore" && line != "status");
+        }
+        if name == "get" {
+            ours.retain(|line| line != "--decode" && line != "--show-managed-fields");
         }
         if name == "defrag" {
             ours.retain(|line| line != "--data-dir string");

@@ -140,7 +140,7 @@ impl Printer {
     }
 
     /// Key and value, a line each.
-    fn kv_simple(&self, text: &mut Vec<u8>, value_only: bool, kv: &KeyValue) {
+    pub(crate) fn kv_simple(&self, text: &mut Vec<u8>, value_only: bool, kv: &KeyValue) {
         let parts = if value_only { &[&kv.value][..] } else { &[&kv.key, &kv.value] };
         for part in parts {
             if self.hex {
@@ -177,11 +177,16 @@ fn with_header(header: Option<&ResponseHeader>) -> Writer {
 }
 
 fn kv_json(kv: &KeyValue) -> String {
+    kv_fields_json(kv).end()
+}
+
+/// The object of a key, still open for further fields.
+pub(crate) fn kv_fields_json(kv: &KeyValue) -> Writer {
     let mut object = Writer::object();
     object.bytes("key", &kv.key).number("create_revision", kv.create_revision);
     object.number("mod_revision", kv.mod_revision).number("version", kv.version);
     object.bytes("value", &kv.value).number("lease", kv.lease);
-    object.end()
+    object
 }
 
 #[cfg(test)]

@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
+use cli::text::typed_key;
 use cli::{Command, Exit, Flag, Invocation, Kind, Outcome, err, path_of};
 
 use super::snapshot::Format;
-use crate::inspect::{KeyQuery, Output, Wanted, entries, history, snapshots, space, typed_key, value};
+use crate::inspect::{KeyQuery, Output, Wanted, entries, history, snapshots, space, value};
 use datadir::database::{lock_wait, open};
 use datadir::locate::{self, FileKind};
 

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use api::mvccpb::KeyValue;
 use bytes::Bytes;
-use cli::json::{Writer, base64, quoted};
+use cli::json::{Writer, quoted};
+use cli::text::shown_key;
 use cli::{Exit, Outcome, out};
 use datadir::database::decode_record;
+use datadir::versions::{KeyVersion, visit_versions};
 use gotext::quantity;
-use gotext::{quote, unquote};
+use gotext::quote;
 use mvcc::schema::{self, Bucket};
 
 use super::Output;
@@ -139,26 +140,10 @@ pub(crate) fn space(view: &bolt::View, wanted: Wanted) -> Outcome {
         out(format!("largest {what} (all versions; the present one; how many):\n"))?;
         for (name, share) in shares {
             let (history, bytes) = (quantity::bytes(share.history), quantity::bytes(share.bytes));
-            out(format!("  {history:>8}  {bytes:>8}  {:>8}  {}\n", share.versions, shown(&name)))?;
+            out(format!("  {history:>8}  {bytes:>8}  {:>8}  {}\n", share.versions, shown_key(&name)))?;
         }
     }
     Ok(())
-}
-
-/// A key as it is, or quoted if it is not plain text.
-fn shown(key: &[u8]) -> String {
-    let quoted = quote(key);
-    let inside = &quoted[1..quoted.len() - 1];
-    if inside.as_bytes() == key && !key.is_empty() { inside.to_owned() } else { quoted }
-}
-
-/// The key that was typed: as it is, or quoted if it is shown so. No command line can hold a zero byte, and its text is
-/// UTF-8.
-pub(crate) fn typed_key(text: &str) -> Vec<u8> {
-    match unquote(text.as_bytes()) {
-        Some((key, b"")) if shown(&key) == text => key,
-        _ => text.as_bytes().to_vec(),
-    }
 }
 
 /// Which versions of a key to print, and how.
@@ -170,56 +155,24 @@ pub(crate) struct KeyQuery {
     pub(crate) output: Output,
 }
 
-/// A stored version of a key.
-struct KeyVersion {
-    revision: i64,
-    /// `None` for a deletion.
-    kv: Option<KeyValue>,
+fn json_line(version: &KeyVersion, key: &[u8]) -> String {
+    version.json(key).end() + "\n"
 }
 
-impl KeyVersion {
-    /// Keys and values are in base64, as in the JSON of `etcdctl get`.
-    fn json(&self, key: &[u8]) -> String {
-        let mut object = Writer::object();
-        object.field("key", base64(key)).field("revision", self.revision).field("deleted", self.kv.is_none());
-        if let Some(kv) = &self.kv {
-            object.field("create_revision", kv.create_revision).field("version", kv.version);
-            object.number("lease", kv.lease).field("value", base64(&kv.value));
-        }
-        object.end() + "\n"
-    }
-
-    fn text(&self) -> String {
-        let Some(kv) = &self.kv else { return format!("revision {}: deleted\n", self.revision) };
-        let lease = if kv.lease == 0 { String::new() } else { format!(", lease {:x}", kv.lease) };
-        let size = quantity::bytes(kv.value.len() as u64);
-        let what = kubernetes::name(&kv.value).unwrap_or_else(|| beginning(&kv.value));
-        format!("revision {}: version {}, {size}{lease}: {what}\n", self.revision, kv.version)
-    }
-}
-
-/// Calls `visit` with each version that the query selects, oldest first.
-fn versions(view: &bolt::View, query: &KeyQuery, mut visit: impl FnMut(KeyVersion) -> Outcome) -> Outcome {
-    let Some(bucket) = view.bucket(Bucket::Key.name()).map_err(Exit::error)? else { return Ok(()) };
-    let mut cursor = bucket.cursor();
-    while let Some((key, value)) = cursor.next().map_err(Exit::error)? {
-        let (revision, is_gone, kv) = decode_record(key, value)?;
-        if query.revision != 0 && revision.main > query.revision {
-            break;
-        }
-        if kv.key == query.key {
-            visit(KeyVersion { revision: revision.main, kv: (!is_gone).then_some(kv) })?;
-        }
-    }
-    Ok(())
+fn text_line(version: &KeyVersion) -> String {
+    let Some(kv) = &version.kv else { return format!("revision {}: deleted\n", version.revision) };
+    let lease = if kv.lease == 0 { String::new() } else { format!(", lease {:x}", kv.lease) };
+    let size = quantity::bytes(kv.value.len() as u64);
+    let what = kubernetes::name(&kv.value).unwrap_or_else(|| beginning(&kv.value));
+    format!("revision {}: version {}, {size}{lease}: {what}\n", version.revision, kv.version)
 }
 
 /// Prints every version of a key that is still stored.
 pub(crate) fn history(view: &bolt::View, query: &KeyQuery) -> Outcome {
     let mut found = false;
-    versions(view, query, |version| {
+    visit_versions(view, &query.key, query.revision, |version| {
         found = true;
-        out(if query.output == Output::Json { version.json(&query.key) } else { version.text() })
+        out(if query.output == Output::Json { json_line(&version, &query.key) } else { text_line(&version) })
     })?;
     if found { Ok(()) } else { Err(Exit::error(format!("found no version of {}", quote(&query.key)))) }
 }
@@ -227,7 +180,7 @@ pub(crate) fn history(view: &bolt::View, query: &KeyQuery) -> Outcome {
 /// Prints the value that a key had at a revision, and nothing else.
 pub(crate) fn value(view: &bolt::View, query: &KeyQuery) -> Outcome {
     let mut last = None;
-    versions(view, query, |version| {
+    visit_versions(view, &query.key, query.revision, |version| -> Outcome {
         last = Some(version);
         Ok(())
     })?;
@@ -239,7 +192,7 @@ pub(crate) fn value(view: &bolt::View, query: &KeyQuery) -> Outcome {
         }));
     };
     match query.output {
-        Output::Json => out(version.json(&query.key)),
+        Output::Json => out(json_line(version, &query.key)),
         Output::Text => out(kubernetes::readable(&kv.value).map_err(Exit::error)?),
     }
 }
@@ -261,14 +214,5 @@ mod tests {
         assert_eq!(prefix(key, 2), b"/registry/pods/");
         assert_eq!(prefix(key, 9), b"/registry/pods/default/");
         assert_eq!((prefix(b"plain", 2), prefix(b"/", 2)), (&b"plain"[..], &b"/"[..]));
-    }
-
-    /// Keys that are no text were listed, and then no version of them was found.
-    #[test]
-    fn a_key_can_be_typed_as_it_is_shown() {
-        for key in [&b"/app/a"[..], b"\xff\x00\x01", b"a\nb", b"\"a\"", b"a\\b", b"", "\u{fc}".as_bytes()] {
-            assert_eq!(typed_key(&shown(key)), key, "{}", shown(key));
-        }
-        assert_eq!(typed_key("\"a\""), b"\"a\"", "these quotes belong to the key");
     }
 }

@@ -8,7 +8,7 @@ mod database;
 mod log;
 mod snap;
 
-pub(crate) use database::{KeyQuery, Wanted, history, space, typed_key, value};
+pub(crate) use database::{KeyQuery, Wanted, history, space, value};
 pub(crate) use log::entries;
 pub(crate) use snap::snapshots;
 

@@ -1,31 +1,32 @@
 //! `backup restore --prefix`: puts keys back into a running cluster.
-//!
-//! Keys and values can hold any bytes, so they are always printed quoted and escaped.
 
 use std::fmt::Write;
 
-use backup::restore::apply::{Applied, Rejection, apply};
 use backup::restore::deletions::{Deletion, Deletions};
-use backup::restore::diff::{Action, Cluster, Diff, Difference, ExistingKeys, PREVIEW_BYTES, Selection};
 use backup::restore::reader::{Reader, Timeline};
 use backup::restore::target::{self, Wanted};
 use backup::restore::time::precise;
 use backup::restore::{counted, replay, revisions, warn};
 use cli::table;
 use cli::{BAD_FEATURE, Exit, Invocation, Outcome, out};
-use datadir::snapshot_db::SnapshotDb;
-use gotext::quantity;
 use gotext::quote;
+use keyspace::Error;
+use keyspace::plan::{Action, Leases, Plan, Rules};
+use keyspace::stored::Stored;
 
 use super::choices::CommandLine;
 use super::restore::{timeline_flag, wanted};
 use super::{existing, exit};
+use crate::command::data::write::{self, Words};
+use crate::command::data::{Remote, scope};
 use crate::global::{Session, block_on};
 use crate::print::Format;
 
+const WORDS: Words = Words { origin: "backup", missing_lease: "has expired" };
+
 /// Where the keys come from.
 struct Source {
-    selection: Selection,
+    keys: Stored,
     /// Revision, timeline and time, for the user.
     description: String,
     cluster_id: u64,
@@ -53,12 +54,7 @@ pub(super) fn run(invocation: &Invocation) -> Outcome {
         return Err(Exit::new(BAD_FEATURE, "backup restore supports only --write-out=simple"));
     }
     let source = load(invocation, prefix, wanted)?;
-    block_on(restore(&session, &source))
-}
-
-/// `under "PREFIX"`, or the words for all keys.
-fn scope(prefix: &[u8]) -> String {
-    if prefix.is_empty() { "in the keyspace".to_owned() } else { format!("under {}", quote(prefix)) }
+    block_on(restore(&session, &source, prefix))
 }
 
 fn load(invocation: &Invocation, prefix: &[u8], wanted: Wanted) -> Result<Source, Exit> {
@@ -69,137 +65,66 @@ fn load(invocation: &Invocation, prefix: &[u8], wanted: Wanted) -> Result<Source
             .map_err(|error| CommandLine::of(invocation).explain(error))?;
     let replayed = replay::into_scratch(&reader, target).map_err(exit)?;
     let description = format!("revision {} ({})", replayed.revision, replayed.origin);
-    let keys = replayed.output.keys(prefix)?;
-    if keys.is_empty() {
+    let keys = Stored::of_snapshot(replayed.output, prefix, 0)?;
+    if keys.is_empty()? {
         return Err(Exit::error(format!(
             "there are no keys {} at {description}. To find the revision before a deletion, use --list-deletions \
              instead of --revision or --time",
             scope(prefix)
         )));
     }
-    let selection = Selection { db: replayed.output, prefix: prefix.to_vec(), keys };
-    Ok(Source { selection, description, cluster_id: target.timeline.life.cluster })
+    Ok(Source { keys, description, cluster_id: target.timeline.life.cluster })
 }
 
-async fn restore(session: &Session, source: &Source) -> Outcome {
-    let (invocation, selection) = (&session.invocation, &source.selection);
-    let mut config = session.config.clone();
-    if !invocation.switch("debug") {
-        // Rejected batches are expected, and every other error is reported.
-        config.log = None;
-    }
-    if !invocation.is_given("max-request-bytes") {
-        // The cluster accepted these values before, so its limit may be above the client's default.
-        config.max_request_bytes = i32::MAX as usize;
-    }
-    let client = session.connect(config).await?;
-    let cluster = Cluster { client: &client, timeout: invocation.duration("command-timeout") };
-    let existing = if invocation.switch("overwrite") { ExistingKeys::Overwrite } else { ExistingKeys::Keep };
-    let diff = Diff::new(cluster, selection, existing).await.map_err(exit)?;
-    out(format!(
-        "Keys {} at {}, compared with the cluster:\n",
-        scope(&selection.prefix),
-        source.description
-    ))?;
-    for difference in &diff.differences {
-        out(describe(difference))?;
-        if invocation.switch("show-values") {
-            out(values(&selection.db, difference)?)?;
-        }
-    }
-    out(totals(&diff))?;
-    if diff.cluster_id != source.cluster_id {
-        let (backup, live) = (source.cluster_id, diff.cluster_id);
+async fn restore(session: &Session, source: &Source, prefix: &[u8]) -> Outcome {
+    let (invocation, mut remote) = (&session.invocation, Remote::new(session));
+    // The cluster's values may be as large as the backup's.
+    remote.config.max_answer_bytes = session.config.max_answer_bytes;
+    remote.config.log.take_if(|_| !invocation.switch("debug"));
+    let cluster = remote.cluster().await?;
+    let (start, end) = client::prefix_range(prefix);
+    let live = cluster.count(&start, &end, 0).await.map_err(Error::Compare)?;
+    let rules = Rules { existing: write::existing_keys(invocation), leases: Leases::Restored };
+    let plan = Plan::new(cluster, &source.keys, rules).await?;
+    out(format!("Keys {} at {}, compared with the cluster:\n", scope(prefix), source.description))?;
+    write::print_plan(invocation, &source.keys, &plan, WORDS)?;
+    out(totals(&plan, usize::try_from(live.count).unwrap_or(0)))?;
+    let (backup, live) = (source.cluster_id, live.header.unwrap_or_default().cluster_id);
+    if live != backup {
         warn(&format!("the backup is of cluster {backup:x}, but the endpoints belong to cluster {live:x}"));
     }
-    let writes = diff.writes().count();
-    if writes == 0 {
+    if plan.writes() == 0 {
         return out("There is nothing to restore.\n");
     }
-    if invocation.switch("dry-run") {
-        return out("This was a dry run; nothing was changed.\n");
+    if !write::confirm(invocation, cluster, &plan).await? {
+        return Ok(());
     }
-    if !invocation.switch("yes") {
-        confirm(&format!("Write {} to {}?", counted(writes, "key"), client.endpoints().join(","))).await?;
-    }
-    report(apply(cluster, &selection.db, &diff).await, &source.description)
-}
-
-fn describe(difference: &Difference) -> String {
-    let Difference { stored, live, action } = difference;
-    let size = |bytes: usize| quantity::bytes(bytes as u64);
-    let state = match live {
-        None => format!("missing; {} in the backup", size(stored.value_size)),
-        Some(live) => format!(
-            "modified at revision {}; {} now, {} in the backup{}",
-            live.mod_revision,
-            size(live.value_size),
-            size(stored.value_size),
-            if live.lease == stored.lease { "" } else { ", different lease" }
-        ),
-    };
-    let key = quote(&stored.key);
-    match action {
-        Action::Create => format!("+ create     {key} ({state})\n"),
-        Action::Overwrite => format!("~ overwrite  {key} ({state})\n"),
-        Action::Keep => format!("= keep       {key} ({state})\n"),
-        Action::SkipExpiredLease => format!("! skip       {key} (lease {:016x} has expired)\n", stored.lease),
+    let applied = write::apply(cluster, &source.keys, &plan).await?;
+    out(applied.summary("Restored", &source.description))?;
+    match (applied.failure, applied.rejected) {
+        (Some(failure), _) => Err(Exit::error(format!(
+            "the restore is incomplete: {failure}. Run the command again to restore the remaining keys"
+        ))),
+        (None, 0) => Ok(()),
+        (None, count) => Err(write::not_written(count)),
     }
 }
 
-fn values(db: &SnapshotDb, difference: &Difference) -> Result<String, Exit> {
-    let line = |label: &str, value: &[u8], size: usize| {
-        let more = if size > PREVIEW_BYTES { "..." } else { "" };
-        format!("    {label} {}{more}\n", quote(&value[..size.min(PREVIEW_BYTES)]))
-    };
-    let live = difference.live.as_ref().map(|live| line("now:   ", &live.preview, live.value_size));
-    let stored = db.value(&difference.stored)?;
-    Ok(live.unwrap_or_default() + &line("backup:", &stored, stored.len()))
-}
-
-fn totals(diff: &Diff) -> String {
+fn totals(plan: &Plan, live_keys: usize) -> String {
     let mut text = format!(
         "{} to create, {} to overwrite, {} modified and kept, {} skipped for an expired lease, {} identical, {} only \
          in the cluster\n",
-        diff.count(Action::Create),
-        diff.count(Action::Overwrite),
-        diff.count(Action::Keep),
-        diff.count(Action::SkipExpiredLease),
-        diff.identical,
-        diff.only_in_cluster
+        plan.count(Action::Create),
+        plan.count(Action::Overwrite),
+        plan.count(Action::Keep),
+        plan.count(Action::SkipMissingLease),
+        plan.identical,
+        live_keys.saturating_sub(plan.existing)
     );
-    if diff.count(Action::Keep) > 0 {
+    if plan.count(Action::Keep) > 0 {
         text += "To restore the modified keys as well, add --overwrite.\n";
     }
     text
-}
-
-async fn confirm(question: &str) -> Outcome {
-    let prompt = format!("{question} Type yes to continue: ");
-    // On another thread, so that the connection to the cluster stays alive.
-    if tokio::task::spawn_blocking(move || cli::confirm(&prompt)).await.map_err(Exit::error)?? {
-        return Ok(());
-    }
-    Err(Exit::error("not confirmed, so nothing was changed; type yes at the prompt, or use --yes"))
-}
-
-fn report(applied: Applied<'_>, source: &str) -> Outcome {
-    let Applied { created, overwritten, rejected, failure } = applied;
-    for (write, rejection) in &rejected {
-        out(format!("! skipped    {} ({rejection})\n", quote(&write.stored.key)))?;
-    }
-    let keys = counted(created + overwritten, "key");
-    out(format!("Restored {keys} from {source}: {created} created, {overwritten} overwritten\n"))?;
-    if let Some(failure) = failure {
-        return Err(exit(failure));
-    }
-    match rejected.iter().filter(|(_, rejection)| *rejection != Rejection::LeaseExpired).count() {
-        0 => Ok(()),
-        count => Err(Exit::error(format!(
-            "{} could not be written, as listed above. Run the command again to see the current differences",
-            counted(count, "key")
-        ))),
-    }
 }
 
 fn list_deletions(invocation: &Invocation, prefix: &[u8]) -> Outcome {

@@ -1,0 +1,32 @@
+//! Lists, compares and writes the keys of a cluster, a snapshot or an export, with bounded memory. The data commands of
+//! `etcdctl`, the console and `backup restore --prefix` share it.
+//!
+//! Must not know: argument parsing, HTML, the layout of a database or of a backup repository.
+//!
+//! Reading order: [`source`], which reads a [`cluster`] through [`pager`], or a file through [`stored`] and [`export`].
+//! `index.rs` and `spool.rs` keep large files out of memory. Then its users: [`level`], [`diff`] with [`lines`], and
+//! [`plan`] with [`apply`]. [`history`] and [`recorded`] follow one key.
+
+#![allow(
+    clippy::disallowed_methods,
+    reason = "pages adapt to response times, and a line diff has a deadline"
+)]
+
+pub mod apply;
+pub mod cluster;
+pub mod diff;
+mod error;
+pub mod export;
+pub mod history;
+mod index;
+pub mod level;
+pub mod lines;
+pub mod pager;
+pub mod plan;
+pub mod recorded;
+pub mod source;
+mod spool;
+pub mod stored;
+
+pub use error::Error;
+pub use index::Entry;

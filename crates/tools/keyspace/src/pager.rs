@@ -1,0 +1,135 @@
+//! Reads a range from a cluster, one small page at a time.
+//!
+//! Upstream etcd counts all keys in the range of a request, even if it has a limit, and writes wait meanwhile. Plain
+//! paging would therefore take quadratic time. So in a large range, a request covers only the keys that start with the
+//! *stem*, a prefix that the keys of an earlier page shared. Whenever those are exhausted, the stem gets shorter.
+//!
+//! Invariant: the cursor starts with the stem.
+
+use std::time::{Duration, Instant};
+
+use api::etcdserverpb::RangeRequest;
+use api::mvccpb::KeyValue;
+use client::{Error, prefix_end};
+
+use crate::cluster::{Cluster, successor};
+
+/// The sizes of later values are unknown, so this limits what the server loads if they are all large. Kubernetes reads
+/// pages of about the same size.
+pub(crate) const PAGE_KEYS_MAX: usize = 512;
+const PAGE_KEYS_FIRST: usize = 16;
+const PAGE_BYTES: usize = 2 << 20;
+/// A page that takes this much longer than the fastest one is too large. Its size does not always show that, because
+/// upstream 3.5 loads the values even for a request for keys only.
+const PAGE_TIME: Duration = Duration::from_millis(50);
+/// Counting more keys than this costs more than reading a page.
+const COUNTED_KEYS_MAX: i64 = 10_000;
+/// Each byte of the stem can cost one request without a result.
+const STEM_BYTES_MAX: usize = 256;
+/// As the end of a range, this stands for all following keys.
+const UNBOUNDED: &[u8] = &[0];
+
+/// A position in a range.
+pub struct Pager<'a> {
+    pub(crate) cluster: Cluster<'a>,
+    /// Has the end of the range, and the options.
+    pub(crate) request: RangeRequest,
+    /// `None` after the last page.
+    cursor: Option<Vec<u8>>,
+    stem: Vec<u8>,
+    limit: usize,
+    first_limit: usize,
+    fastest: Duration,
+    total: Option<u64>,
+}
+
+impl<'a> Pager<'a> {
+    /// Starts at the request's key. Unless the request has a revision, each page sees the current one.
+    pub fn new(cluster: Cluster<'a>, request: RangeRequest) -> Pager<'a> {
+        Pager {
+            cluster,
+            cursor: Some(request.key.to_vec()),
+            request,
+            stem: Vec::new(),
+            limit: PAGE_KEYS_FIRST,
+            first_limit: PAGE_KEYS_FIRST,
+            fastest: Duration::MAX,
+            total: None,
+        }
+    }
+
+    /// Where the next page starts.
+    pub fn cursor(&self) -> Option<&[u8]> {
+        self.cursor.as_deref()
+    }
+
+    /// The number of keys that the first request covered.
+    pub fn total(&self) -> Option<u64> {
+        self.total
+    }
+
+    /// Continues the work of another pager, whose cursor was `from`.
+    pub(crate) fn resume(&mut self, from: &[u8], first_limit: usize) {
+        (self.limit, self.first_limit) = (first_limit, first_limit);
+        if from > &self.request.key[..] {
+            self.stem = from[..from.len().saturating_sub(2).min(STEM_BYTES_MAX)].to_vec();
+            self.seek(from.to_vec());
+        }
+    }
+
+    /// Makes the next page small, because most of it may be skipped.
+    pub(crate) fn reset_limit(&mut self) {
+        self.limit = self.first_limit;
+    }
+
+    /// Skips the keys before `key`.
+    pub(crate) fn seek(&mut self, key: Vec<u8>) {
+        self.stem.truncate(shared_len(&self.stem, &key));
+        self.cursor = self.is_before_end(&key).then_some(key);
+    }
+
+    fn is_before_end(&self, bound: &[u8]) -> bool {
+        let end = &self.request.range_end[..];
+        bound != UNBOUNDED && (end == UNBOUNDED || bound < end)
+    }
+
+    /// The result of one request, which may be empty. `None` at the end of the range.
+    pub async fn next_page(&mut self) -> Result<Option<Vec<KeyValue>>, Error> {
+        let Some(cursor) = self.cursor.clone() else { return Ok(None) };
+        let window_end = Some(prefix_end(&self.stem)).filter(|end| self.is_before_end(end));
+        let request = RangeRequest {
+            key: cursor.into(),
+            range_end: window_end.clone().map_or_else(|| self.request.range_end.clone(), Into::into),
+            limit: self.limit as i64,
+            ..self.request.clone()
+        };
+        let sent = Instant::now();
+        let response = self.cluster.page(request).await?;
+        self.adapt_limit(&response.kvs, sent.elapsed());
+        self.total.get_or_insert(response.count.unsigned_abs());
+        match (response.kvs.first().zip(response.kvs.last()).filter(|_| response.more), window_end) {
+            (Some((first, last)), _) => {
+                if response.count > COUNTED_KEYS_MAX {
+                    self.stem = last.key[..shared_len(&first.key, &last.key).min(STEM_BYTES_MAX)].to_vec();
+                }
+                self.seek(successor(&last.key));
+            }
+            (None, Some(window_end)) => self.seek(window_end),
+            (None, None) => self.cursor = None,
+        }
+        Ok(Some(response.kvs))
+    }
+
+    fn adapt_limit(&mut self, page: &[KeyValue], took: Duration) {
+        self.fastest = self.fastest.min(took);
+        let bytes: usize = page.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
+        let Some(fitting) = (page.len() * PAGE_BYTES).checked_div(bytes) else { return };
+        let is_slow = took > self.fastest + PAGE_TIME;
+        let wanted = if is_slow { (self.limit / 2).max(self.first_limit) } else { self.limit * 2 };
+        self.limit = wanted.min(fitting).clamp(1, PAGE_KEYS_MAX);
+    }
+}
+
+fn shared_len(one: &[u8], other: &[u8]) -> usize {
+    one.iter().zip(other).take_while(|(one, other)| one == other).count()
+}

@@ -1,0 +1,129 @@
+//! Keys in order, at one revision, from a cluster or a file.
+
+use api::mvccpb::KeyValue;
+use client::prefix_range;
+
+use crate::cluster::Cluster;
+use crate::level::{self, Level};
+use crate::pager::Pager;
+use crate::stored::Stored;
+use crate::{Entry, Error};
+
+type Entries<'a> = Box<dyn Iterator<Item = Result<Entry, Error>> + 'a>;
+
+/// The keys under a prefix.
+pub struct Source<'a> {
+    prefix: Vec<u8>,
+    revision: i64,
+    origin: Origin<'a>,
+}
+
+enum Origin<'a> {
+    Cluster(Cluster<'a>),
+    File(&'a Stored),
+}
+
+impl<'a> Source<'a> {
+    /// Revision 0 selects the current one, at which all pages are then read.
+    pub async fn of_cluster(cluster: Cluster<'a>, prefix: &[u8], revision: i64) -> Result<Source<'a>, Error> {
+        let revision =
+            if revision == 0 { cluster.revision(&prefix_range(prefix).0).await? } else { revision };
+        Ok(Source { prefix: prefix.to_vec(), revision, origin: Origin::Cluster(cluster) })
+    }
+
+    /// `stored` must have been read with this prefix.
+    pub fn of_file(stored: &'a Stored, prefix: &[u8]) -> Source<'a> {
+        Source { prefix: prefix.to_vec(), revision: stored.revision, origin: Origin::File(stored) }
+    }
+
+    /// 0 if an export does not name one.
+    pub fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    /// Its keys, with their values and leases.
+    pub fn keys(&self) -> Keys<'a> {
+        match self.origin {
+            Origin::Cluster(cluster) => {
+                let (start, end) = prefix_range(&self.prefix);
+                let pager = Pager::new(cluster, cluster.range(&start, &end, self.revision));
+                Keys(KeyCursor::Cluster { pager: Box::new(pager), page: Vec::new().into_iter() })
+            }
+            Origin::File(stored) => Keys(KeyCursor::File { stored, entries: Box::new(stored.entries()) }),
+        }
+    }
+
+    /// The level below its prefix.
+    pub fn level(&self) -> Listing<'a> {
+        Listing(match self.origin {
+            Origin::Cluster(cluster) => {
+                LevelCursor::Cluster(Box::new(Level::new(cluster, &self.prefix, self.revision)))
+            }
+            Origin::File(stored) => LevelCursor::File {
+                entries: Box::new(stored.entries()),
+                prefix: self.prefix.clone(),
+                open: Vec::new(),
+            },
+        })
+    }
+}
+
+/// A position among the keys of a source.
+pub struct Keys<'a>(KeyCursor<'a>);
+
+enum KeyCursor<'a> {
+    Cluster { pager: Box<Pager<'a>>, page: std::vec::IntoIter<KeyValue> },
+    File { stored: &'a Stored, entries: Entries<'a> },
+}
+
+impl Keys<'_> {
+    /// `None` at the end.
+    pub async fn next_key(&mut self) -> Result<Option<KeyValue>, Error> {
+        match &mut self.0 {
+            KeyCursor::Cluster { pager, page } => loop {
+                if let Some(kv) = page.next() {
+                    return Ok(Some(kv));
+                }
+                let Some(next) = pager.next_page().await? else { return Ok(None) };
+                *page = next.into_iter();
+            },
+            KeyCursor::File { stored, entries } => {
+                let Some(entry) = entries.next().transpose()? else { return Ok(None) };
+                let value = stored.value(&entry)?;
+                Ok(Some(KeyValue { key: entry.key, value, lease: entry.lease, ..KeyValue::default() }))
+            }
+        }
+    }
+
+    /// The number of keys, where it is known.
+    pub fn total(&self) -> Option<u64> {
+        match &self.0 {
+            KeyCursor::Cluster { pager, .. } => pager.total(),
+            KeyCursor::File { .. } => None,
+        }
+    }
+}
+
+/// A position in a level of a source.
+pub struct Listing<'a>(LevelCursor<'a>);
+
+enum LevelCursor<'a> {
+    Cluster(Box<Level<'a>>),
+    File { entries: Entries<'a>, prefix: Vec<u8>, open: Vec<level::Entry> },
+}
+
+impl Listing<'_> {
+    /// The next entries, of which there may be none. `None` at the end.
+    pub async fn next_entries(&mut self) -> Result<Option<Vec<level::Entry>>, Error> {
+        match &mut self.0 {
+            LevelCursor::Cluster(level) => Ok(level.next_entries().await?),
+            LevelCursor::File { entries, prefix, open } => {
+                while open.len() < 2 {
+                    let Some(entry) = entries.next().transpose()? else { break };
+                    level::add(open, prefix, KeyValue { key: entry.key, ..KeyValue::default() });
+                }
+                Ok((!open.is_empty()).then(|| vec![open.remove(0)]))
+            }
+        }
+    }
+}
