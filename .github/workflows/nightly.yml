@@ -210,7 +210,8 @@ jobs:
       - run: sudo apt-get update -q && sudo apt-get install -y -q age
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: micromamba create -y -q -p ~/.cache/mainstay-seaweedfs -c conda-forge seaweedfs=4.18
-      - run: cargo xtask test e2e/disaster
+      - run: cargo xtask peers
+      - run: cargo xtask test e2e/disaster e2e/data::large
 
   # CI runs these tests only with development builds and upstream's newest patches.
   repetitions:

@@ -28,6 +28,7 @@ mod connection_errors;
 mod connections;
 mod console;
 mod damage;
+mod data;
 mod degraded;
 mod disaster;
 mod docs;

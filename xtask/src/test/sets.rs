@@ -38,6 +38,7 @@ pub(super) const NOT_QUICK: &[&str] = &[
 /// What takes too long for `--all` and `--rest`. These run with `--nightly`, or by name, as in the nightly workflow.
 pub(super) const NIGHTLY: &[&str] = &[
     "e2e/arbiter",
+    "e2e/data::large",
     "e2e/disaster",
     "e2e/kubelet",
     "e2e/setup_hosts",

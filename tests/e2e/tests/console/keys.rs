@@ -54,6 +54,9 @@ fn read_a_deployment(browser: &Browser, fixture: &Fixture, client: &Client) {
         browser.click(name);
     }
     assert!(browser.sees("#value", "kind: Deployment").contains("  replicas: 1"));
+    assert!(!browser.sees("#value", "managedFields").contains("managerValue"));
+    browser.script("document.querySelector('#value summary').click(); return '';", "").unwrap();
+    browser.sees("#value", "manager: managerValue");
     browser.click("Hex");
     browser.sees("#value", "00000000  6b 38 73 00");
 }
@@ -111,6 +114,12 @@ fn edit_and_delete(browser: &Browser, fixture: &Fixture) {
     browser.click("Delete key");
     browser.sees(".notice", "was deleted");
     assert_eq!(value(), "");
+
+    browser.open("key?key=/app/note");
+    browser.sees("#history", "Deleted");
+    browser.script("document.querySelector('#history a').click(); return '';", "").unwrap();
+    browser.sees("#value", "it's $HOME");
+    browser.sees("#history", "Deleted");
 }
 
 /// An edit made a pod undecodable without a warning, and `kubectl get pods` failed.

@@ -60,5 +60,12 @@ fn no_name_or_key_is_hidden() {
             assert_eq!(browser.script(HIDDEN, text).unwrap(), "", "{view} at {width} pixels");
         }
     }
+    browser.resize(960, 800);
+    browser.open("keys?prefix=/events/");
+    browser.sees("main td", NAME);
+    let share = "const width = (selector) => document.querySelector(selector).offsetWidth;
+        return String(width('#keys td') / width('#keys'));";
+    let share: f64 = browser.script(share, "").unwrap().parse().unwrap();
+    assert!(share > 0.45, "keys have {share} of the table's width");
     browser.assert_no_errors();
 }

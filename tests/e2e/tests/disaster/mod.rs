@@ -1,13 +1,13 @@
 //! Disaster recovery beneath a real kube-apiserver, with an encrypted backup in a real S3 server. This suite is in the
 //! nightly set. It needs Go, age and micromamba.
 //!
-//! Reading order: `kubernetes.sh` (the API server and its clients), `scenario.sh`.
+//! Reading order: `kubernetes.sh` (the API server and its clients), `scenario.sh`. `tenant.sh` needs no backup.
 
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use harness::{ours, output, ran_in_a_namespace, with_default_ports};
+use harness::{go_release, ours, output, ran_in_a_namespace, with_default_ports};
 
 use crate::backup::bucket::seaweed::Seaweed;
 
@@ -46,4 +46,19 @@ fn kubernetes_survives_the_loss_of_all_hosts_through_a_restore_and_a_promotion()
             run("scenario.sh", scratch.path(), &[&s3.url]);
         }
     });
+}
+
+#[test]
+fn a_namespace_is_recovered_from_a_snapshot_and_a_tenant_moves() {
+    if ran_in_a_namespace() {
+        return;
+    }
+    if ["jq", "micromamba"].iter().any(|tool| Command::new(tool).arg("--help").output().is_err()) {
+        return harness::skip("this test requires jq and micromamba");
+    }
+    let Some(upstream) = go_release("3.7") else { return };
+    let scratch = tempfile::tempdir().unwrap();
+    run("install.sh", scratch.path(), &["--without-informer"]);
+    let directory = upstream.etcd.parent().expect("a binary has a directory").display().to_string();
+    with_default_ports(move || run("tenant.sh", scratch.path(), &[&directory]));
 }
