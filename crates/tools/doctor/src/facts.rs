@@ -13,6 +13,7 @@ use super::links::{Certificate, Link};
 use super::metrics::Metrics;
 use super::pages::{DiskStatus, Divergence, Pages, WaitingStatus};
 use super::samples::Samples;
+use super::server::Server;
 
 pub(crate) const SLOW_READ: Duration = Duration::from_millis(200);
 /// A disk write that has taken this many seconds may turn out to hang.
@@ -270,6 +271,15 @@ impl Observation {
 
     pub(crate) fn metrics(&self) -> &Metrics {
         &self.pages.metrics
+    }
+
+    /// `None` if its metrics cannot be read.
+    pub(crate) fn server(&self) -> Option<Server> {
+        let Metrics { member_id, is_mainstay, release, commit, .. } = self.metrics();
+        member_id.map(|_| match is_mainstay {
+            true => Server::Mainstay { release: release.clone(), commit: commit.clone() },
+            false => Server::Upstream,
+        })
     }
 
     /// The quota in bytes; negative if it is disabled. The status of etcd 3.5 does not have it.

@@ -90,6 +90,7 @@ kinds! {
     AuditDropped = "audit-dropped", "The audit log has dropped records";
     Downgrade = "downgrade", "A downgrade was enabled and not finished";
     Versions = "versions", "Members run different versions";
+    Releases = "releases", "Only some members run Mainstay, or they run different releases of it";
     Settings = "settings", "Members have different settings";
     AuthDisabled = "auth-disabled", "Authentication is disabled in a cluster that was set up with it";
     CaRotation = "ca-rotation", "Members still accept the old CA, or accept different CAs";

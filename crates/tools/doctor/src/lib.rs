@@ -3,7 +3,7 @@
 //!
 //! Must not know: argument parsing, exit codes, the terminal, the files of a member.
 //!
-//! Reading order: `facts.rs` and `finding.rs` (input and output of the rules), `pages.rs`, `links.rs`, `metrics.rs` and `latency.rs`
+//! Reading order: `facts.rs` and `finding.rs` (input and output of the rules), `pages.rs`, `links.rs`, `metrics.rs`, `server.rs` and `latency.rs`
 //! (what a member reports without a login), `activity.rs` and `client_certificates.rs` (what it reports to root), `samples.rs`, `monitor/` (all requests),
 //! `settings.rs`, `command_line.rs` (the commands in remedies), `rules/` (no clock, no sockets), `report.rs` (the output
 //! of `doctor`), `overview.rs` (the facts that live views show).
@@ -24,6 +24,7 @@ mod pages;
 mod report;
 mod rules;
 mod samples;
+mod server;
 mod settings;
 
 use std::fmt;
@@ -40,6 +41,7 @@ pub use monitor::Monitor;
 pub use rules::departure::{Departure, UnknownMember, Verdict};
 pub use rules::health::{Health, State};
 pub use samples::Sample;
+pub use server::Server;
 
 /// Starts the name of each CA that `etcdctl setup` or a rotation creates.
 pub const GENERATED_CA_PREFIX: &str = "Mainstay etcd CA ";

@@ -13,6 +13,8 @@ use super::overview::Figures;
 pub(crate) struct Metrics {
     pub(crate) member_id: Option<MemberId>,
     pub(crate) is_mainstay: bool,
+    pub(crate) release: Option<String>,
+    pub(crate) commit: Option<String>,
     /// In Unix seconds.
     pub(crate) process_start: Option<i64>,
     pub(crate) figures: Figures,
@@ -89,9 +91,12 @@ impl Metrics {
         let count = |name: &str| value(name).unwrap_or_default() as u64;
         let id = |hex: &str| u64::from_str_radix(hex, 16).ok().map(MemberId);
         let files = value("process_open_fds").zip(value("process_max_fds"));
+        let build = |label: &str| active_labels(text, "mainstay_build_info", label).pop().map(str::to_owned);
         Metrics {
             member_id: active_labels(text, "etcd_server_id", "server_id").into_iter().find_map(id),
             is_mainstay: text.contains("\nmainstay_"),
+            release: build("version"),
+            commit: build("revision").filter(|commit| commit.bytes().all(|byte| byte.is_ascii_hexdigit())),
             process_start: integer("process_start_time_seconds"),
             figures: Figures {
                 read_latency,

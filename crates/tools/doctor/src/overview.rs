@@ -10,7 +10,7 @@ use usage::report::Report;
 use crate::facts::{self, Cluster, Contact, Denial, HashError, Observation, Problem, Responder};
 use crate::rules::health::available;
 use crate::rules::membership::entries_behind;
-use crate::{Certificate, Finding, Health, Latency, Link, MemberId, Sample, Unavailable};
+use crate::{Certificate, Finding, Health, Latency, Link, MemberId, Sample, Server, Unavailable};
 
 /// The result of one round of polling. The default stands for a cluster that has not been polled yet.
 #[derive(Debug, Default)]
@@ -70,6 +70,8 @@ pub struct Status {
     pub received: Option<Instant>,
     /// Its etcd version.
     pub version: String,
+    /// `None` if its metrics cannot be read.
+    pub server: Option<Server>,
     /// The leader that it knows.
     pub leader: Option<MemberId>,
     /// `None` if the Status RPC is denied, so that its alarms are not known either.
@@ -221,6 +223,7 @@ impl Status {
         Status {
             received: seen.statuses.latest().map(|sample| sample.at),
             version: status.version.clone(),
+            server: seen.server(),
             leader: seen.has_leader().then_some(MemberId(status.leader)),
             term: (!seen.is_status_denied).then_some(status.raft_term),
             errors: status.errors.clone(),

@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::facts::{Cluster, Member, MemberId, Responder};
 use super::finding::{Action, Finding, Remedy, Step};
+use super::rules::configuration::describe_servers;
 use super::rules::health::{Health, State, available};
 
 pub(crate) fn text(cluster: &Cluster, findings: &[Finding]) -> String {
@@ -43,6 +44,7 @@ pub(crate) fn text(cluster: &Cluster, findings: &[Finding]) -> String {
             "The commands above omit your token. Export it as ETCDCTL_AUTH_JWT_TOKEN first.".to_owned(),
         );
     }
+    lines.extend(describe_servers(cluster));
     lines.extend(certificate_lines(cluster));
     lines.extend(links_line(cluster));
     let health = Health::of(cluster, findings);
@@ -180,6 +182,7 @@ fn member_json(member: &Member, available: &BTreeSet<MemberId>) -> String {
     if let Some(seen) = member.observation() {
         let status = &seen.status;
         object.field("version", quoted(&status.version)).field("is_leader", id != 0 && status.leader == id);
+        object.field("server", json!(seen.server()));
         object.field("db_size", status.db_size).field("db_size_in_use", status.db_size_in_use);
         object.field("raft_applied_index", status.raft_applied_index);
         object.field("commit_index", status.raft_index).field("revision", seen.revision());

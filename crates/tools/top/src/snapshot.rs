@@ -78,6 +78,7 @@ pub(crate) struct MemberRow {
     pub(crate) problem: Option<String>,
     pub(crate) role: Option<&'static str>,
     pub(crate) version: Option<String>,
+    pub(crate) server: Option<doctor::Server>,
     pub(crate) db_bytes: Option<u64>,
     /// Alarms, the lack of a leader, an invalid limits file, and dropped audit records.
     pub(crate) errors: Vec<String>,
@@ -294,6 +295,7 @@ fn member_row(data: &MemberData<'_>) -> MemberRow {
         problem: data.usage.as_ref().err().map(describe),
         role: status.map(role),
         version: status.map(|status| status.version.clone()),
+        server: status.and_then(|status| status.server.clone()),
         db_bytes: status.map(|status| status.db_bytes),
         errors,
         connections: report

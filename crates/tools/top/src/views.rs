@@ -42,6 +42,7 @@ const MEMBERS: &[Column] = &[
     number("WATCHERS", 5),
     name("VERSION", 8),
     name("ENDPOINT", 9),
+    name("SERVER", 5),
 ];
 const PREFIXES: &[Column] = &[
     number("WRITES/S", 1),
@@ -166,6 +167,7 @@ fn member(row: &MemberRow) -> Vec<Cell> {
         Cell::count(row.watchers),
         Cell::text(row.version.as_deref().unwrap_or("-")),
         Cell::text(&row.endpoint),
+        Cell::text(&row.server.as_ref().map_or("-".to_owned(), ToString::to_string)),
     ]
 }
 

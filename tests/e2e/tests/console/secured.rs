@@ -43,6 +43,7 @@ fn the_console_uses_a_client_certificate_and_shows_limits() {
     let console = Console::start(dir.path(), &connection);
     browser.enter(&console.url);
     browser.sees("#members", &url);
+    browser.sees("#members", &format!("Mainstay {}", api::version::MAINSTAY));
     browser.open("key?key=/reports/a");
     browser.sees("#value", "v");
     browser.click("Clients");

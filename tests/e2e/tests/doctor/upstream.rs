@@ -1,10 +1,10 @@
 //! The same remedies work on upstream etcd, which reports less about itself.
 
-use harness::{free_port, go_release};
+use harness::{Options, free_port, go_release, ours};
 
 use super::access::{certificates_of, correct};
 use super::data::corrupt;
-use super::fixture::{Fixture, PASSWORD};
+use super::fixture::{Fixture, NO_FLAGS, PASSWORD};
 use super::host::hang_disk;
 use super::skip;
 use super::space::{QUOTA, exhaust_quota};
@@ -42,6 +42,28 @@ pub(crate) fn hung_disks_and_separate_http_port() {
     assert_eq!(report.json["health"]["available_voters"], 0, "{}", report.json);
     let finding = report.find("write").unwrap_or_else(|| panic!("{}", report.json)).clone().says("hung");
     fixture.resolve_with(&finding, 0, |_| drop(hung.take()));
+}
+
+pub(crate) fn unfinished_migration() {
+    let Some(upstream) = go_release("3.7") else { return skip(&["releases"]) };
+    let mut fixture = Fixture::place(&ours(), 3, None);
+    fixture.members[2].swap(&upstream, Options::default());
+    let mut fixture = fixture.launch_all(&[]);
+    let release = api::version::MAINSTAY;
+    let finding = fixture.assert_tools_agree("releases", 3).says("upstream etcd on m2");
+    for tool in ["doctor", "top --once"] {
+        let text = fixture.shell(&format!("{} {tool}", fixture.etcdctl)).stdout;
+        assert!(text.contains(&format!("Mainstay {release}")) && text.contains("upstream etcd"), "{text}");
+        let json = fixture.shell(&format!("{} {tool} -w json", fixture.etcdctl)).stdout;
+        let json: serde_json::Value = serde_json::from_str(&json).expect("JSON");
+        assert_eq!(json["members"][0]["server"]["release"], release, "{json}");
+        assert_eq!(json["members"][2]["server"]["name"], "upstream", "{json}");
+    }
+    fixture.resolve_with(&finding, 0, |fixture| {
+        fixture.members[2].stop();
+        fixture.members[2].swap(&ours(), Options::default());
+        fixture.restart(2, NO_FLAGS);
+    });
 }
 
 fn scenario(version: &str) {

@@ -82,6 +82,8 @@ fn identity(page: &mut Page, shared: &Shared, state: &State) {
     page.labelled("etcd_server_id", &[("server_id", &member)], 1.0);
     page.labelled("etcd_server_version", &[("server_version", &shared.core.version.to_string())], 1.0);
     page.labelled("etcd_server_go_version", &[("server_go_version", "none")], 1.0);
+    let build = [("revision", env!("MAINSTAY_COMMIT")), ("version", api::version::MAINSTAY)];
+    page.labelled("mainstay_build_info", &build, 1.0);
     if let Some(version) = state.store.cluster.version() {
         page.labelled("etcd_cluster_version", &[("cluster_version", &version.minor().to_string())], 1.0);
     }

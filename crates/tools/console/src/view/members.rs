@@ -61,7 +61,10 @@ fn figures(status: &Status) -> Markup {
     let synced = status.metrics.filter(|metrics| metrics.wal_syncs > 0);
     let used = status.quota.map(|quota| (share(status.db_bytes, quota), quota));
     html! {
-        td { (status.version) }
+        td.wrap {
+            (status.version)
+            @if let Some(server) = &status.server { br; span.muted { (text::inline(server.to_string().as_bytes())) } }
+        }
         td.number { (units::count(status.lag)) }
         td.number { (synced.map_or("–".to_owned(), |one| units::microseconds(share(one.wal_sync_us, one.wal_syncs)))) }
         td title={ (units::bytes(status.db_bytes_in_use)) " in use" } {

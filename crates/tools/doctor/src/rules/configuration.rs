@@ -10,6 +10,7 @@ use usage::report::{Limit, Report};
 use super::{names, restart_order};
 use crate::facts::{Cluster, Responder};
 use crate::finding::{Finding, Kind, Severity, Step};
+use crate::server::Server;
 use crate::settings::{AutoCompaction, Setting, Value};
 
 /// The members that have each value.
@@ -17,6 +18,7 @@ type Groups<'a, T> = BTreeMap<T, Vec<Responder<'a>>>;
 
 pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
     let mut findings: Vec<Finding> = downgrade(cluster).or_else(|| versions(cluster)).into_iter().collect();
+    findings.extend(releases(cluster));
     findings
         .extend([quotas(cluster), limits(cluster), audit_logs(cluster), auth(cluster)].into_iter().flatten());
     findings.extend(Setting::ALL.into_iter().filter_map(|one| setting(cluster, one)));
@@ -70,6 +72,28 @@ fn versions(cluster: &Cluster) -> Option<Finding> {
     let steps = deviants(&groups, &newest).into_iter().map(|one| change_version(one, newest));
     let condition = "Finish the upgrade. Afterwards, an older minor version can no longer open the data:";
     Some(Finding::new(Severity::Warning, Kind::Versions, what).remedy_if(condition, steps))
+}
+
+/// A note, because a cautious migration keeps the cluster mixed for days.
+fn releases(cluster: &Cluster) -> Option<Finding> {
+    let groups = group_by(cluster, |one| one.seen.server());
+    let what = format!("a migration or an upgrade is unfinished: {}", describe(&groups, Server::to_string));
+    let advice = "Unless the cluster is mixed on purpose, install the same release on every member, and restart one at a \
+                  time, once etcdctl doctor --can-stop allows it.";
+    (groups.len() > 1).then(|| Finding::new(Severity::Note, Kind::Releases, what).advice(advice))
+}
+
+/// What each responding member runs. `None` if no member responds.
+pub(crate) fn describe_servers(cluster: &Cluster) -> Option<String> {
+    let groups = group_by(cluster, |Responder { seen, .. }| {
+        let version = &seen.status.version;
+        Some(match seen.server() {
+            Some(server @ Server::Upstream) => format!("{server} {version}"),
+            Some(server) => format!("{server} as etcd {version}"),
+            None => format!("an unidentified etcd {version}"),
+        })
+    });
+    (!groups.is_empty()).then(|| format!("Servers: {}.", describe(&groups, String::clone)))
 }
 
 fn downgrade(cluster: &Cluster) -> Option<Finding> {
@@ -128,7 +152,7 @@ fn quotas(cluster: &Cluster) -> Option<Finding> {
 /// Groups by a part of the usage report. Upstream etcd has no report, and none of the features that it describes.
 fn group_by_feature<T: Ord + Default>(cluster: &Cluster, value: impl Fn(&Report) -> T) -> Groups<'_, T> {
     group_by(cluster, |Responder { seen, .. }| {
-        let is_upstream = seen.metrics().member_id.is_some() && !seen.metrics().is_mainstay;
+        let is_upstream = seen.server() == Some(Server::Upstream);
         seen.activity.usage().map(&value).or_else(|| is_upstream.then(T::default))
     })
 }

@@ -7,6 +7,7 @@ use super::{health, quorum, restart_order, space};
 use crate::facts::{Cluster, Denial, Observation, Responder, SLOW_READ, WriteError};
 use crate::finding::{Check, Finding, Kind, Severity, Step};
 use crate::report::count;
+use crate::server::Server;
 
 /// How many entries a member may be behind the others.
 const LAG_MAX: u64 = 1_000;
@@ -158,9 +159,8 @@ fn learner(cluster: &Cluster, responder: Responder<'_>) -> Option<Finding> {
             finding.advice("Autopilot promotes it once it has kept up for --autopilot-promote-after."),
         );
     }
-    let pages = &responder.seen.pages;
     let lacks_autopilot =
-        pages.mainstay.is_some() || (pages.metrics.member_id.is_some() && !pages.metrics.is_mainstay);
+        responder.seen.pages.mainstay.is_some() || responder.seen.server() == Some(Server::Upstream);
     if responder.member.awaits_promotion() && lacks_autopilot {
         finding.severity = Severity::Warning;
         finding.what += ". Autopilot added it to become a voter, but it now runs without autopilot";

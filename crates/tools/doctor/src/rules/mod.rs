@@ -9,7 +9,7 @@
 mod ca_rotation;
 mod client_certificates;
 mod clients;
-mod configuration;
+pub(crate) mod configuration;
 mod consistency;
 mod coverage;
 pub(crate) mod departure;

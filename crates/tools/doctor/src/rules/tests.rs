@@ -453,7 +453,7 @@ fn limits_and_audit_logs_must_be_the_same_on_all_members() {
             Some(second) => seen(&mut cluster, 2).activity = activity(second.clone(), second),
             None => seen(&mut cluster, 2).pages.metrics.is_mainstay = false,
         }
-        assert_eq!(kinds(&cluster), [Kind::Settings]);
+        assert_eq!(kinds(&cluster).last(), Some(&Kind::Settings));
     }
 }
 

@@ -174,3 +174,27 @@ fn only_differences_that_can_stop_writes_or_split_the_data_are_warnings() {
     seen(&mut cluster, 2).status.db_size_quota = 8 << 30;
     assert_eq!(severities(&cluster, Kind::Settings), [(String::new(), Severity::Warning)]);
 }
+
+/// All builds report the same etcd version, so a half-finished upgrade could not be seen.
+#[test]
+fn the_server_of_each_member_is_named() {
+    let build =
+        |revision: &str| format!("mainstay_build_info{{revision=\"{revision}\",version=\"1.2.0\"}} 1");
+    for (line, expected, is_mixed) in [
+        (build("aaa"), "Mainstay 1.2.0 (aaa) as etcd 3.7.5 on m1, m2, m3", false),
+        (build("bbb"), "Mainstay 1.2.0 (bbb) as etcd 3.7.5 on m3", true),
+        (build("Not provided (built outside git)"), "Mainstay 1.2.0 as etcd 3.7.5 on m3", true),
+        ("mainstay_disk_stalled_seconds 0".to_owned(), "Mainstay (older build) as etcd 3.7.5 on m3", true),
+        (String::new(), "upstream etcd 3.7.5 on m3", true),
+    ] {
+        let mut cluster = healthy(3);
+        for (id, line) in (1..).zip([build("aaa"), build("aaa"), line]) {
+            let page = format!("etcd_server_id{{server_id=\"{id}\"}} 1\n{line}\n");
+            seen(&mut cluster, id).pages.metrics = crate::metrics::Metrics::read(&page, 0.0);
+        }
+        let text = report::text(&cluster, &diagnose(&cluster));
+        assert!(text.contains(expected), "{text}");
+        let notes = Vec::from_iter(is_mixed.then(|| (String::new(), Severity::Note)));
+        assert_eq!(severities(&cluster, Kind::Releases), notes, "{text}");
+    }
+}
