@@ -106,6 +106,8 @@ pub(crate) struct Observation {
     pub(crate) certificate: Option<Certificate>,
     pub(crate) accepted_cas: Option<AcceptedCas>,
     pub(crate) pages: Pages,
+    /// The number of entries in the root of its v2 store, or why that is not known. `None` if it has no v2 API.
+    pub(crate) v2_entries: Option<Result<usize, String>>,
     pub(crate) activity: Activity,
     /// `None` if it took no part in the comparison of data.
     pub(crate) hash: Option<Result<KvHash, HashError>>,

@@ -82,6 +82,7 @@ kinds! {
     Read = "read", "A linearizable read fails";
     Write = "write", "A write does not commit";
     Lag = "lag", "A member is far behind the others";
+    V2Data = "v2-data", "The v2 store has keys, which a migration to Mainstay would erase";
     Quota = "quota", "A database is close to its quota";
     History = "history", "Old revisions are not being compacted";
     Limit = "limit", "A limit is nearly reached or rejects requests, or the limits file is invalid";
@@ -139,6 +140,8 @@ pub enum Check {
     Links,
     /// When the peer and CA certificates expire.
     Certificates,
+    /// Whether an upstream member of 3.4 or 3.5 has v2 keys.
+    V2,
 }
 
 impl Check {
@@ -157,6 +160,7 @@ impl Check {
             Check::Clients => ["clients", "limits, watchers, audit log"],
             Check::Links => ["links", "peer connections"],
             Check::Certificates => ["certificates", "peer and CA certificates"],
+            Check::V2 => ["v2", "v2 keys"],
         }
     }
 

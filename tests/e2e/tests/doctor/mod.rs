@@ -57,6 +57,7 @@ const SCENARIOS: &[(&str, fn())] = scenarios![
     data::corrupt_old_segment,
     data::unfinished_upgrade_and_downgrade,
     upstream::unfinished_migration,
+    upstream::v2_keys,
     links::stale_peer_url,
     members::growing_cluster,
     members::shared_client_url,

@@ -66,6 +66,42 @@ pub(crate) fn unfinished_migration() {
     });
 }
 
+/// `doctor` reported that all was well before a migration that erased the v2 keys.
+pub(crate) fn v2_keys() {
+    let releases: Vec<_> = ["3.4.23", "3.5"].into_iter().filter_map(go_release).collect();
+    if releases.is_empty() {
+        return skip(&["v2-data"]);
+    }
+    for binaries in releases {
+        let mut fixture = Fixture::place(&binaries, 1, None).launch_all(&[]);
+        let v2 = |fixture: &Fixture, method: &str, path: &str, body: &str| {
+            let url = fixture.members[0].client_url();
+            fixture
+                .shell(&format!("curl -fsS --noproxy '*' -u root:v2 -X {method} {url}/v2/{path} {body}"))
+                .ok();
+        };
+        fixture.assert_clean();
+        fixture.restart(0, &["--enable-v2"]);
+        fixture.assert_clean();
+
+        v2(&fixture, "PUT", "keys/service/leader", "-d value=confidential");
+        v2(&fixture, "PUT", "keys/plain", "-d value=confidential");
+        let finding = fixture.only(&["v2-data", "alone"]).says("2 top-level entries");
+        assert!(!fixture.doctor().json.to_string().contains("confidential"));
+        fixture.resolve_with(&finding, 0, |fixture| {
+            ["keys/service?recursive=true", "keys/plain"]
+                .iter()
+                .for_each(|path| v2(fixture, "DELETE", path, ""));
+        });
+
+        v2(&fixture, "PUT", "auth/users/root", r#"-d '{"user":"root","password":"v2"}'"#);
+        v2(&fixture, "PUT", "auth/enable", "");
+        v2(&fixture, "DELETE", "auth/roles/guest", "");
+        fixture.only(&["unchecked", "alone"]).says("v2 keys").says("denied");
+        assert_eq!(fixture.doctor().json["health"]["unchecked"], serde_json::json!(["v2"]));
+    }
+}
+
 fn scenario(version: &str) {
     let Some(binaries) = go_release(version) else { return };
     certificates_of(&binaries);

@@ -16,7 +16,7 @@ use usage::listeners::{self, Listeners};
 use usage::report::{self, Report};
 
 use super::http::{Source, candidates, decode, uses_tls};
-use super::login;
+use super::{login, v2};
 use crate::activity::Unavailable;
 use crate::facts::{Denial, HashError, KvHash, MemberId, Observation, Problem, SLOW_READ, WriteError};
 use crate::links::Certificate;
@@ -143,6 +143,8 @@ impl Connector {
             (http_url, pages) = (Some(found.0), found.1);
         }
         seen.pages.update(pages, seen.member_id());
+        seen.v2_entries =
+            v2::count_entries(self.source(http_url.as_deref().unwrap_or(endpoint)), &seen).await;
         let (endpoint, opened, timeout) = (endpoint.to_owned(), Instant::now(), self.request_timeout);
         let mut connection = Connection { endpoint, http_url, seen, members: None, client, opened, timeout };
         connection.read_members().await;

@@ -2,7 +2,7 @@
 //!
 //! `discover.rs` finds the members, `connection.rs` queries one endpoint, and `http.rs` finds and reads its HTTP routes.
 //! `polls.rs` repeats that for live views, and `compare.rs` collects the hashes of the members' data.
-//! `duplicates.rs` finds servers that share a member ID, and `login.rs` logs in.
+//! `duplicates.rs` finds servers that share a member ID, `login.rs` logs in, and `v2.rs` counts v2 keys.
 
 mod compare;
 mod connection;
@@ -11,6 +11,7 @@ mod duplicates;
 mod http;
 mod login;
 mod polls;
+mod v2;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -22,6 +22,7 @@ pub(super) fn check(cluster: &Cluster) -> Vec<Finding> {
             usage(cluster, seen),
             requests(cluster, seen),
             failed_hash(cluster, seen),
+            v2_keys(seen),
         ];
         findings.extend(own.into_iter().flatten().map(|finding| finding.about(member)));
     }
@@ -139,6 +140,13 @@ fn requests(cluster: &Cluster, seen: &Observation) -> Option<Finding> {
         _ => return None,
     };
     Some(finding.remedy(run_again(cluster)))
+}
+
+fn v2_keys(seen: &Observation) -> Option<Finding> {
+    let why = seen.v2_entries.as_ref()?.as_ref().err()?;
+    let advice = "A migration to Mainstay erases v2 keys. Before you migrate the member, stop it, and run etcdutl check on \
+                  its data directory.";
+    Some(gap(&[Check::V2], &format!("/v2/keys cannot be read ({why})")).advice(advice))
 }
 
 fn progress(cluster: &Cluster) -> Option<Finding> {

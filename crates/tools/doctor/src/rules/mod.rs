@@ -30,6 +30,7 @@ mod resolve;
 mod space;
 #[cfg(test)]
 mod tests;
+mod v2;
 
 use super::facts::{Cluster, Responder};
 use super::finding::{Finding, Kind, Remedy, Step};
@@ -52,6 +53,7 @@ pub(crate) fn diagnose(cluster: &Cluster) -> Vec<Finding> {
     findings.extend(space::check(cluster));
     findings.extend(consistency::check(cluster));
     findings.extend(configuration::check(cluster));
+    findings.extend(v2::check(cluster));
     findings.extend(ca_rotation::check(cluster));
     findings.extend(client_certificates::check(cluster));
     findings.extend(clients::check_limits(cluster));
