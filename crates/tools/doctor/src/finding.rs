@@ -89,6 +89,7 @@ kinds! {
     Memory = "memory", "Client traffic has filled a member's memory budget";
     WatcherLag = "watcher-lag", "A watcher is far behind and not catching up";
     AuditDropped = "audit-dropped", "The audit log has dropped records";
+    Permissions = "permissions", "A member may not write the files for its checksums and repairs";
     Downgrade = "downgrade", "A downgrade was enabled and not finished";
     Versions = "versions", "Members run different versions";
     Releases = "releases", "Only some members run Mainstay, or they run different releases of it";

@@ -46,6 +46,7 @@ pub(crate) struct MainstayStatus {
     pub(crate) repair: RepairStatus,
     /// The state of its files, once one has been lost.
     pub(crate) lost_files: Option<String>,
+    pub(crate) denied: Option<DeniedPath>,
     /// Older versions do not report it.
     pub(crate) disk: Option<DiskStatus>,
     /// The peers that it has checked recently. Older versions do not report it.
@@ -60,6 +61,14 @@ pub(crate) struct DiskStatus {
     /// This and the next are reported only while the disk is full.
     pub(crate) lacks_inodes: Option<bool>,
     pub(crate) deleted_open_bytes: Option<u64>,
+}
+
+/// A path in `member/mainstay` that the member may not write, and the user and group that it runs as.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct DeniedPath {
+    pub(crate) path: String,
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
 }
 
 /// What a member has found by comparing its data with its peers'.

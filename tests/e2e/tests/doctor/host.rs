@@ -42,6 +42,23 @@ pub(crate) fn wrong_clock_and_few_file_descriptors() {
     fixture.assert_clean();
 }
 
+/// After a first start under `sudo`, `member/mainstay` stayed root's, and all was well. Here the roles are reversed: the
+/// member runs as root, but without the capability to ignore permissions.
+pub(crate) fn files_of_another_user() {
+    let mut fixture = start_wrapped("setpriv --bounding-set=-dac_override,-dac_read_search");
+    for files in ["mainstay", "mainstay/flight-recorder"] {
+        fixture.assert_clean();
+        fixture.members[0].stop();
+        if fixture.shell(&format!("chown -R 65534 \"m0's data\"/member/{files}")).code != 0 {
+            harness::skip("giving files to another user requires root");
+            return skip(&["permissions"]);
+        }
+        fixture.restart(0, NO_FLAGS);
+        let finding = fixture.only(&["permissions", "alone"]).about("m0");
+        fixture.resolve(&finding.says(&format!("member/{files},")), 0);
+    }
+}
+
 pub(crate) fn slow_disk() {
     // With -D the server, not strace, is the child of this process.
     let delay = "-e trace=fdatasync -e inject=fdatasync:delay_exit=600000:when=20..22";

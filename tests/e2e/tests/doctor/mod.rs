@@ -83,6 +83,7 @@ const SCENARIOS: &[(&str, fn())] = scenarios![
     usage::lagging_watcher,
     usage::memory_pressure,
     usage::dropped_audit_records,
+    host::files_of_another_user,
     host::slow_disk,
     host::slow_network,
     host::wrong_clock_and_few_file_descriptors,

@@ -16,6 +16,7 @@ use serde_json::{Map, Value, json};
 
 use crate::member::disk_space::Shortage;
 use crate::member::handle::Shared;
+use crate::member::permissions::find_denied;
 
 /// How long the member thread may take to report the state of raft.
 const RAFT_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -41,7 +42,7 @@ pub(super) async fn status(shared: &Shared) -> Response {
     let Ok(Ok(raft)) = tokio::time::timeout(RAFT_STATUS_TIMEOUT, shared.raft_status()).await else {
         return super::text(StatusCode::SERVICE_UNAVAILABLE, "the member is busy or stopping\n");
     };
-    let (repair, shortage) = (repair(shared).await, shortage(shared).await);
+    let (repair, shortage, denied) = (repair(shared).await, shortage(shared).await, denied(shared).await);
     let config = &shared.config;
     let settings: Map<String, Value> =
         SETTINGS.iter().map(|flag| ((*flag).to_owned(), config.raw.text(flag).into())).collect();
@@ -69,6 +70,7 @@ pub(super) async fn status(shared: &Shared) -> Response {
         "is_promotion_pending": crate::member::autopilot::is_promotion_pending(shared),
         "other_cluster_seconds_ago": shared.metrics.peers.other_cluster_at.lock().map(|at| at.elapsed().as_secs()),
         "repair": repair,
+        "denied": denied,
         "lost_files": shared.supervision.status().loss.map(Loss::name),
         "links": links(shared),
     });
@@ -77,13 +79,32 @@ pub(super) async fn status(shared: &Shared) -> Response {
 
 /// `None` unless the disk is full, and responds.
 async fn shortage(shared: &Shared) -> Option<Shortage> {
-    if shared.published.load().standing == Standing::Room || shared.disk_health.stalled_for() >= DISK_TIMEOUT
-    {
+    if shared.published.load().standing == Standing::Room {
         return None;
     }
     let dirs = [shared.core.snap_dir(), shared.core.wal_path()];
     let examine = move || dirs.iter().filter_map(|dir| Shortage::of(dir).ok()).max();
-    tokio::time::timeout(DISK_TIMEOUT, tokio::task::spawn_blocking(examine)).await.ok()?.ok()?
+    examine_disk(shared, examine).await?
+}
+
+/// A path in `member/mainstay` that the member may not write, and the user and group that it runs as.
+async fn denied(shared: &Shared) -> Option<Value> {
+    let dir = shared.core.derived_dir();
+    let path = examine_disk(shared, move || find_denied(&dir)).await??;
+    let (user, group) = (rustix::process::geteuid(), rustix::process::getegid());
+    Some(json!({ "path": absolute(&path), "uid": user.as_raw(), "gid": group.as_raw() }))
+}
+
+/// `None` if the disk is stalled, which must not hide the rest of the status.
+async fn examine_disk<T: Send + 'static>(
+    shared: &Shared,
+    examine: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    // Each request would block one more worker.
+    if shared.disk_health.stalled_for() >= DISK_TIMEOUT {
+        return None;
+    }
+    tokio::time::timeout(DISK_TIMEOUT, tokio::task::spawn_blocking(examine)).await.ok()?.ok()
 }
 
 /// Whether a new connection to each peer works. A peer is left out until it has been checked.
@@ -114,14 +135,8 @@ async fn repair(shared: &Shared) -> Value {
         }
         Ok(((entries, Archive::of_divergent(&*disk, &core).entries()?), old_segment))
     };
-    // Null if the disk is stalled or failing, which must not hide the rest of the status.
-    let entries = if shared.disk_health.stalled_for() < DISK_TIMEOUT {
-        let listed = tokio::time::timeout(DISK_TIMEOUT, tokio::task::spawn_blocking(list)).await;
-        listed.ok().and_then(|listed| listed.ok()?.ok())
-    } else {
-        // Each request would block one more worker.
-        None
-    };
+    // Null if the disk is stalled or failing.
+    let entries = examine_disk(shared, list).await.and_then(Result::ok);
     let (entries, old_segment) = entries.unzip();
     let (archived, divergent) = entries.unzip();
     let describe_all = |entries: Vec<Entry>| {

@@ -38,6 +38,7 @@ pub(crate) mod lines;
 pub(crate) mod log;
 pub(crate) mod meter;
 pub(crate) mod peer_calls;
+pub(crate) mod permissions;
 pub(crate) mod recorder;
 pub(crate) mod rejected_hosts;
 pub(crate) mod repair;

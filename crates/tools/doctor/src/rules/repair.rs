@@ -2,16 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use super::replace::{check_files, replace};
+use gotext::for_shell;
+
+use super::replace::{check_files, directories, location, replace};
 use crate::facts::{Cluster, Member, Responder};
 use crate::finding::{Finding, Kind, Severity, Step};
-use crate::pages::RepairStatus;
+use crate::pages::{DeniedPath, RepairStatus};
 use crate::report::count;
 
 pub(super) fn check(cluster: &Cluster, Responder { member, seen }: Responder<'_>) -> Vec<Finding> {
-    let Some(status) = seen.pages.mainstay.as_ref().map(|own| &own.repair) else { return Vec::new() };
+    let Some(own) = &seen.pages.mainstay else { return Vec::new() };
+    let status = &own.repair;
     let findings = [
         status.corrupt.then(|| corrupt(cluster, member, status)),
+        own.denied.as_ref().and_then(|denied| permissions(member, denied)),
         old_segment(status),
         replaced(status),
         repaired(status),
@@ -45,6 +49,22 @@ fn corrupt(cluster: &Cluster, member: &Member, status: &RepairStatus) -> Finding
          the steps to rebuild the cluster from it.",
     );
     finding.remedy_if("Only if no intact member can start or catch up:", lacks_source.then_some(rebuild))
+}
+
+fn permissions(member: &Member, DeniedPath { path, uid, gid }: &DeniedPath) -> Option<Finding> {
+    let directories = directories(member)?;
+    let what = format!(
+        "it runs as user {uid}, which may not write {path}, so it may be unable to store checksums or to repair itself"
+    );
+    let dir = for_shell(&format!("{}/member/mainstay", directories.data.trim_end_matches('/')));
+    let chown = Step::run(
+        format!("{}, as root, give the files to that user:", location(member, &directories)),
+        format!("chown -R {uid}:{gid} -- {dir} && chmod -R u+rwX -- {dir}"),
+    );
+    // Some of the files are opened only at startup.
+    let text = format!("Restart {}, and wait until it is healthy.", member.label());
+    let restart = Step { text, ..Step::restart(member, Vec::new()) };
+    Some(Finding::new(Severity::Warning, Kind::Permissions, what).remedy([chown, restart]))
 }
 
 fn old_segment(status: &RepairStatus) -> Option<Finding> {
