@@ -2,6 +2,7 @@
 //! probe connects once and classifies the failure. It sends no request and no credentials.
 
 mod accepted;
+mod route;
 
 use std::sync::Arc;
 use std::{fmt, io};
@@ -18,6 +19,7 @@ use crate::connection::{FRAME_SETTINGS, Stream, io_text};
 use crate::endpoint::{Endpoint, Target};
 use crate::proxy::{self, Proxy};
 pub use accepted::{AcceptedCas, accepted_cas};
+pub use route::{Route, route};
 
 /// The client's connection preface and an empty SETTINGS frame (RFC 9113, section 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";

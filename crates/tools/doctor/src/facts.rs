@@ -15,9 +15,14 @@ use super::pages::{DiskStatus, Divergence, Pages, WaitingStatus};
 use super::samples::Samples;
 use super::server::Server;
 
-pub(crate) const SLOW_READ: Duration = Duration::from_millis(200);
+const SLOW_READ: Duration = Duration::from_millis(200);
 /// A disk write that has taken this many seconds may turn out to hang.
 const STALL_SECONDS: f64 = 0.8;
+
+/// How long a linearizable read may take. It crosses the network to the member, and from there to the leader.
+pub(crate) fn read_allowance(round_trip: Duration) -> Duration {
+    SLOW_READ + 2 * round_trip
+}
 
 /// The ID of a member, which is shown in hex.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize)]
@@ -96,6 +101,8 @@ pub(crate) struct Observation {
     pub(crate) denial: Option<Denial>,
     /// How long the login took, if that was longer than a request may take.
     pub(crate) slow_login: Option<Duration>,
+    /// How long it took to connect to its endpoint.
+    pub(crate) round_trip: Duration,
     /// How long a linearizable read took. `None` if none could be tried.
     pub(crate) read: Option<Result<Duration, String>>,
     /// Whether a raft entry that it proposed was applied. `None` if none could be tried.
@@ -104,6 +111,8 @@ pub(crate) struct Observation {
     pub(crate) lacks_auth: bool,
     /// The certificate that its endpoint presented.
     pub(crate) certificate: Option<Certificate>,
+    /// The CA in this machine's `--cacert` that verifies that certificate.
+    pub(crate) trusted_ca: Option<Certificate>,
     pub(crate) accepted_cas: Option<AcceptedCas>,
     pub(crate) pages: Pages,
     /// The number of entries in the root of its v2 store, or why that is not known. `None` if it has no v2 API.

@@ -129,6 +129,12 @@ pub(crate) fn certificates_of(binaries: &Binaries) {
     fixture.shell(for_ten_days).ok();
     let finding = fixture.only(&["certificate", "alone"]).says("expires in");
     fixture.resolve_with(&finding, 0, renew);
+
+    // An old copy of the CA expires, and the other CA in the bundle does not verify the member.
+    fixture.shell("openssl x509 -in ca.pem -key ca.key -days 1 | cat - foreign.pem > copy.pem").ok();
+    fixture.etcdctl = format!("etcdctl --endpoints=https://{address} --cacert=copy.pem {pair}");
+    let finding = fixture.only(&["certificate", "alone"]).says("--cacert expires");
+    fixture.resolve_with(&finding, 0, |fixture| drop(fixture.shell("cat ca.pem >> copy.pem").ok()));
     fixture.assert_clean();
 }
 

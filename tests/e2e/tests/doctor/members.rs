@@ -30,6 +30,24 @@ pub(crate) fn cut_off_member() {
     }
 }
 
+/// The advice was to replace the member, which would send the whole database over the same link.
+pub(crate) fn saturated_link() {
+    let done = Fabric::with(3, |fabric| {
+        let mut fixture = Fixture::place(&ours(), 3, Some(fabric)).launch_all(&[]);
+        fixture.move_leader(0);
+        fixture.shell("tc qdisc add dev v2 root tbf rate 8mbit burst 70k latency 30ms").ok();
+        assert!(fixture.fill(0, [0; 500], 100_000));
+        let report = fixture.report_where("lag", |report| report.find("lag").is_some());
+        assert!(!report.json.to_string().contains("member remove"), "{}", report.json);
+        assert_eq!(fixture.shell(&format!("{} doctor --can-stop m1", fixture.etcdctl)).code, 1);
+        let finding = report.find("lag").expect("it was found").clone().about("m2");
+        fixture.resolve_with(&finding, 0, |fixture| drop(fixture.shell("tc qdisc del dev v2 root").ok()));
+    });
+    if done.is_none() {
+        skip(&["lag"]);
+    }
+}
+
 pub(crate) fn dead_and_misplaced_members() {
     let mut fixture = Fixture::start(3, &[]);
     fixture.assert_clean();

@@ -43,6 +43,7 @@ const SCENARIOS: &[(&str, fn())] = scenarios![
     quorum::two_wiped_directories,
     quorum::two_directories_deleted_under_running_members,
     host::hung_disks,
+    members::saturated_link,
     links::peer_certificates,
     data::isolated_member_blocks_a_start,
     upstream::hung_disks_and_separate_http_port,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::ErrorCode;
 use api::etcdserverpb as pb;
 use api::version::{Minor, Version};
-use client::probe::{Failure, accepted_cas, probe};
+use client::probe::{Failure, accepted_cas, probe, route};
 use client::{Client, Config, Context, Credentials, Endpoint, Error, page};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
@@ -18,7 +18,7 @@ use usage::report::{self, Report};
 use super::http::{Source, candidates, decode, uses_tls};
 use super::{login, v2};
 use crate::activity::Unavailable;
-use crate::facts::{Denial, HashError, KvHash, MemberId, Observation, Problem, SLOW_READ, WriteError};
+use crate::facts::{Denial, HashError, KvHash, MemberId, Observation, Problem, WriteError, read_allowance};
 use crate::links::Certificate;
 use crate::pages::{Pages, now};
 use crate::samples::Samples;
@@ -80,15 +80,24 @@ impl Connector {
     pub(super) async fn open(&self, endpoint: &str, login: Option<&Client>) -> Opened {
         let until = Instant::now() + self.connect_timeout;
         let (target, tls) = (Endpoint::parse(endpoint), self.config.tls.as_ref());
-        let (probed, cas) = tokio::join!(probe(&target, tls, until), accepted_cas(&target, tls, until));
+        let (probed, cas, route) = tokio::join!(
+            probe(&target, tls, until),
+            accepted_cas(&target, tls, until),
+            route(&target, tls, until)
+        );
+        let route = route.unwrap_or_default();
+        let expiring = |flag: &str, end: i64| Certificate {
+            flag: flag.to_owned(),
+            expiry: Some(end),
+            seen_at: now() as i64,
+        };
         let result = match probed {
             Ok(reached) => self.query(endpoint, login).await.map(|mut connection| {
                 connection.seen.accepted_cas = cas;
-                connection.seen.certificate = reached.certificate_expiry.map(|end| Certificate {
-                    flag: Certificate::SERVER.to_owned(),
-                    expiry: Some(end),
-                    seen_at: now() as i64,
-                });
+                connection.seen.certificate =
+                    reached.certificate_expiry.map(|end| expiring(Certificate::SERVER, end));
+                connection.seen.trusted_ca = route.ca_expiry.map(|end| expiring("cacert", end));
+                connection.seen.round_trip = route.round_trip;
                 connection
             }),
             Err(failure) => Err(Problem::Connection(failure)),
@@ -345,7 +354,7 @@ impl Connection {
                 }
             }
             fastest = fastest.min(started.elapsed());
-            if fastest <= SLOW_READ {
+            if fastest <= read_allowance(self.seen.round_trip) {
                 break;
             }
         }

@@ -64,6 +64,19 @@ fn certificate(cluster: &Cluster, member: &Member, certificate: &Certificate) ->
     warning(Kind::Certificate, what).advice(advice)
 }
 
+/// This machine's CA file may be an old copy, which no member reports.
+pub(super) fn check_trusted_ca(cluster: &Cluster) -> Option<Finding> {
+    let cas = cluster.responders().filter_map(|one| one.seen.trusted_ca.as_ref());
+    let ca = cas.filter(|ca| ca.needs_attention()).min_by_key(|ca| ca.expiry)?;
+    let what = format!(
+        "the CA in this command's --cacert {}, and clients with that file then cannot connect",
+        ca.describe()
+    );
+    let advice =
+        "Replace that file with the renewed CA certificate, here and on every client that has a copy of it.";
+    Some(warning(Kind::Certificate, what).advice(advice))
+}
+
 fn hung_disk(seen: &Observation) -> Option<Finding> {
     let disk = seen.disk().filter(|disk| disk.hung)?;
     let what = format!(

@@ -4,7 +4,7 @@ use gotext::quantity;
 
 use super::replace::{IF_IT_PERSISTS, remove, replace};
 use super::{health, quorum, restart_order, space};
-use crate::facts::{Cluster, Denial, Observation, Responder, SLOW_READ, WriteError};
+use crate::facts::{Cluster, Denial, Observation, Responder, WriteError, read_allowance};
 use crate::finding::{Check, Finding, Kind, Severity, Step};
 use crate::report::count;
 use crate::server::Server;
@@ -26,7 +26,9 @@ pub(super) fn check_member(cluster: &Cluster, responder: Responder<'_>) -> Vec<F
     findings.into_iter().flatten().map(|finding| finding.about(responder.member)).collect()
 }
 
-fn service(cluster: &Cluster, Responder { member, seen }: Responder<'_>) -> Option<Finding> {
+fn service(cluster: &Cluster, responder: Responder<'_>) -> Option<Finding> {
+    let seen = responder.seen;
+    let distance = cluster.responders().map(|one| one.seen.round_trip).max().unwrap_or_default();
     let advice = if quorum::is_lost(cluster) {
         "Restore quorum as described for the no-quorum finding."
     } else {
@@ -37,7 +39,7 @@ fn service(cluster: &Cluster, Responder { member, seen }: Responder<'_>) -> Opti
         Some(
             Finding::new(Severity::Error, kind, what)
                 .advice(advice)
-                .remedy_if(IF_IT_PERSISTS, replace(cluster, member)),
+                .remedy_if(IF_IT_PERSISTS, replace_if_stuck(cluster, responder)),
         )
     };
     match &seen.read {
@@ -50,6 +52,7 @@ fn service(cluster: &Cluster, Responder { member, seen }: Responder<'_>) -> Opti
             let advice = "Wait until it has caught up. Until then, do not restart or drain other members.";
             Some(Finding::new(Severity::Error, Kind::Read, what).advice(advice))
         }
+        _ if fails_while_catching_up(cluster, responder) => None,
         _ if seen.denial == Some(Denial::LoginUnavailable)
             && !seen.status.is_learner
             && !space::is_disk_full(seen) =>
@@ -62,7 +65,7 @@ fn service(cluster: &Cluster, Responder { member, seen }: Responder<'_>) -> Opti
         // These causes have their own findings.
         Some(Err(_)) if space::is_disk_full(seen) || seen.is_disk_hung() || seen.is_outvoted() => None,
         Some(Err(why)) => error(Kind::Read, format!("a linearizable read fails: {why}")),
-        Some(Ok(took)) if *took > SLOW_READ => {
+        Some(Ok(took)) if *took > read_allowance(distance) => {
             let what = format!("a read took {}", quantity::duration(*took));
             let advice = "Check the member's CPU and disk load, and the network latency to it and between the members.";
             Some(Finding::new(Severity::Warning, Kind::Slow, what).advice(advice))
@@ -121,7 +124,25 @@ fn other_cluster(cluster: &Cluster, Responder { seen, .. }: Responder<'_>) -> Op
 }
 
 pub(super) fn is_lagging(cluster: &Cluster, responder: Responder<'_>) -> bool {
-    entries_behind(cluster, responder) > LAG_MAX
+    entries_behind(cluster, responder) > LAG_MAX || fails_while_catching_up(cluster, responder)
+}
+
+/// Whether the member is behind, and has applied entries while it was observed.
+fn is_catching_up(cluster: &Cluster, responder: Responder<'_>) -> bool {
+    let (applied, samples) = (responder.seen.status.raft_applied_index, responder.seen.statuses.all());
+    entries_behind(cluster, responder) > 0 && samples.iter().any(|one| one.value.raft_applied_index < applied)
+}
+
+/// A read and a login wait for the missing entries. On a slow link, a few large ones outlast any timeout.
+fn fails_while_catching_up(cluster: &Cluster, responder: Responder<'_>) -> bool {
+    let seen = responder.seen;
+    let cannot_log_in = seen.denial == Some(Denial::LoginUnavailable) && !seen.status.is_learner;
+    (cannot_log_in || matches!(seen.read, Some(Err(_)))) && is_catching_up(cluster, responder)
+}
+
+/// A replacement would send the whole database over the link that already delays the entries.
+fn replace_if_stuck(cluster: &Cluster, responder: Responder<'_>) -> Vec<Step> {
+    if is_catching_up(cluster, responder) { Vec::new() } else { replace(cluster, responder.member) }
 }
 
 /// How many of the entries that were committed a moment ago the member has still not applied.
@@ -136,13 +157,16 @@ pub(crate) fn entries_behind(cluster: &Cluster, responder: Responder<'_>) -> u64
 fn lag(cluster: &Cluster, responder: Responder<'_>) -> Option<Finding> {
     let behind = entries_behind(cluster, responder);
     // Without quorum nothing catches up, and the no-quorum finding compares the logs.
-    if behind <= LAG_MAX || quorum::is_lost(cluster) {
+    if !is_lagging(cluster, responder) || quorum::is_lost(cluster) {
         return None;
     }
-    let finding =
-        Finding::new(Severity::Error, Kind::Lag, format!("it is {behind} entries behind the others"))
-            .advice("Check its disk, CPU and peer network. It catches up by itself once the cause is fixed.")
-            .remedy_if("If it does not catch up, replace it:", replace(cluster, responder.member));
+    let mut what = format!("it is {behind} entries behind the others");
+    if fails_while_catching_up(cluster, responder) {
+        what += ", so requests to it fail. It is applying the missing entries";
+    }
+    let finding = Finding::new(Severity::Error, Kind::Lag, what)
+        .advice("Check its disk, CPU and peer network. It catches up by itself once the cause is fixed.")
+        .remedy_if("If it does not catch up, replace it:", replace_if_stuck(cluster, responder));
     Some(finding)
 }
 

@@ -50,6 +50,7 @@ pub(crate) fn diagnose(cluster: &Cluster) -> Vec<Finding> {
         findings.extend(clients::check_member(responder));
     }
     findings.extend(membership::check_size(cluster));
+    findings.extend(host::check_trusted_ca(cluster));
     findings.extend(space::check(cluster));
     findings.extend(consistency::check(cluster));
     findings.extend(configuration::check(cluster));

@@ -1,5 +1,6 @@
 //! Cases that are hard to create with real processes. The `doctor` test program covers every finding end to end.
 
+mod distance;
 mod evidence;
 
 use std::time::Duration;
