@@ -345,6 +345,10 @@ impl Member {
         matches!(self.contact, Contact::Failed(Problem::Connection(Failure::Refused)))
     }
 
+    pub(crate) fn is_waiting_empty(&self) -> bool {
+        matches!(&self.contact, Contact::Failed(Problem::Waiting(status)) if status.is_empty)
+    }
+
     pub(crate) fn is_voter(&self) -> bool {
         self.id.is_some() && !self.is_learner
     }

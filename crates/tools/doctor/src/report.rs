@@ -9,7 +9,7 @@ use serde::{Serialize, Serializer};
 use serde_json::json;
 
 use super::facts::{Cluster, Member, MemberId, Responder};
-use super::finding::{Action, Finding, Remedy, Step};
+use super::finding::{Action, Finding, Remedy, Severity, Step};
 use super::rules::configuration::describe_servers;
 use super::rules::health::{Health, State, available};
 
@@ -22,11 +22,7 @@ pub(crate) fn text(cluster: &Cluster, findings: &[Finding]) -> String {
     let mut previous: &[Remedy] = &[];
     let mut previous_details: &[String] = &[];
     for finding in findings {
-        // An endpoint without a member is already named in the text.
-        let label = &finding.member.label;
-        let is_named = label.is_empty() || finding.what.contains(label) && label.contains(':');
-        let member = if is_named { String::new() } else { format!("{label}: ") };
-        lines.push(format!("{}: {member}{} [{}]", finding.severity.name(), finding.what, finding.kind.id()));
+        lines.push(format!("{}: {} [{}]", finding.severity.name(), headline(finding), finding.kind.id()));
         // The findings of several members often have one cause.
         let details = finding.details.iter().filter(|detail| !previous_details.contains(detail));
         lines.extend(details.map(|detail| format!("    - {detail}")));
@@ -49,8 +45,34 @@ pub(crate) fn text(cluster: &Cluster, findings: &[Finding]) -> String {
     lines.extend(links_line(cluster));
     let health = Health::of(cluster, findings);
     lines.extend(health.sentences());
+    lines
+        .extend(findings.first().filter(|worst| worst.severity > Severity::Note).into_iter().flat_map(recap));
+    // Scripts read the last line.
     lines.push(health.summary());
     lines.iter().map(|line| printable(line) + "\n").collect()
+}
+
+fn headline(finding: &Finding) -> String {
+    // An endpoint without a member is already named in the text.
+    let label = &finding.member.label;
+    let is_named = label.is_empty() || finding.what.contains(label) && label.contains(':');
+    if is_named { finding.what.clone() } else { format!("{label}: {}", finding.what) }
+}
+
+/// Repeats a finding and its first step, which may have scrolled off the terminal. It does not look like a finding, so
+/// that scripts do not count it twice.
+fn recap(finding: &Finding) -> Vec<String> {
+    let mut lines = vec![format!("Most important ({}): {}", finding.kind.id(), headline(finding))];
+    if let Some(remedy) = finding.remedies.first()
+        && let Some(step) = remedy.steps.first()
+    {
+        lines.extend((!remedy.condition.is_empty()).then(|| format!("    {}", remedy.condition)));
+        let count =
+            if remedy.steps.len() > 1 { format!(" of {} above", remedy.steps.len()) } else { String::new() };
+        lines.push(format!("    First step{count}: {}", step.text));
+        lines.extend(literal(step).map(|literal| format!("         {literal}")));
+    }
+    lines
 }
 
 fn certificate_lines(cluster: &Cluster) -> BTreeSet<String> {

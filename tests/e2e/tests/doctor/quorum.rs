@@ -48,6 +48,9 @@ fn rebuild_from_two_of_five(prepare: fn(&mut Fixture) -> String) {
         // The manual steps concern the lost members and other clients, of which there are none.
         fixture.resolve_with(&finding, 1, |_| {});
         fixture.only(&["even"]);
+        // With a password, nobody can log in to save a snapshot.
+        let saved = fixture.shell("grep -l acknowledged-value-0012 member-*.db");
+        assert_eq!(saved.code == 0, flags.is_empty(), "{saved:?}");
         let bumped = fixture.status(0)["header"]["revision"].as_i64().expect("a revision");
         assert!(bumped > revision + 1_000_000_000, "{bumped}");
         let anonymous =

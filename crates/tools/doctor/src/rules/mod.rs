@@ -5,6 +5,7 @@
 //! - A remedy that needs quorum is offered only while there is quorum.
 //! - A rule that lacks its facts stays silent, and `coverage.rs` names the check that is missing.
 //! - No remedy deletes files. A remedy that discards history or may lose writes says so.
+//! - A remedy saves the last copy of the data before it stops the member that has it.
 
 mod ca_rotation;
 mod client_certificates;
@@ -18,6 +19,7 @@ mod divergence;
 mod duplicates;
 pub(crate) mod health;
 mod host;
+mod last_copy;
 mod links;
 mod lost_files;
 pub(crate) mod membership;
@@ -65,6 +67,7 @@ pub(crate) fn diagnose(cluster: &Cluster) -> Vec<Finding> {
     peer_url::check(cluster, &mut findings);
     duplicates::check(cluster, &mut findings);
     lost_files::check(cluster, &mut findings);
+    last_copy::check(cluster, &mut findings);
     findings.sort_by(|one, other| {
         other.severity.cmp(&one.severity).then(one.kind.cmp(&other.kind)).then(one.member.cmp(&other.member))
     });

@@ -155,14 +155,10 @@ fn bring_back(cluster: &Cluster) -> Vec<Step> {
 fn may_have_unseen_survivors(cluster: &Cluster) -> bool {
     let may_run = |member: &Member| match &member.contact {
         Contact::Failed(Problem::Connection(Failure::Refused)) | Contact::NeverStarted => false,
-        _ if is_waiting_empty(member) => false,
+        _ if member.is_waiting_empty() => false,
         _ => cluster.responder(member).is_none(),
     };
     !cluster.is_membership_known || cluster.members.iter().any(may_run)
-}
-
-fn is_waiting_empty(member: &Member) -> bool {
-    matches!(&member.contact, Contact::Failed(Problem::Waiting(status)) if status.is_empty)
 }
 
 /// The rebuilt cluster has a new ID, which a member with the flags of a first start does not accept.
@@ -202,7 +198,7 @@ fn rebuild(cluster: &Cluster, survivors: &[Responder<'_>]) -> Vec<Step> {
         steps.extend(rejoin(cluster, other.member, &members, |arguments| command_line.command(arguments)));
     }
     let waiting =
-        cluster.members.iter().filter(|member| is_waiting_empty(member) && !best.peer_urls.is_empty());
+        cluster.members.iter().filter(|member| member.is_waiting_empty() && !best.peer_urls.is_empty());
     let joins: Vec<Step> = waiting.map(|member| join(member, best)).collect();
     let has_autopilot = !joins.is_empty();
     steps.extend(joins);

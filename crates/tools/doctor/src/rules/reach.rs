@@ -177,8 +177,8 @@ fn not_serving(cluster: &Cluster, member: &Member) -> Finding {
         .remedy_if(
             "Only if a majority is lost for good:",
             [Step::manual(
-                "Stop the survivors and run etcdutl check on their data directories. It names the most complete one and \
-                 prints the steps to rebuild the cluster from it.",
+                "Copy the survivors' data directories. Then stop the survivors, and run etcdutl check on those directories. It \
+                 names the most complete one and prints the steps to rebuild the cluster from it.",
             )],
         )
 }

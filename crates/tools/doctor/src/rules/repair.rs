@@ -45,8 +45,8 @@ fn corrupt(cluster: &Cluster, member: &Member, status: &RepairStatus) -> Finding
     // A corrupt member sends no snapshot, so an intact one that is far behind never becomes healthy.
     let lacks_source = cluster.responders().all(|one| !one.member.is_voter() || one.seen.is_corrupt());
     let rebuild = Step::manual(
-        "Stop all members and run etcdutl check on their data directories. It names the most complete one and prints \
-         the steps to rebuild the cluster from it.",
+        "Copy the members' data directories. Then stop all members, and run etcdutl check on those directories. It names the \
+         most complete one and prints the steps to rebuild the cluster from it.",
     );
     finding.remedy_if("Only if no intact member can start or catch up:", lacks_source.then_some(rebuild))
 }

@@ -2,6 +2,7 @@
 
 mod distance;
 mod evidence;
+mod first_step;
 
 use std::time::Duration;
 
@@ -46,6 +47,14 @@ fn health(cluster: &Cluster) -> Health {
 
 fn own(seen: &mut Observation) -> &mut MainstayStatus {
     seen.pages.mainstay.as_mut().unwrap()
+}
+
+/// Returns seeded numbers below a limit.
+fn random(mut state: u64) -> impl FnMut(u64) -> u64 {
+    move |limit| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (state >> 33) % limit
+    }
 }
 
 type Change = fn(&mut Observation);
@@ -159,7 +168,7 @@ fn the_last_term_decides_before_the_last_index_and_the_commit_index() {
         assert!(findings[0].what.contains("m2 has the most complete log"), "{}", findings[0].what);
         let commands = commands(&findings);
         assert_eq!(
-            commands[0],
+            commands[2],
             "etcdutl repair '/data 2' --new-cluster --in-place --bump-revision=1000000000"
         );
         assert!(!commands.iter().any(|command| command.contains("member remove")), "{commands:?}");
@@ -173,7 +182,7 @@ fn a_survivor_that_does_not_report_its_log_makes_the_ranking_uncertain() {
     let findings = diagnose(&cluster);
     let what = &findings[0].what;
     assert!(!what.contains("has the most complete") && what.contains("only etcdutl check shows"), "{what}");
-    assert_eq!(commands(&findings)[0], "etcdutl check '/data 1'");
+    assert_eq!(commands(&findings)[2], "etcdutl check '/data 1'");
 }
 
 #[test]
@@ -183,7 +192,7 @@ fn no_rebuild_is_printed_while_a_running_member_has_not_reported_its_log() {
     seen(&mut cluster, 1).pages.metrics.active_peers = vec![MemberId(2)];
     let findings = diagnose(&cluster);
     assert!(findings[0].remedies[1].steps[0].text.contains("m2 is running"), "{:#?}", findings[0]);
-    assert_eq!(commands(&findings), [""; 0]);
+    assert_eq!(commands(&findings), ["etcdctl --endpoints=http://10.0.0.1:2379 snapshot save member-1.db"]);
 }
 
 #[test]
@@ -205,7 +214,7 @@ fn old_data_is_moved_aside_under_the_name_that_etcdutl_uses() {
     cluster.set_aside_suffix = cli::remedy::set_aside_suffix(std::time::UNIX_EPOCH);
     let findings = diagnose(&cluster);
     assert_eq!(
-        commands(&findings)[1],
+        commands(&findings)[3],
         "mv -T -- '/data 1/member' '/data 1/member.before-repair-19700101T000000Z'"
     );
 }
@@ -248,7 +257,7 @@ fn no_member_is_replaced_unless_a_majority_agrees() {
     cluster.alarms.push(AlarmMember { member_id: 2, alarm: AlarmType::Corrupt as i32 });
     let findings = diagnose(&cluster);
     assert_eq!(
-        commands(&findings)[..3],
+        commands(&findings)[3..6],
         (1..=3).map(|id| format!("etcdutl check '/data {id}'")).collect::<Vec<_>>()
     );
     assert!(!commands(&findings).concat().contains("member remove"));
@@ -555,7 +564,7 @@ fn a_stopped_majority_can_be_started_before_the_running_minority() {
     assert!(steps(&cluster).is_empty());
     fail(&mut cluster, 2, Failure::Refused);
     fail(&mut cluster, 3, Failure::Silent);
-    assert_eq!(steps(&cluster), ["Stop m3.", "Start m1.", "Start m2.", "Start m3."]);
+    assert_eq!(steps(&cluster)[1..], ["Stop m3.", "Start m1.", "Start m2.", "Start m3."]);
 }
 
 /// Former members came back after a recovery from quorum loss and took half of the writes, but all seemed well.

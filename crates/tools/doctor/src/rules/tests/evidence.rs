@@ -39,11 +39,7 @@ fn show(cluster: &mut Cluster, id: u64, evidence: Evidence, works: impl Fn(u64) 
 fn a_stop_that_costs_the_quorum_is_approved_only_without_evidence_and_never_as_checked() {
     let mut outcomes = std::collections::BTreeSet::new();
     for seed in property::seeds(0..2_000) {
-        let mut state = seed;
-        let mut below = |limit: u64| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (state >> 33) % limit
-        };
+        let mut below = random(seed);
         let size = 3 + below(3);
         let target = 1 + below(size);
         // The leader, m1, reaches all members.
