@@ -23,6 +23,8 @@ pub(crate) struct Metrics {
     /// The members to which it has a peer connection.
     pub(crate) active_peers: Vec<MemberId>,
     pub(crate) certificates: Vec<Certificate>,
+    /// The path in its `--trusted-ca-file`.
+    pub(crate) trusted_ca_file: Option<String>,
     pub(crate) has_expiring_client_certificate: bool,
     pub(crate) revision: Option<i64>,
     pub(crate) compact_revision: Option<i64>,
@@ -122,6 +124,7 @@ impl Metrics {
                 .filter_map(id)
                 .collect(),
             certificates: text.lines().filter_map(|line| certificate(line, now)).collect(),
+            trusted_ca_file: text.lines().find_map(trusted_ca_file),
             has_expiring_client_certificate: active_labels(text, "mainstay_client_certificates", "state")
                 .iter()
                 .any(|state| *state != Validity::Valid.name()),
@@ -149,9 +152,19 @@ impl Metrics {
     }
 }
 
+/// The labels and the value, if this line is about a certificate file.
+fn certificate_series(line: &str) -> Option<(&str, &str)> {
+    line.strip_prefix("mainstay_certificate_expiry_timestamp_seconds{")?.rsplit_once("} ")
+}
+
+fn trusted_ca_file(line: &str) -> Option<String> {
+    let (labels, _) = certificate_series(line)?;
+    (latency::label(labels, "flag")? == "trusted-ca-file")
+        .then_some(latency::label(labels, "file")?.to_owned())
+}
+
 fn certificate(line: &str, now: f64) -> Option<Certificate> {
-    let (labels, value) =
-        line.strip_prefix("mainstay_certificate_expiry_timestamp_seconds{")?.rsplit_once("} ")?;
+    let (labels, value) = certificate_series(line)?;
     let expiry = Some(value.parse::<f64>().ok()? as i64).filter(|expiry| *expiry != 0);
     Some(Certificate { flag: latency::label(labels, "flag")?.to_owned(), expiry, seen_at: now as i64 })
 }

@@ -159,20 +159,22 @@ pub(crate) fn separate_http_port() {
     fixture.only(&["unchecked", "no-fsync", "alone"]).says("credentials are not sent");
 }
 
-/// Starts a single member that requires client certificates.
+/// Starts members that require client certificates.
 pub(super) fn start_with_tls(mut fixture: Fixture) -> Fixture {
-    let url = format!("https://{}", fixture.members[0].endpoint());
+    let urls: Vec<String> = fixture.members.iter().map(|it| format!("https://{}", it.endpoint())).collect();
     let dir = fixture.scratch().display().to_string();
-    let flags = [
-        format!("--listen-client-urls={url}"),
-        format!("--advertise-client-urls={url}"),
-        format!("--cert-file={dir}/server.pem"),
-        format!("--key-file={dir}/server.key"),
-        format!("--trusted-ca-file={dir}/ca.pem"),
-        "--client-cert-auth".to_owned(),
-    ];
-    fixture.add_flags(0, &flags);
+    for (i, url) in urls.iter().enumerate() {
+        let flags = [
+            format!("--listen-client-urls={url}"),
+            format!("--advertise-client-urls={url}"),
+            format!("--cert-file={dir}/server.pem"),
+            format!("--key-file={dir}/server.key"),
+            format!("--trusted-ca-file={dir}/ca.pem"),
+            "--client-cert-auth".to_owned(),
+        ];
+        fixture.add_flags(i, &flags);
+    }
     fixture.access = "--cacert=ca.pem --cert=client.pem --key=client.key".into();
-    fixture.etcdctl = format!("etcdctl --endpoints={url} {}", fixture.access);
+    fixture.etcdctl = format!("etcdctl --endpoints={} {}", urls[0], fixture.access);
     fixture.launch_all(NO_FLAGS)
 }

@@ -85,7 +85,27 @@ pub(crate) fn unfinished_rotation() {
     fixture.shell("cat Mainstay*.pem > ca.pem").ok();
     let mut fixture = start_with_tls(fixture);
     let finding = fixture.assert_tools_agree("ca-rotation", 1).about("m0").says("rotate-ca finish");
+    // The advice blamed upstream etcd, although a bundle still had the old CA.
+    assert!(finding.remedy.contains("/ca.pem. ") && !finding.remedy.contains("pstream"), "{finding:#?}");
     fixture.resolve_with(&finding, 0, |fixture| {
         drop(fixture.shell("cp Mainstay*new.pem next && mv next ca.pem").ok());
     });
+}
+
+/// A replaced host of an events cluster rejected the API server's certificate, and all was well.
+pub(crate) fn missing_ca() {
+    let fixture = Fixture::place(&ours(), 3, None);
+    let ca = Authority::new(fixture.scratch(), "ca");
+    ca.sign("server", LOOPBACK);
+    ca.sign("client", CLIENT);
+    Authority::new(fixture.scratch(), "main").sign("apiserver", Owner { name: "apiserver", ..CLIENT });
+    fixture.shell("cat ca.pem main.pem > bundle.pem && cp ca.pem new-host.pem").ok();
+    let mut fixture = start_with_tls(fixture);
+    for (i, file) in ["bundle", "bundle", "new-host"].into_iter().enumerate() {
+        let flag = format!("--trusted-ca-file={}/{file}.pem", fixture.scratch().display());
+        fixture.restart(i, &[flag]);
+    }
+    get(&fixture, "apiserver", "/version");
+    let finding = fixture.finding("ca-rotation").about("m2").says("CA \"main\"").says("/new-host.pem");
+    fixture.resolve_with(&finding, 0, |fixture| drop(fixture.shell("cat main.pem >> new-host.pem").ok()));
 }

@@ -73,6 +73,7 @@ const SCENARIOS: &[(&str, fn())] = scenarios![
     access::certificates,
     access::wrong_addresses,
     links::restored_without_peer_url,
+    client_certificates::missing_ca,
     client_certificates::unfinished_rotation,
     space::quota_filled_with_current_data,
     space::uncompacted_history,

@@ -65,8 +65,9 @@ pub(super) async fn check_only(host: &Host, url: &str, ca: &str) -> Check {
         Some(cas) if cas.iter().all(|it| it == ca) => Check::passed(SUBJECT),
         Some(_) => Check::failed(
             SUBJECT,
-            "this host's member still accepts the old CA, including any key that has leaked. Upstream etcd reads its CA \
-             file only at startup, so restart the member, once etcdctl doctor --can-stop allows it",
+            "this host's member still accepts the old CA, including any key that has leaked. If its ETCD_TRUSTED_CA_FILE \
+             is a bundle with a copy of ca.crt, recreate that file. If it runs upstream etcd, which reads the file only at \
+             startup, restart the member, once etcdctl doctor --can-stop allows it",
         ),
     }
 }

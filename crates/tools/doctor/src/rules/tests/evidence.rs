@@ -2,6 +2,7 @@
 
 use cli::check::Status;
 use client::probe::AcceptedCas;
+use usage::certificates::{ClientCertificate, ClientCertificates};
 
 use super::*;
 use crate::GENERATED_CA_PREFIX;
@@ -192,5 +193,32 @@ fn the_server_of_each_member_is_named() {
         assert!(text.contains(expected), "{text}");
         let notes = Vec::from_iter(is_mixed.then(|| (String::new(), Severity::Note)));
         assert_eq!(severities(&cluster, Kind::Releases), notes, "{text}");
+    }
+}
+
+/// A replaced host of an events cluster rejected the API server's certificate, and all was well.
+#[test]
+fn a_member_that_lacks_a_needed_ca_is_a_warning() {
+    let generated = format!("{GENERATED_CA_PREFIX}1");
+    for (own_ca, issuer, expected) in [
+        (generated.as_str(), "", ("m3", Severity::Warning)),
+        ("own", "etcd-ca", ("m3", Severity::Warning)),
+        ("own", "own", ("", Severity::Note)),
+    ] {
+        let mut cluster = healthy(3);
+        for id in 1..=3 {
+            let names =
+                [own_ca, "etcd-ca"][..if id == 3 { 1 } else { 2 }].iter().map(ToString::to_string).collect();
+            seen(&mut cluster, id).accepted_cas = Some(AcceptedCas { names, presents_chain: false });
+        }
+        let used = ClientCertificate {
+            issuer: issuer.as_bytes().into(),
+            not_after_unix: 1 << 32,
+            ..Default::default()
+        };
+        let certificates = ClientCertificates { recent: vec![used], ..Default::default() };
+        let usage = Report { client_certificates: Some(certificates), ..Report::default() };
+        seen(&mut cluster, 1).activity = activity(usage.clone(), usage);
+        assert_eq!(severities(&cluster, Kind::CaRotation), [(expected.0.to_owned(), expected.1)], "{own_ca}");
     }
 }
