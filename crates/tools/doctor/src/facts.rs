@@ -175,6 +175,8 @@ pub(crate) struct Cluster {
     pub(crate) is_membership_known: bool,
     /// Whether it also has their names and URLs.
     pub(crate) has_member_list: bool,
+    /// The peer URLs in the member list, if no member serves clients and a peer port has the other scheme.
+    pub(crate) unusable_peer_urls: Option<Vec<String>>,
     pub(crate) alarms: Vec<AlarmMember>,
     pub(crate) command_line: CommandLine,
     /// What remedies append to the name of a directory that they move aside.
@@ -343,6 +345,11 @@ impl Member {
     /// Whether nothing listens at its client URL.
     pub(crate) fn is_stopped(&self) -> bool {
         matches!(self.contact, Contact::Failed(Problem::Connection(Failure::Refused)))
+    }
+
+    /// Whether it accepts connections, but does not respond.
+    pub(crate) fn is_silent(&self) -> bool {
+        matches!(self.contact, Contact::Failed(Problem::Connection(Failure::Silent)))
     }
 
     pub(crate) fn is_waiting_empty(&self) -> bool {

@@ -1,10 +1,11 @@
 //! Faults that established peer connections survive. `doctor` reported that all was well, and the next member to restart
 //! could not rejoin.
 
-use harness::{Authority, LOOPBACK, Owner, free_port, ours};
+use harness::{Authority, Fabric, LOOPBACK, Owner, free_port, ours};
 
 use super::fixture::{Fixture, NO_FLAGS};
 use super::report::{Finding, list};
+use super::skip;
 
 /// Waits for a broken link with this cause, which must leave no failure tolerance.
 fn broken_link(fixture: &Fixture, cause: &str) -> Finding {
@@ -72,4 +73,35 @@ pub(crate) fn restored_without_peer_url() {
     fixture.resolve(&finding, 0);
     let finding = fixture.finding("not-started");
     fixture.resolve(&finding, 0);
+}
+
+/// As after the Helm chart was reinstalled with TLS on the claims of a release without. The advice was to start the other
+/// members, which were running.
+pub(crate) fn peer_tls_turned_on() {
+    let done = Fabric::with(3, |fabric| {
+        let mut fixture = Fixture::place(&ours(), 3, Some(fabric)).launch_all(&[]);
+        let hosts = [0, 1, 2].map(|i| fabric.room(i).address());
+        let ca = Authority::new(fixture.scratch(), "ca");
+        let pair = ca.sign("member", Owner { hosts: &hosts, ..LOOPBACK });
+        let relaunch = |fixture: &mut Fixture, scheme: &str| {
+            fixture.members.iter_mut().for_each(harness::Member::kill);
+            for (i, host) in hosts.iter().enumerate() {
+                for (prefix, side, port) in [("", "client", 2379), ("peer-", "peer", 2380)] {
+                    let files = [("cert", &pair.cert), ("key", &pair.key), ("trusted-ca", &ca.cert())];
+                    fixture.add_flags(i, &files.map(|(flag, file)| format!("--{prefix}{flag}-file={file}")));
+                    fixture.add_flags(i, &[format!("--listen-{side}-urls={scheme}://{host}:{port}")]);
+                }
+                fixture.launch(i, &["--peer-skip-client-san-verification"]);
+            }
+            let tls = format!("--cacert={} --cert={} --key={}", ca.cert(), pair.cert, pair.key);
+            fixture.etcdctl = format!("etcdctl --endpoints={scheme}://{}:2379 {tls}", hosts[0]);
+        };
+        relaunch(&mut fixture, "https");
+        let report =
+            fixture.report_where("the cause", |report| report.json.to_string().contains("TLS was turned on"));
+        fixture.resolve_with(&report.findings[0], 0, |fixture| relaunch(fixture, "http"));
+    });
+    if done.is_none() {
+        skip(&["not-serving"]);
+    }
 }

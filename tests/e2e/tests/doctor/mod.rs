@@ -59,6 +59,7 @@ const SCENARIOS: &[(&str, fn())] = scenarios![
     data::unfinished_upgrade_and_downgrade,
     upstream::unfinished_migration,
     upstream::v2_keys,
+    links::peer_tls_turned_on,
     links::stale_peer_url,
     members::growing_cluster,
     members::shared_client_url,

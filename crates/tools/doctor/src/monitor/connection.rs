@@ -72,7 +72,7 @@ impl Connector {
         Connector { config, http_endpoints: http_endpoints.to_vec(), connect_timeout, request_timeout }
     }
 
-    fn source<'a>(&'a self, endpoint: &'a str) -> Source<'a> {
+    pub(super) fn source<'a>(&'a self, endpoint: &'a str) -> Source<'a> {
         Source { endpoint, tls: self.config.tls.as_ref(), until: Instant::now() + self.request_timeout }
     }
 

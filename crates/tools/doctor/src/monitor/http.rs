@@ -20,6 +20,15 @@ pub(super) struct Source<'a> {
     pub(super) until: Instant,
 }
 
+/// A member, as `/members` of a peer port lists it.
+#[derive(Deserialize)]
+struct Peer {
+    #[serde(rename = "peerURLs")]
+    peer_urls: Vec<String>,
+    #[serde(rename = "clientURLs", default)]
+    client_urls: Vec<String>,
+}
+
 impl Source<'_> {
     pub(super) async fn pages(self) -> Pages {
         let (measured, vars, mainstay) =
@@ -51,19 +60,25 @@ impl Source<'_> {
 
     /// If the endpoint is a peer port, the client URLs of its member; of all members if it has another address.
     pub(super) async fn client_urls_of_peer(self) -> Option<Vec<String>> {
-        #[derive(Deserialize)]
-        struct Peer {
-            #[serde(rename = "peerURLs")]
-            peer_urls: Vec<String>,
-            #[serde(rename = "clientURLs", default)]
-            client_urls: Vec<String>,
-        }
         let mut peers: Vec<Peer> = self.json("/members").await.ok()?;
         let is_here = |peer: &Peer| peer.peer_urls.iter().any(|url| is_same_address(url, self.endpoint));
         if peers.iter().any(is_here) {
             peers.retain(is_here);
         }
         Some(peers.into_iter().filter_map(|peer| peer.client_urls.into_iter().next()).collect())
+    }
+
+    /// A member that has had no quorum since its start serves only its peer port. If the endpoint has etcd's default port,
+    /// this returns the stored peer URLs, provided that all name the default peer port with a scheme that it does not use.
+    pub(super) async fn peer_urls_with_other_scheme(self) -> Option<Vec<String>> {
+        const PEER_PORT: &str = ":2380";
+        let scheme = if uses_tls(self.endpoint, self.tls) { "https://" } else { "http://" };
+        let host = Endpoint::parse(self.endpoint).authority().strip_suffix(":2379")?.to_owned();
+        let peer_port = Source { endpoint: &format!("{scheme}{host}{PEER_PORT}"), ..self };
+        let peers: Vec<Peer> = peer_port.json("/members").await.ok()?;
+        let urls: Vec<String> = peers.into_iter().flat_map(|peer| peer.peer_urls).collect();
+        let differs = |url: &String| url.ends_with(PEER_PORT) && !url.starts_with(scheme);
+        (urls.len() > 1 && urls.iter().all(differs)).then_some(urls)
     }
 }
 

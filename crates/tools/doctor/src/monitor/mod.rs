@@ -108,7 +108,14 @@ impl Monitor {
         self.examined_at.set(SystemTime::now());
         self.examined
             .replace(open.iter().map(|one| (one.seen.member_id(), Examined::of(&one.seen))).collect());
-        self.report(found)
+        let mut cluster = found.into_cluster();
+        if cluster.responders().next().is_none() {
+            let silent = cluster.members.iter().filter(|member| member.is_silent());
+            let sources = silent.map(|member| self.connector.source(&member.endpoint));
+            let found = join_all(sources.map(http::Source::peer_urls_with_other_scheme)).await;
+            cluster.unusable_peer_urls = found.into_iter().flatten().next();
+        }
+        self.report(cluster)
     }
 
     /// Checks whether the cluster can do without the member that has this name or ID. It reads no database.
@@ -118,7 +125,7 @@ impl Monitor {
     pub async fn judge(&self, name: &str, departure: Departure) -> Result<Verdict, UnknownMember> {
         // An earlier member list may lack a voter.
         self.roster.take();
-        let report = self.report(self.observe().await);
+        let report = self.report(self.observe().await.into_cluster());
         judge(&report.cluster, &report.findings, name, departure)
     }
 
@@ -171,7 +178,7 @@ impl Monitor {
                 self.examined.borrow_mut().insert(seen.member_id(), examined);
             }
         }
-        self.report(found)
+        self.report(found.into_cluster())
     }
 
     /// Reads the flight recorder of the member that was polled at this endpoint.
@@ -189,8 +196,7 @@ impl Monitor {
         found
     }
 
-    fn report(&self, found: Discovery) -> Report {
-        let cluster = found.into_cluster();
+    fn report(&self, cluster: Cluster) -> Report {
         let mut command_line = self.command_line.clone();
         if cluster.responders().any(|one| one.seen.denial == Some(Denial::NoCredentials)) {
             command_line = command_line.as_user("root");

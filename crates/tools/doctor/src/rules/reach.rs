@@ -157,6 +157,17 @@ fn start_majority_first(cluster: &Cluster, member: &Member) -> Vec<Step> {
 
 fn not_serving(cluster: &Cluster, member: &Member) -> Finding {
     let what = format!("{} accepts connections, but does not respond to requests", member.endpoint);
+    if let Some(urls) = &cluster.unusable_peer_urls {
+        let (now, before) = if urls[0].starts_with("https:") { ("off", "with") } else { ("on", "without") };
+        let cause = format!(
+            "peer TLS was turned {now}, but the members still connect to the peer URLs in their data: {}",
+            urls.join(",")
+        );
+        return error(Kind::NotServing, format!("{what}, because {cause}")).advice(format!(
+            "Start all members with their former settings, {before} peer TLS. With the Helm chart, that is the former \
+             tls.source. This loses nothing. To change the scheme afterwards, restore a snapshot into a new cluster."
+        ));
+    }
     let finding = error(Kind::NotServing, what);
     if let Some(advice) = certificate_advice(cluster, member) {
         return finding.advice(advice);
