@@ -8,7 +8,7 @@ ln -s "$2"/etcd{,ctl,utl} .
 
 documented() {
     # The node has only root, and no sudo.
-    echo 'sudo() { "$@"; }' >block.sh
+    echo 'sudo() { "$@"; }; export TMPDIR=$PWD' >block.sh
     block deploy/kubernetes.md "$@" >>block.sh
     node exec bash -ex block.sh
 }
@@ -32,14 +32,54 @@ await_data_on() {
     eventually kubectl wait --for=condition=Ready --timeout=5s -n kube-system "pod/etcd-$NODE_NAME"
 }
 
+# Adds an encryption provider to the API server's manifest, as the documentation of Kubernetes describes.
+encrypt_secrets_by_hand() {
+    local dir=/etc/kubernetes/enc
+    cat >enc.yaml <<END
+apiVersion: apiserver.config.k8s.io/v1
+kind: EncryptionConfiguration
+resources:
+  - resources: [secrets]
+    providers: [{aescbc: {keys: [{name: key1, secret: $(printf %032d 0 | base64)}]}}, {identity: {}}]
+END
+    node exec install -D enc.yaml $dir/enc.yaml
+    node exec sed -e "/^    - kube-apiserver$/a\\    - --encryption-provider-config=$dir/enc.yaml" \
+        -e "/^    volumeMounts:$/a\\    - {name: enc, mountPath: $dir, readOnly: true}" \
+        -e "/^  volumes:$/a\\  - {name: enc, hostPath: {path: $dir, type: DirectoryOrCreate}}" \
+        $MANIFESTS/kube-apiserver.yaml >edited.yaml
+    node exec cp edited.yaml $MANIFESTS/kube-apiserver.yaml
+    eventually node exec pgrep -f "^kube-apiserver .*$dir"
+    eventually kubectl create secret generic precious --from-literal=password=confidential
+    eventually node exec grep -r k8s:enc:aescbc /var/lib/etcd
+}
+
+# Adds the page's example to kubeadm's configuration, whose own values for these two keys are the defaults.
+keep_edits() {
+    kubectl -n kube-system get configmap kubeadm-config -o 'jsonpath={.data.ClusterConfiguration}' |
+        awk '/^[a-z]/ { is_kept = !/^(apiServer|etcd):/ } is_kept' >cluster.yaml
+    sed -n '/^apiServer:/,/dataDir:/p' "$PROJECT/docs/deploy/kubernetes.md" >>cluster.yaml
+    kubectl -n kube-system create configmap kubeadm-config --from-file=ClusterConfiguration=cluster.yaml \
+        --dry-run=client -o yaml >configmap.yaml
+    kubectl replace -f configmap.yaml
+}
+
 scenario_existing_node() {
     node up "$UPSTREAM"
     kubectl create configmap precious
     await_data_on "$UPSTREAM/etcd"
+    documented 'Check for hand-made edits' 1
+    # The switch discarded the provider, and Secrets became unreadable.
+    encrypt_secrets_by_hand
+    rejects '<     - --encryption-provider-config' documented 'Check for hand-made edits' 1
+    keep_edits
+    # The lines have moved, because kubeadm sorts them.
+    rejects '>     - --encryption-provider-config' documented 'Check for hand-made edits' 1
     documented 'Install the binaries and patches' 1
     documented 'Switch an existing node' 1
     documented 'Switch an existing node' 2
     await_data_on etcd
+    eventually prints "$(printf confidential | base64)" kubectl get secret precious -o yaml
+    documented 'Check for hand-made edits' 1
 
     kubectl delete configmap precious
     node exec mv $MANIFESTS/{etcd,kube-apiserver}.yaml /etc/kubernetes
