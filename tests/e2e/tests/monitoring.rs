@@ -133,6 +133,91 @@ fn ask(port: u16, what: &str) -> serde_json::Value {
     serde_json::from_slice(&output.stdout).unwrap_or_default()
 }
 
+/// Returns its port. `jobs` continues the configuration after `scrape_configs:`.
+fn start_prometheus(dir: &Path, jobs: &str) -> (u16, Killed) {
+    let config =
+        format!("global: {{scrape_interval: 1s, evaluation_interval: 1s}}\nscrape_configs:\n{jobs}\n");
+    std::fs::write(dir.join("prometheus.yml"), config).expect("scratch is writable");
+    let port = free_port();
+    let prometheus = Command::new("prometheus")
+        .current_dir(dir)
+        .args(["--config.file=prometheus.yml", "--storage.tsdb.path=tsdb"])
+        .arg(format!("--web.listen-address=127.0.0.1:{port}"))
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn();
+    (port, Killed(prometheus.expect("it is installed")))
+}
+
+/// Waits until a query of the dashboard returns numbers, and returns its series. `write` keeps rates above zero.
+fn evaluate(port: u16, expression: &str, write: impl Fn()) -> Vec<serde_json::Value> {
+    let query =
+        expression.replace("$job", "etcd").replace("$instance", ".*").replace("$__rate_interval", "5m");
+    let encoded: String = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
+    let start = Instant::now();
+    loop {
+        let response = ask(port, &format!("query?query={encoded}"));
+        let series = response["data"]["result"].as_array().cloned().unwrap_or_default();
+        if series.iter().any(|one| one["value"][1] != "NaN") {
+            return series;
+        }
+        assert!(response["status"] != "error" && start.elapsed() < LIMIT, "{query}: {response}");
+        write();
+        std::thread::sleep(Duration::from_millis(300));
+    }
+}
+
+#[test]
+fn every_query_of_the_dashboard_returns_data() {
+    let Some(upstream) = harness::go_release("3.7").filter(|_| is_installed()) else { return };
+    let (scratch, ours) = (tempfile::tempdir().expect("scratch is writable"), ours());
+    let mut cluster = Cluster::start(&[&ours; 3], scratch.path(), &["--usage-metrics"]);
+    cluster.retry(&["put", "/jobs/daily/1", "value"]);
+    cluster.member_mut(2).stop();
+    std::fs::remove_file(cluster.member(2).data_dir().join("member/snap/db")).expect("it exists");
+    cluster.member_mut(2).start_again();
+    let upstream = Member::start(&upstream, &scratch.path().join("upstream"), Options::default());
+    let backup_address = format!("127.0.0.1:{}", free_port());
+    let mut backup = Command::new(&ours.etcdctl);
+    backup.args(["--endpoints", &cluster.endpoints(), "backup", "--metrics-addr", &backup_address]);
+    let _backup =
+        Killed(backup.arg(scratch.path().join("backup")).stdout(Stdio::null()).spawn().expect("it starts"));
+
+    // The first member stands in for an older build.
+    let jobs = format!(
+        "- job_name: etcd\n  static_configs: [{{targets: [{}, {}]}}]\n  metric_relabel_configs:\n  \
+         - {{source_labels: [__name__, instance], regex: 'mainstay_build_info;{}', action: drop}}\n\
+         - {{job_name: backup, static_configs: [{{targets: [{backup_address}]}}]}}",
+        cluster.endpoints().replace("http://", ""),
+        upstream.endpoint(),
+        cluster.member(0).endpoint()
+    );
+    let (port, _prometheus) = start_prometheus(scratch.path(), &jobs);
+    let write = || {
+        cluster.retry(&["put", "/jobs/daily/1", "value"]);
+        assert_ne!(cluster.ctl(&["compact", "1000000"]).code, 0);
+    };
+    evaluate(port, "count(etcd_server_has_leader) == 4", write);
+
+    let board = std::fs::read_to_string(deploy("grafana/etcd.json")).expect("the dashboard is there");
+    let board: serde_json::Value = serde_json::from_str(&board).expect("JSON");
+    assert_eq!(board["uid"], "mainstay-etcd", "an import must replace the previous dashboard");
+    let mut releases = Vec::new();
+    for panel in board["panels"].as_array().expect("a list") {
+        for target in panel["targets"].as_array().expect("a list") {
+            let series = evaluate(port, target["expr"].as_str().expect("a query"), write);
+            let legend = target["legendFormat"].as_str().expect("a legend");
+            for label in legend.split("{{").skip(1).filter_map(|rest| rest.split("}}").next()) {
+                assert!(series.iter().all(|one| one["metric"][label].is_string()), "{target}: {series:?}");
+            }
+            if panel["title"] == "Members by release" {
+                releases.extend(series.iter().map(|one| one["value"][1].clone()));
+            }
+        }
+    }
+    assert_eq!(releases, ["2", "1", "1"]);
+}
+
 /// Waits until the rules have been evaluated several times. Before that no alert can fire, whatever the rules say.
 fn wait_for_evaluations(port: u16) {
     let (start, mut times) = (Instant::now(), BTreeSet::new());
@@ -155,10 +240,8 @@ fn metrics_are_there_and_lost_members_raise_alerts() {
     let ours = ours();
     let mut cluster = Cluster::start(&[&ours, &ours, &ours], scratch.path(), &[]);
     let rules = std::fs::read_to_string(deploy("prometheus/etcd.rules.yaml")).expect("the rules are there");
-    let board = std::fs::read_to_string(deploy("grafana/etcd.json")).expect("the dashboard is there");
     let expressions = rules.lines().filter_map(|line| line.trim().strip_prefix("expr: ")).map(str::to_owned);
-    let of_board = board.lines().filter(|line| line.contains("\"expr\"")).map(str::to_owned);
-    let named: BTreeSet<String> = expressions.chain(of_board).flat_map(|one| metrics(&one)).collect();
+    let named: BTreeSet<String> = expressions.flat_map(|one| metrics(&one)).collect();
     assert!(named.len() > 15, "{named:?}");
     let start = Instant::now();
     loop {
@@ -179,27 +262,10 @@ fn metrics_are_there_and_lost_members_raise_alerts() {
     let eager: Vec<&str> =
         rules.lines().map(|line| if patient(line) { "        for: 1s" } else { line }).collect();
     std::fs::write(scratch.path().join("rules.yaml"), eager.join("\n")).expect("scratch is writable");
-    let config = format!(
-        "global: {{scrape_interval: 1s, evaluation_interval: 1s}}\nrule_files: [rules.yaml]\nscrape_configs:\n\
-         - job_name: etcd\n  static_configs: [{{targets: [{}]}}]\n",
-        cluster
-            .endpoints()
-            .replace("http://", "")
-            .split(',')
-            .map(|one| format!("'{one}'"))
-            .collect::<Vec<_>>()
-            .join(",")
-    );
-    std::fs::write(scratch.path().join("prometheus.yml"), config).expect("scratch is writable");
-    let port = free_port();
-    let prometheus = Command::new("prometheus")
-        .current_dir(scratch.path())
-        .args(["--config.file=prometheus.yml", "--storage.tsdb.path=tsdb"])
-        .arg(format!("--web.listen-address=127.0.0.1:{port}"))
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn();
-    let _prometheus = Killed(prometheus.expect("it is installed"));
+    let targets = cluster.endpoints().replace("http://", "");
+    let jobs =
+        format!("- {{job_name: etcd, static_configs: [{{targets: [{targets}]}}]}}\nrule_files: [rules.yaml]");
+    let (port, _prometheus) = start_prometheus(scratch.path(), &jobs);
     let firing = || {
         let alerts = ask(port, "alerts")["data"]["alerts"].as_array().cloned();
         alerts.map(|alerts| {
