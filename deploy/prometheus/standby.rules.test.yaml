@@ -31,6 +31,20 @@ tests:
           - { labels: '{alertname="EtcdStandbyHalted", instance="emptied"}', value: 1 }
           - { labels: '{alertname="EtcdStandbyFailing", instance="full"}', value: 1 }
           - { labels: '{alertname="EtcdStandbyUnverified", instance="unchecked"}', value: 1 }
+  - name: a standby is unverified three hours after its last match, or after its start
+    interval: 1m
+    input_series:
+      - { series: 'mainstay_standby_hash_match_timestamp_seconds{instance="matched"}', values: '0x239 14400x200' }
+      - { series: 'mainstay_standby_hash_match_timestamp_seconds{instance="new"}', values: '_x240 0x200' }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="EtcdStandbyUnverified"})
+        eval_time: 419m
+        exp_samples: []
+      - expr: count by (instance) (ALERTS{alertname="EtcdStandbyUnverified", alertstate="firing"})
+        eval_time: 422m
+        exp_samples:
+          - { labels: '{instance="matched"}', value: 1 }
+          - { labels: '{instance="new"}', value: 1 }
   - name: no standby has ever run
     interval: 1m
     input_series:

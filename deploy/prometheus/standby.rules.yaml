@@ -40,10 +40,13 @@ groups:
         annotations:
           summary: "The standby at {{ $labels.instance }} keeps failing ({{ $labels.kind }})"
           description: Run etcdctl standby status, which gives the cause.
-      # The delay covers a new standby, whose value is 0. Raise both limits if the backup records hashes less often than hourly.
+      # The value is 0 until the first match. Raise the three hours if the backup records hashes less often than hourly.
       - alert: EtcdStandbyUnverified
-        expr: time() - mainstay_standby_hash_match_timestamp_seconds > 10800
-        for: 3h
+        expr: >-
+          time() - (mainstay_standby_hash_match_timestamp_seconds > 0) > 10800
+          or max_over_time(mainstay_standby_hash_match_timestamp_seconds[3h]) == 0
+          and mainstay_standby_hash_match_timestamp_seconds offset 3h
+        for: 1m
         labels: { severity: warning }
         annotations:
           summary: "The standby at {{ $labels.instance }} has not been verified against its source for hours"
