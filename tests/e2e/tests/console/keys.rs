@@ -54,9 +54,9 @@ fn read_a_deployment(browser: &Browser, fixture: &Fixture, client: &Client) {
         browser.click(name);
     }
     assert!(browser.sees("#value", "kind: Deployment").contains("  replicas: 1"));
-    assert!(!browser.sees("#value", "managedFields").contains("managerValue"));
+    assert!(!browser.sees("#value details", "managedFields").contains("managerValue"));
     browser.script("document.querySelector('#value summary').click(); return '';", "").unwrap();
-    browser.sees("#value", "manager: managerValue");
+    browser.sees("#value details", "manager: managerValue");
     browser.click("Hex");
     browser.sees("#value", "00000000  6b 38 73 00");
 }
