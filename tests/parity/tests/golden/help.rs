@@ -57,7 +57,13 @@ fn sections(recording: &str) -> Vec<(Vec<String>, String)> {
 
 /// Commands of our own, which no help text of Go's lists.
 const OWN: [(&str, &[&str]); 2] = [
-    ("etcdctl", &["backup", "certs", "console", "doctor", "setup", "standby", "top"]),
+    (
+        "etcdctl",
+        &[
+            "backup", "certs", "console", "diff", "doctor", "export", "history", "import", "ls", "setup",
+            "standby", "top",
+        ],
+    ),
     ("etcdutl", &["check", "inspect", "repair"]),
 ];
 
@@ -87,9 +93,12 @@ fn compare(program: &std::path::Path, recording: &str, kept: &[(&str, &[&str])])
 fn help_of_etcdctl() {
     let program = ours().etcdctl;
     assert_eq!(said(&program, &[]), skeleton(ETCDCTL_ALONE));
-    // These left Go's etcdctl in 3.6; ours keeps them.
-    let kept: [(&str, &[&str]); 2] =
-        [("help snapshot", &["restore", "status"]), ("help defrag", &["--data-dir string"])];
+    // The flags of `get` are our own. The others left Go's etcdctl in 3.6, and ours keeps them.
+    let kept: [(&str, &[&str]); 3] = [
+        ("help snapshot", &["restore", "status"]),
+        ("help defrag", &["--data-dir string"]),
+        ("help get", &["--decode", "--show-managed-fields"]),
+    ];
     let seen = compare(&program, ETCDCTL, &kept);
     assert!(seen > 60, "{seen} commands were compared");
 }
