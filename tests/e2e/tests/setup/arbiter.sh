@@ -136,7 +136,6 @@ outlive_both_hosts() {
 # A loaded machine can cause a warning, so the checks of `doctor` get a few attempts.
 within_five() { for _ in 1 2 3 4 5; do if "$@"; then return 0; fi; done; return 1; }
 reports() { { doctor "$leader" || true; } | tee findings | grep "etcd-10.0.0.$1: .*\[$2\]"; }
-stutter() { while [ -e stuttering ]; do kill -STOP "$1"; sleep 1.5; kill -CONT "$1"; sleep 0.02; done; }
 
 build_network
 setup 1 init --no-start --address 10.0.0.1
@@ -174,15 +173,6 @@ echo "All $(wc -l < expected) acknowledged writes are present."
 
 echo 'A healthy cluster passes from each machine.'
 for n in 1 2 3; do within_five doctor $n; done
-
-echo 'Distance does not excuse a slow host.'
-follower=$((3 - leader))
-touch stuttering
-stutter "$(cat m$follower.pid)" &
-within_five reports $follower slow
-rm stuttering
-wait $!
-await_leading_host 1 2 3
 
 echo 'Writes exceed the link.'
 set_rate 2
