@@ -297,3 +297,50 @@ fn a_full_go_member_ends_and_comes_back_when_it_is_started_again() {
     place.cluster.member_mut(2).start_again();
     runtime.block_on(agree(&links, written as i64));
 }
+
+/// Only the raft log showed that the alarms were for the disks, so they stayed once a raft snapshot had covered them.
+#[test]
+fn disk_alarms_end_after_a_restart_with_space_even_if_a_member_stays_away() {
+    let ours = ours();
+    let Some(mut place) = Place::with_flags(&[&ours, &ours, &ours], &[0, 1, 2], &["--snapshot-count=5"])
+    else {
+        return;
+    };
+    let runtime = runtime();
+    let _inside = runtime.enter();
+    let link = place.link(0);
+    runtime.block_on(async {
+        // The next segment must be reserved before the disks fill.
+        for disk in &place.disks {
+            let is_prepared =
+                || ["0.tmp", "1.tmp"].iter().any(|it| disk.path().join("member/wal").join(it).exists());
+            until("a segment is prepared", async || is_prepared().then_some(()).ok_or(())).await;
+            disk.leave(3);
+        }
+        let mut written = 0;
+        while put(&link, written).await.is_ok() {
+            written += 1;
+        }
+        until("all raise the alarm", async || {
+            let raised = alarms(&link).await;
+            if raised.len() == 3 { Ok(()) } else { Err(raised) }
+        })
+        .await;
+        let raised_at = link.call(pb::StatusRequest {}).await.expect("status").raft_applied_index;
+        for disk in &place.disks {
+            until("a raft snapshot covers the alarms", async || {
+                let deleted = link.call(pb::DeleteRangeRequest { key: "x".into(), ..<_>::default() }).await;
+                let names = std::fs::read_dir(disk.path().join("member/snap")).expect("it exists").flatten();
+                let newest = names.filter_map(|it| wal::snap::index_of(it.file_name().to_str()?)).max();
+                if newest > Some(raised_at) { Ok(()) } else { Err((newest, deleted)) }
+            })
+            .await;
+        }
+    });
+    (0..3).for_each(|i| place.cluster.member_mut(i).kill());
+    for i in 0..2 {
+        place.disks[i].leave(MEGABYTES);
+        place.cluster.member_mut(i).launch();
+    }
+    runtime.block_on(until("writes resume", async || put(&place.link(0), 0).await));
+}

@@ -12,6 +12,7 @@ use crate::now::Now;
 use crate::space::alarm::OwnAlarm;
 use crate::space::defrag::{self, Defrag};
 use crate::space::history::{self, History, Next};
+use crate::space::record::Shortage;
 use crate::space::{self, AlarmRecord, DefragError, Settings, SurveyPiece, Usage};
 
 /// The state of automatic space management.
@@ -19,6 +20,8 @@ use crate::space::{self, AlarmRecord, DefragError, Settings, SurveyPiece, Usage}
 pub(super) struct Space {
     settings: Settings,
     alarm: OwnAlarm,
+    /// The record that was last given to the driver.
+    record: AlarmRecord,
     defrag: Defrag,
     history: History,
     /// The commit index at the last tick, if there was a leader.
@@ -35,14 +38,14 @@ impl Member {
         self.space.settings = settings;
         self.space.history = History::new(settings.min_history_ns);
         self.forget_alarm_cause();
-        if let Some(record) = record {
-            self.space.alarm.restore(record, self.id, self.applier.applied().0);
-        }
+        self.space.record = record.unwrap_or_default();
         let applied = self.applier.applied().0;
+        self.space.alarm.restore(&self.space.record, self.id, applied);
         // Whatever the alarm was for in the saved cluster, it is cleared like one for a disk: once there is space both on
         // the disk and below the quota. That takes a raft entry, so members that other tools have restored agree.
         self.applier.restore_disk_alarms(|id| {
-            self.node.shows_disk_alarm(id, applied)
+            self.space.record.since(Shortage::Disk, id, applied).is_some()
+                || self.node.shows_disk_alarm(id, applied)
                 || (settings.disarms && self.node.shows_restored_alarm(id, applied))
         });
         if self.space.alarm.needs_operator() && self.applier.disk_alarms().any(|id| id == self.id) {
@@ -137,8 +140,13 @@ impl Member {
 
     /// Called before each batch, so that the record always covers the database's consistent index.
     pub(super) fn store_alarm_record(&mut self) {
-        if self.space.settings.disarms && self.space.alarm.update_record(self.id, self.applier.applied().0) {
-            self.effects.push(Effect::Space(space::Effect::StoreRecord(self.space.alarm.record())));
+        let until = self.applier.applied().0;
+        let quota = self.space.alarm.quota_span(self.id, until).filter(|_| self.space.settings.disarms);
+        let record = self.space.record.advance(quota, self.applier.disk_alarms(), until);
+        if record != self.space.record {
+            self.space.record = record.clone();
+            let record = Some(record).filter(|record| !record.0.is_empty());
+            self.effects.push(Effect::Space(space::Effect::StoreRecord(record)));
         }
     }
 

@@ -9,6 +9,7 @@
 
 use planted::Fault;
 
+use super::record::{AlarmSpan, Shortage};
 use super::{AlarmRecord, DISARM_AT, Usage};
 use crate::apply::alarm::{AlarmAction, AlarmEvent, Proposer};
 use crate::now::SECOND;
@@ -42,8 +43,6 @@ pub(crate) struct OwnAlarm {
     owes_alarm: bool,
     /// No proposal is made before this time.
     not_before_ns: u64,
-    /// The record that was last given to the driver.
-    stored: Option<AlarmRecord>,
 }
 
 impl OwnAlarm {
@@ -54,19 +53,17 @@ impl OwnAlarm {
             true => Cause::Other,
             false => Cause::None,
         };
-        *self = OwnAlarm { cause, stored: self.stored, ..OwnAlarm::default() };
+        *self = OwnAlarm { cause, ..OwnAlarm::default() };
     }
 
     /// Takes the record of an earlier process. It is stale if the database has moved beyond it.
-    pub(crate) fn restore(&mut self, record: AlarmRecord, member_id: u64, applied: u64) {
-        self.stored = Some(record);
-        let is_current = record.member_id == member_id && (record.since..=record.until).contains(&applied);
-        if is_current && self.cause == Cause::Other {
-            self.cause = Cause::Quota { since: record.since };
+    pub(crate) fn restore(&mut self, record: &AlarmRecord, member_id: u64, applied: u64) {
+        if let (Cause::Other, Some(since)) = (self.cause, record.since(Shortage::Quota, member_id, applied)) {
+            self.cause = Cause::Quota { since };
         }
     }
 
-    /// The raft log shows that the active alarm was raised for the disk.
+    /// The raft log or the record shows that the active alarm was raised for the disk.
     pub(crate) fn restore_disk(&mut self) {
         self.cause = Cause::Disk;
     }
@@ -131,16 +128,9 @@ impl OwnAlarm {
         is_due
     }
 
-    /// Brings the record up to the index that the database is about to reach. Returns whether it has changed.
-    pub(crate) fn update_record(&mut self, member_id: u64, until: u64) -> bool {
-        let record = match self.cause {
-            Cause::Quota { since } => Some(AlarmRecord { member_id, since, until }),
-            Cause::None | Cause::Disk | Cause::Other => None,
-        };
-        std::mem::replace(&mut self.stored, record) != record
-    }
-
-    pub(crate) fn record(&self) -> Option<AlarmRecord> {
-        self.stored
+    /// What to record about an alarm for the quota, when the database is about to reach the index `until`.
+    pub(crate) fn quota_span(&self, member_id: u64, until: u64) -> Option<AlarmSpan> {
+        let Cause::Quota { since } = self.cause else { return None };
+        Some(AlarmSpan { shortage: Shortage::Quota, member_id, since, until })
     }
 }

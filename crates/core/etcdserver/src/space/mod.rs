@@ -9,7 +9,7 @@
 pub(crate) mod alarm;
 pub(crate) mod defrag;
 pub(crate) mod history;
-mod record;
+pub(crate) mod record;
 #[cfg(test)]
 mod tests;
 

@@ -5,6 +5,7 @@ use disk::{Disk, OpenMode};
 
 use super::alarm::OwnAlarm;
 use super::defrag::{Conditions, Defrag};
+use super::record::{AlarmSpan, Shortage};
 use super::{AlarmRecord, DefragError, Usage};
 use crate::Config;
 use crate::apply::alarm::AlarmAction::{Activate, Deactivate};
@@ -152,14 +153,14 @@ fn an_operators_alarm_that_was_cleared_by_a_late_request_is_raised_again() {
 
 #[test]
 fn the_record_is_valid_only_for_its_member_and_the_indexes_that_it_covers() {
-    let mut alarm = after(&[(Deactivate, Api), (Activate, Quota)]);
-    assert!(alarm.update_record(ID, 9) && !alarm.update_record(ID, 9));
+    let record =
+        AlarmRecord(Vec::from_iter(after(&[(Deactivate, Api), (Activate, Quota)]).quota_span(ID, 9)));
     for (id, applied, is_own) in
         [(ID, 2, true), (ID, 9, true), (ID, 1, false), (ID, 10, false), (8, 9, false)]
     {
         let mut restarted = OwnAlarm::default();
         restarted.reset(true);
-        restarted.restore(alarm.record().unwrap(), id, applied);
+        restarted.restore(&record, id, applied);
         assert_eq!(restarted.may_disarm(0, usage(1, 1)), is_own, "member {id} at {applied}");
     }
 }
@@ -167,10 +168,11 @@ fn the_record_is_valid_only_for_its_member_and_the_indexes_that_it_covers() {
 #[test]
 fn a_corrupt_or_missing_record_is_ignored() {
     let (disk, config) = (MemDisk::new(), Config { data_dir: "/data".into(), ..Config::default() });
-    let record = Some(AlarmRecord { member_id: ID, since: 2, until: 9 });
+    let record =
+        Some(AlarmRecord(vec![AlarmSpan { shortage: Shortage::Quota, member_id: ID, since: 2, until: 9 }]));
     let path = config.member_dir().join("mainstay/quota-alarm");
     for offset in 0..99 {
-        AlarmRecord::store(record, &disk, &config).unwrap();
+        AlarmRecord::store(record.clone(), &disk, &config).unwrap();
         assert_eq!(AlarmRecord::load(&disk, &config).unwrap(), record);
         let (file, mut byte) = (disk.open(&path, OpenMode::ReadWrite, 0).unwrap(), [0]);
         file.read_exact_at(&mut byte, offset).unwrap();
@@ -179,8 +181,23 @@ fn a_corrupt_or_missing_record_is_ignored() {
     }
     disk.make_unreadable(&path, 0);
     assert!(AlarmRecord::load(&disk, &config).unwrap_err().is_unreadable());
-    AlarmRecord::store(record, &disk, &config).unwrap();
+    AlarmRecord::store(record.clone(), &disk, &config).unwrap();
     AlarmRecord::store(None, &disk, &config).unwrap();
     assert!(disk.metadata(&path).unwrap().is_none());
     assert_eq!(AlarmRecord::load(&disk, &config).unwrap(), None);
+}
+
+#[test]
+fn the_record_covers_each_disk_alarm_from_its_first_batch() {
+    let (disk, config) = (MemDisk::new(), Config { data_dir: "/data".into(), ..Config::default() });
+    let mut record = AlarmRecord::default();
+    for (members, until) in [(&[ID][..], 5), (&[ID, 8], 7), (&[8], 9)] {
+        record = record.advance(None, members.iter().copied(), until);
+        AlarmRecord::store(Some(record.clone()), &disk, &config).unwrap();
+    }
+    let loaded = AlarmRecord::load(&disk, &config).unwrap().unwrap();
+    let covered =
+        |shortage, id| Vec::from_iter((0..12).filter(|at| loaded.since(shortage, id, *at).is_some()));
+    assert_eq!(covered(Shortage::Disk, 8), [7, 8, 9]);
+    assert!(covered(Shortage::Disk, ID).is_empty() && covered(Shortage::Quota, 8).is_empty());
 }

@@ -35,7 +35,7 @@ pub(crate) enum Job {
     },
     /// Defragment because the member has decided to, keeping the file below this size.
     AutoDefragment { size_limit: u64 },
-    /// Update the record of the quota alarm.
+    /// Update the record of the NOSPACE alarms.
     StoreAlarmRecord(Option<AlarmRecord>),
     /// Replace the database with the one received with a snapshot.
     Install {

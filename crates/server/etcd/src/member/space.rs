@@ -6,7 +6,7 @@ use std::time::Duration;
 use config::space::Space;
 use etcdserver::member::{Input, Member};
 use etcdserver::space::{self, AlarmRecord, Effect, Report, Settings, Usage};
-use telemetry::logging::Field;
+use telemetry::logging::{Field, Level};
 
 use crate::mail::MemberInput;
 use crate::member::commit::Job;
@@ -20,7 +20,7 @@ pub(super) fn enable(shared: &Shared, member: &mut Member) {
     let Space { defragments, disarms, compacts, min_history } = Space::of(&shared.config.raw);
     let record = AlarmRecord::load(&*shared.disk, &shared.core).unwrap_or_else(|error| {
         let fields = [("error", error.to_string().into()), ("remedy", RECORD_LOST.into())];
-        shared.logger.warn("failed to read the record of the quota alarm", &fields);
+        shared.logger.warn("failed to read the record of the NOSPACE alarms", &fields);
         None
     });
     let min_history_ns = min_history.as_nanos() as u64;
@@ -47,12 +47,13 @@ pub(super) fn deliver(shared: &Shared, input: space::Input) {
     shared.member.push(MemberInput::Member(Input::Space(input)));
 }
 
-/// Writes or removes the record of the quota alarm. Without it the member only loses the right to clear that alarm.
+/// Writes or removes the record of the alarms. Without it the member only loses the right to clear them after a restart.
 pub(super) fn store_record(shared: &Shared, record: Option<AlarmRecord>) {
-    if let Err(error) = AlarmRecord::store(record, &*shared.disk, &shared.core) {
-        let fields = [("error", error.to_string().into()), ("remedy", RECORD_LOST.into())];
-        shared.logger.warn("failed to update the record of the quota alarm", &fields);
-    }
+    let Err(error) = AlarmRecord::store(record, &*shared.disk, &shared.core) else { return };
+    // On a full disk, every batch tries again.
+    let level = if error.is_no_space() { Level::Debug } else { Level::Warn };
+    let fields = [("error", error.to_string().into()), ("remedy", RECORD_LOST.into())];
+    shared.logger.named("", level, "failed to update the record of the NOSPACE alarms", &fields);
 }
 
 fn usage_fields(usage: &Usage) -> Vec<Field<'static>> {
