@@ -3,7 +3,10 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
+use api::etcdserverpb::DeleteRangeRequest;
+use e2e::rpc::{Link, runtime};
 use harness::{Cluster, PATIENCE, ours, run};
 
 const TIMEOUT: &str = "--command-timeout=60s";
@@ -191,6 +194,39 @@ fn a_deleted_database_is_not_rebuilt_from_a_wal_that_leads_to_other_data() {
     // The check of the WAL follows the first poll, after two seconds. Nothing shows that it has ended without an effect.
     std::thread::sleep(std::time::Duration::from_secs(4));
     assert_last_copy(&cluster, 0, scratch.path());
+}
+
+/// The whole WAL was read into memory before its first record showed that it cannot rebuild the database. A running member
+/// makes the same check as this start, and a memory limit would have ended it with the last copy of its data.
+#[test]
+fn rejecting_the_wal_of_a_restored_member_takes_little_memory() {
+    const WAL_MIB: u64 = 120;
+    let scratch = tempfile::tempdir().unwrap();
+    let mut cluster = start(1, scratch.path());
+    let snapshot = cluster.save(scratch.path());
+    cluster.member_mut(0).stop();
+    cluster.restore(0, &snapshot);
+    let member = cluster.member_mut(0);
+    member.start_again();
+    runtime().block_on(async {
+        let link = Link::new(&member.client_url());
+        for _ in 0..WAL_MIB {
+            link.call(DeleteRangeRequest { key: vec![1; 1 << 20].into(), ..<_>::default() }).await.unwrap();
+        }
+    });
+    member.stop();
+    fs::remove_file(member.data_dir().join("member/snap/db")).unwrap();
+    member.launch();
+    let (status, deadline) = (format!("/proc/{}/status", member.pid()), Instant::now() + PATIENCE);
+    let mut peak_kib = 0;
+    // The line disappears when the process exits.
+    while let Some((_, rest)) = fs::read_to_string(&status).unwrap().split_once("VmHWM:") {
+        peak_kib = rest.split_whitespace().next().unwrap().parse().unwrap();
+        assert!(Instant::now() < deadline, "the member does not exit");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    assert_eq!(member.wait(PATIENCE), Some(1));
+    assert!((1..WAL_MIB << 10).contains(&peak_kib), "{peak_kib} KiB");
 }
 
 #[test]

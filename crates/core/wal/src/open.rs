@@ -197,6 +197,8 @@ struct Snapshots {
     /// Whether no entry has followed the last record yet.
     is_last: bool,
     highest_entry: u64,
+    /// No entry up to this index is missing.
+    contiguous_to: u64,
 }
 
 impl Snapshots {
@@ -231,6 +233,9 @@ impl Snapshots {
             }
         }
         self.highest_entry = self.highest_entry.max(index);
+        if index == self.contiguous_to + 1 {
+            self.contiguous_to = index;
+        }
         let has_taken = |last: &walpb::Snapshot| {
             last.index.unwrap_or(0).checked_add(1) == Some(index) && last.term.unwrap_or(0) <= term
         };
@@ -257,6 +262,8 @@ pub struct Survey {
     pub snapshots: Vec<walpb::Snapshot>,
     /// The highest index of any entry or of these snapshots. The raft log ends at or below it.
     pub highest_index: u64,
+    /// Whether the segments that were read have an entry for every index from 1 to `highest_index`.
+    pub has_every_entry: bool,
     /// The newest segment.
     pub last_segment: PathBuf,
     /// The offset at which its last valid record ends.
@@ -288,11 +295,13 @@ pub fn survey_from(disk: &dyn Disk, dir: &Path, index: u64) -> Result<Survey> {
 }
 
 fn survey_of(disk: &dyn Disk, dir: &Path, names: &[SegmentName], skipped: usize) -> Result<Survey> {
-    let (Snapshots { mut records, commit, highest_entry, .. }, reader) =
+    let (Snapshots { mut records, commit, highest_entry, contiguous_to, .. }, reader) =
         read_snapshots(disk, dir, &names[skipped..])?;
     records.retain(|snapshot| snapshot.index.unwrap_or(0) <= commit);
+    let highest_index = records.iter().map(walpb::Snapshot::index).fold(highest_entry, u64::max);
     Ok(Survey {
-        highest_index: records.iter().map(walpb::Snapshot::index).fold(highest_entry, u64::max),
+        highest_index,
+        has_every_entry: contiguous_to == highest_index,
         snapshots: records,
         last_segment: reader.source().path.clone(),
         end: reader.offset(),

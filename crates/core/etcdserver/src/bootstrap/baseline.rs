@@ -29,7 +29,10 @@ const VALUES_BYTES_MAX: u64 = 512 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mismatch {
     /// Only values differ. That can also be corruption from the time before the database had checksums.
-    Values,
+    Values {
+        /// The index at which they were compared.
+        applied: u64,
+    },
     /// The database had another history.
     History {
         /// The entries up to this index are not part of it.
@@ -112,7 +115,7 @@ impl Baseline {
                 return other_history;
             }
             if replayed.values_crc != recorded.values_crc {
-                return Ok(Some(Mismatch::Values));
+                return Ok(Some(Mismatch::Values { applied: recorded.applied }));
             }
         }
         Ok(None)

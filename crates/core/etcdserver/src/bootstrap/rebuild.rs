@@ -22,6 +22,7 @@ use bytes::Bytes;
 use disk::{Disk, OpenMode};
 use mvcc::{CompactionProgress, RangeEnd, RangeQuery, Store};
 use prost::Message;
+use wal::segment::SegmentName;
 
 use super::baseline;
 use super::{Error, open_and_read, snapshot_file_after};
@@ -108,22 +109,17 @@ pub(super) fn contiguous_history(
     config: &Config,
     survey: &wal::Survey,
 ) -> Result<Option<History>, Error> {
-    let dir = config.wal_path();
-    let read = wal::read(disk, &dir, &walpb::Snapshot::default()).and_then(|replay| {
-        let records =
-            if survey.is_partial { wal::snapshot_records(disk, &dir)? } else { survey.snapshots.clone() };
-        Ok((replay, records))
-    });
-    let (replay, records) = match read {
-        Ok(read) => read,
-        // A segment is purged or corrupt, or a snapshot from a leader has left a gap.
+    let (replay, records) = match read_unless_incomplete(disk, &config.wal_path(), survey) {
+        Ok(Some(read)) => read,
+        Ok(None) => return Ok(None),
+        // A segment is missing or corrupt.
         Err(error) if error.is_data_fault() => return Ok(None),
         Err(error) => return Err(error.into()),
     };
     let mut newest = 0;
     for record in records.iter().filter(|record| record.index() > 0) {
         let entry = usize::try_from(record.index() - 1).ok().and_then(|at| replay.entries.get(at));
-        if record.term() <= BOOTSTRAP_TERM || entry.is_none_or(|entry| entry.term() != record.term()) {
+        if entry.is_none_or(|entry| entry.term() != record.term()) {
             return Ok(None);
         }
         newest = newest.max(record.index());
@@ -142,6 +138,25 @@ pub(super) fn contiguous_history(
         learners: membership.outcomes,
         snapshot_index: newest,
     }))
+}
+
+/// All entries and snapshot records. What a survey can rule out comes first, because the entries need as much memory as
+/// the WAL, and the kernel may then kill a member whose open database is the last copy.
+fn read_unless_incomplete(
+    disk: &dyn Disk,
+    dir: &Path,
+    survey: &wal::Survey,
+) -> wal::Result<Option<(wal::Replay, Vec<walpb::Snapshot>)>> {
+    if disk.metadata(&dir.join(SegmentName { sequence: 0, index: 0 }.to_string()))?.is_none() {
+        return Ok(None);
+    }
+    let full = if survey.is_partial { wal::survey(disk, dir)? } else { survey.clone() };
+    let is_restored =
+        full.snapshots.iter().any(|record| record.index() > 0 && record.term() <= BOOTSTRAP_TERM);
+    if is_restored || !full.has_every_entry {
+        return Ok(None);
+    }
+    Ok(Some((wal::read(disk, dir, &walpb::Snapshot::default())?, full.snapshots)))
 }
 
 /// Applies the history to a new database, makes that durable, and returns its temporary path.

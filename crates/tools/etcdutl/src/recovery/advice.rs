@@ -132,7 +132,8 @@ fn alternatives(directory: &Directory, plan: &Plan) -> Vec<Step> {
                     onto that, which may avoid the loss.";
         return vec![Step::Text(text.to_owned())];
     }
-    let is_all_in_database = plan.origin == Origin::Database
+    let has_other_values = plan.losses.contains(&Loss::OtherValues);
+    let is_all_in_database = (plan.origin == Origin::Database || has_other_values)
         && directory.database.intact().is_some_and(|database| database.revision == plan.revision());
     let Some(local) =
         plan.membership.local.as_ref().filter(|local| is_all_in_database && !local.name.is_empty())
@@ -153,9 +154,12 @@ fn alternatives(directory: &Directory, plan: &Plan) -> Vec<Step> {
         for_shell(&local.peer_urls.join(",")),
         timestamp(SystemTime::now())
     );
-    let text = "Alternatively, restore the database by itself, which keeps the same keys, and start the member with the new \
-         directory as its --data-dir and without --wal-dir:";
-    vec![Step::Text(text.to_owned()), Step::Alternative(command)]
+    let kept = if has_other_values { "its own values" } else { "the same keys" };
+    let text = format!(
+        "Alternatively, restore the database by itself, which keeps {kept}, and start the member with the new \
+         directory as its --data-dir and without --wal-dir:"
+    );
+    vec![Step::Text(text), Step::Alternative(command)]
 }
 
 fn unidentified(directory: &Directory, membership: &Membership) -> Vec<Step> {

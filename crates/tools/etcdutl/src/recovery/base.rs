@@ -79,20 +79,16 @@ pub(super) fn candidates(
         None if !directory.log.segments.is_empty() => baseline::check(&*disk(), &directory.config),
         _ => Ok(None),
     };
-    let mut foreign_until = 0;
-    match mismatch.map_err(Exit::error)? {
-        _ if directory.log.is_restored => {
-            (empty.losses, empty.lost_changes) = (vec![Loss::RestoredKeys], u64::from(u32::MAX));
-        }
-        Some(Mismatch::History { applied }) => {
-            (empty.losses, empty.lost_changes) = (vec![Loss::CopiedKeys], u64::from(u32::MAX));
-            foreign_until = applied;
-        }
-        // If the database is readable, the diagnosis has compared it with the WAL, and reports the values as corrupt.
-        Some(Mismatch::Values) if directory.database.intact().is_none() => {
-            empty.losses = vec![Loss::OtherValues];
-        }
-        Some(Mismatch::Values) | None => {}
+    let mismatch = mismatch.map_err(Exit::error)?.filter(|_| !directory.log.is_restored);
+    // The member has served that data, even if it came from corruption.
+    let unlogged = mismatch.map(|mismatch| match mismatch {
+        Mismatch::History { applied } => (Loss::CopiedKeys, applied),
+        Mismatch::Values { applied } => (Loss::OtherValues, applied),
+    });
+    let foreign_until = if let Some(Mismatch::History { applied }) = mismatch { applied } else { 0 };
+    empty.losses.extend(directory.log.is_restored.then_some(Loss::RestoredKeys));
+    if directory.log.is_restored || matches!(mismatch, Some(Mismatch::History { .. })) {
+        empty.lost_changes = u64::from(u32::MAX);
     }
     bases.push(empty);
     for name in directory.snap_names.iter().filter(|name| wal::snap::parse_db_file_name(name).is_some()) {
@@ -103,6 +99,10 @@ pub(super) fn candidates(
     }
     if let Some(path) = snapshot {
         bases.push(given(directory, path)?);
+    }
+    if let Some((loss, applied)) = unlogged {
+        let may_predate = |base: &&mut Base| base.origin == Origin::Empty || base.applied < applied;
+        bases.iter_mut().filter(may_predate).for_each(|base| base.losses.push(loss.clone()));
     }
     if diagnosis.distrusts_database() && directory.config.db_path().exists() {
         bases.extend(salvage::readable_pages(directory, foreign_until)?);

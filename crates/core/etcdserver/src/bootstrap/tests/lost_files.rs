@@ -88,6 +88,12 @@ fn a_database_from_a_restore_or_a_leader_is_not_rebuilt() {
 }
 
 #[test]
+fn a_survey_shows_missing_entries_without_loading_the_others() {
+    assert!(!survey(&unpack("datadir-learner-by-snapshot-3.5.1")).has_every_entry);
+    assert!(survey(&stopped(&snapshotting(), 20_000)).has_every_entry);
+}
+
+#[test]
 fn a_database_is_not_rebuilt_from_a_wal_that_has_lost_entries() {
     type Damage = fn(&MemDisk, &wal::Survey);
     fn last(disk: &MemDisk, survey: &wal::Survey) -> Box<dyn disk::File> {
@@ -170,7 +176,7 @@ fn a_database_that_was_copied_in_is_not_rebuilt() {
         }
         let found = check(&disk, &config).unwrap();
         assert_eq!(matches!(found, Some(Mismatch::History { .. })), prefix == "other", "{found:?}");
-        assert_eq!(found == Some(Mismatch::Values), value_len == 11);
+        assert_eq!(matches!(found, Some(Mismatch::Values { .. })), value_len == 11);
 
         let corrupt = disk.snapshot_after_kill();
         corrupt.open(Path::new(DB), OpenMode::ReadWrite, 0).unwrap().write_all_at(&[0xaa; 8192], 0).unwrap();
