@@ -70,6 +70,7 @@ mod tls;
 mod top;
 mod unreadable;
 mod usage;
+mod v2_data;
 mod watchers;
 mod withdrawal;
 mod working_directory;

@@ -278,7 +278,7 @@ const CLUSTERING: &[Flag] = &[
     Flag { name: "pre-vote", yaml: Some("pre-vote"), kind: Kind::Bool, default: "true", shown: "'true'", help: "Hold a pre-vote before an election, so that a member increments its term only if it can win." },
     Flag { name: "auto-compaction-retention", yaml: Some("auto-compaction-retention"), kind: Kind::Text, default: "0", shown: "'0'", help: "How much history auto-compaction retains (0 disables auto-compaction)." },
     Flag { name: "auto-compaction-mode", yaml: Some("auto-compaction-mode"), kind: Kind::Text, default: "periodic", shown: "'periodic'", help: "Unit of --auto-compaction-retention: 'periodic' for a duration, or 'revision' for a number of revisions." },
-    Flag { name: "v2-deprecation", yaml: Some("v2-deprecation"), kind: Kind::V2Deprecation, default: "", shown: "'write-only'", help: "Deprecation stage of the v2 store. It is always write-only." },
+    Flag { name: "v2-deprecation", yaml: Some("v2-deprecation"), kind: Kind::V2Deprecation, default: "", shown: "'write-only'", help: "Deprecation stage of the v2 store. 'write-only-skip-check' or 'write-only-drop-data' starts a member on a data directory with v2 keys, and erases them." },
 ];
 
 #[rustfmt::skip]

@@ -14,15 +14,18 @@
 //!    members at that index.
 //! 5. A lost database is rebuilt from the WAL if that provably holds every entry (`rebuild.rs`).
 //! 6. A directory that cannot be trusted is refused with an explanation. Nothing is guessed.
+//! 7. A directory with data of the v2 API is rejected before any file changes (`v2_data.rs`).
 
 mod alone;
 pub mod baseline;
 mod error;
 mod founding;
 mod joining;
+pub mod last_writer;
 pub(crate) mod rebuild;
 pub(crate) mod reconcile;
 pub(crate) mod second_wal;
+pub mod v2_data;
 pub(crate) mod versions;
 
 use std::path::{Path, PathBuf};
@@ -177,7 +180,7 @@ pub fn create(disk: &Arc<dyn Disk>, config: &Config, options: &StorageOptions) -
         conf_state: raftpb::ConfState::default(),
         ..Start::default()
     };
-    let report = Report {
+    let mut report = Report {
         member_id: founding.local_id,
         cluster_id: founding.cluster_id,
         commit_index: start.hard_state.commit(),
@@ -186,6 +189,7 @@ pub fn create(disk: &Arc<dyn Disk>, config: &Config, options: &StorageOptions) -
         ..report
     };
     let cluster = Cluster::new(founding.cluster_id, founding.local_id);
+    last_writer::mark(&**disk, config, &cluster, &mut report);
     let learners = LearnerOutcomes::default();
     Ok(Recovered { wal, db, store, attachments: restored.attachments, cluster, learners, start, report })
 }
@@ -210,6 +214,7 @@ fn read_directory(
     options: &StorageOptions,
     report: &mut Report,
 ) -> Result<Recovered, Error> {
+    v2_data::check(&**disk, config, report)?;
     report.cleaned = prepare_directories(&**disk, config)?;
     second_wal::check(&**disk, config)?;
     let survey = survey_wal(&**disk, config)?;
@@ -264,6 +269,7 @@ fn read_directory(
     baseline::update(&**disk, config, (&db, &store), report)?;
     // Only now, so that a start that fails leaves the checksums of the previous database.
     db.save_checksums()?;
+    last_writer::mark(&**disk, config, &cluster, report);
     let report = Report::default();
     Ok(Recovered { wal, db, store, attachments: restored.attachments, cluster, learners, start, report })
 }

@@ -76,6 +76,8 @@ pub struct Config {
     pub fast_lease_keep_alive: bool,
     /// Whether the pages of the database have checksums.
     pub checksums: bool,
+    /// Whether to start on a directory with data of the v2 API, which erases that data.
+    pub discards_v2_data: bool,
     /// Seed of every pseudo-random choice that this member's lanes make.
     pub seed: u64,
 }
@@ -150,6 +152,7 @@ impl Default for Config {
             bcrypt_cost: 10,
             fast_lease_keep_alive: true,
             checksums: true,
+            discards_v2_data: false,
             seed: 0,
         }
     }

@@ -406,6 +406,8 @@ pub struct Outcome {
     pub conf: Vec<(ConfApplied, Result<ConfEffect, &'static str>)>,
     /// Removed members that have published their name and client URLs in vain.
     pub late_attributes: Vec<u64>,
+    /// A client of another member has written through the v2 API.
+    pub ignored_v2_write: bool,
     /// Changes of the tokens that members keep in memory, in order.
     pub tokens: Vec<TokenChange>,
     /// What this member must propose as a consequence (an alarm when the quota is exceeded).

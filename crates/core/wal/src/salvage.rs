@@ -39,6 +39,8 @@ pub struct Damage {
     pub offset: u64,
     /// What is wrong there.
     pub what: String,
+    /// The previous segment, if the damage is a gap between it and this one.
+    pub gap_after: Option<PathBuf>,
 }
 
 /// How the newest segment ends.
@@ -193,6 +195,9 @@ impl Salvage {
         let mut run = Run::decode(bytes, 0, 0);
         if run.first_crc.is_some_and(|first| crc != 0 && first != crc) {
             self.note_damage(path, 0, "the records before this segment are missing".to_owned());
+            // A checksum other than 0 comes from a previous segment.
+            let previous = path.with_file_name(self.segments[self.contents.len() - 2].to_string());
+            self.damage.last_mut().expect("it was just noted").gap_after = Some(previous);
         }
         let mut effort = bytes.len().saturating_mul(SEARCH_EFFORT);
         loop {
@@ -226,7 +231,7 @@ impl Salvage {
     }
 
     fn note_damage(&mut self, path: &Path, offset: usize, what: String) {
-        self.damage.push(Damage { path: path.to_path_buf(), offset: offset as u64, what });
+        self.damage.push(Damage { path: path.to_path_buf(), offset: offset as u64, what, gap_after: None });
         self.may_lack_hard_state = true;
         self.is_after_damage = true;
     }

@@ -10,6 +10,7 @@ use cli::{Exit, err};
 use disk::Disk;
 use disk::os::OsDisk;
 use etcdserver::Config;
+use etcdserver::bootstrap::last_writer;
 use gotext::{quantity, quote};
 use mvcc::Revision;
 use prost::Message;
@@ -69,7 +70,9 @@ pub fn open(path: &Path, read_only: bool, wait: Duration) -> Result<Db, Exit> {
 /// [`open`] for the database of a member. If that has checksums, it is verified against them, and they are kept up to
 /// date.
 pub fn open_member(config: &Config, read_only: bool, wait: Duration) -> Result<Db, Exit> {
-    let checksums = Some(config.derived_dir()).filter(|dir| dir.exists());
+    // After a rollback they are stale, and a commit with checksums would hide from the next start that etcd 3.5 has run.
+    let is_upstreams = !read_only && last_writer::may_be_before_3_6(&*disk(), config).map_err(Exit::error)?;
+    let checksums = Some(config.derived_dir()).filter(|dir| dir.exists() && !is_upstreams);
     open_with(&config.db_path(), &Options { read_only, checksums, ..Options::default() }, wait)
 }
 

@@ -17,6 +17,7 @@ mod inspect;
 mod judge;
 mod refusals;
 mod requests;
+mod rollback;
 mod scenarios;
 mod server;
 mod tool;
@@ -119,7 +120,7 @@ fn check_agrees_with_a_real_start_and_its_remedies_keep_the_data() {
     let filter = std::env::var("DAMAGE_CASES").ok();
 
     let mut cases = cluster::cases();
-    cases.extend(scenarios::cases(&own, &upstream));
+    cases.extend(scenarios::cases(&own, &upstream).into_iter().chain(rollback::cases()));
     let purged = own.iter().find(|fixture| fixture.origin == Origin::Purged).unwrap();
     cases.extend(copied::cases().into_iter().chain(requests::cases(purged)).chain(refusals::cases(purged)));
     cases.extend(upstream.iter().chain(&own[1..3]).flat_map(essentials));

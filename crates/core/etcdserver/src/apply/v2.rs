@@ -5,7 +5,7 @@ use api::etcdserverpb as pb;
 use serde::Deserialize;
 
 use super::{Applier, Context, Error, Failure, Turn};
-use crate::membership::{VERSION_PATH, v2_member_of_attributes_path};
+use crate::membership::{VERSION_PATH, is_v2_client_write, v2_member_of_attributes_path};
 
 /// The value of a request that publishes member attributes.
 #[derive(Deserialize)]
@@ -19,6 +19,7 @@ struct Attributes {
 impl Applier {
     pub(super) fn v2_request(&mut self, at: Context<'_>, out: &mut Turn<'_>) -> Result<(), Failure> {
         let request: pb::Request = super::decode(at)?;
+        out.ignored_v2_write |= is_v2_client_write(&request);
         if request.method() != "PUT" {
             return Ok(());
         }

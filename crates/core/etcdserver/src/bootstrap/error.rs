@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use api::version::Minor;
 use mvcc::schema::Bucket;
 
+use super::v2_data::V2Data;
 use crate::apply;
 use crate::membership::Fault;
 use crate::raft::Error::AppliedOutOfRange;
@@ -112,6 +113,8 @@ pub enum Error {
         /// The later error.
         error: Box<Error>,
     },
+    /// A start would erase data of the v2 API.
+    V2Data(V2Data),
     /// A newer release wrote the database.
     StorageVersion(String),
     /// The cluster version is newer than this member.
@@ -184,6 +187,9 @@ impl fmt::Display for Error {
                  database instead (etcdutl snapshot restore --skip-hash-check)"
             ),
             Error::AfterRepair { error, .. } => error.fmt(f),
+            Error::V2Data(data) => {
+                write!(f, "{data}, which Mainstay would erase. No file was changed. {}", V2Data::REMEDY)
+            }
             Error::StorageVersion(text) => write!(f, "version {text:?} is not supported"),
             Error::LowerThanCluster { server, cluster } => write!(
                 f,
@@ -224,6 +230,7 @@ impl Error {
             | Error::Founding(_)
             | Error::Directory(_)
             | Error::NoVote(..)
+            | Error::V2Data(_)
             | Error::StorageVersion(_)
             | Error::LowerThanCluster { .. } => false,
         }

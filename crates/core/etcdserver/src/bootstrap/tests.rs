@@ -20,6 +20,7 @@ mod install;
 mod lost_files;
 mod machine;
 mod repair;
+mod v2_data;
 
 fn start(disk: &MemDisk, config: &Config) -> Machine {
     Machine::start(disk, config, 0).unwrap_or_else(|e| panic!("{e:?}"))

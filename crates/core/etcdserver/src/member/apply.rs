@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use super::{Effect, Error, Member, Pulse, Report, Watch};
 use crate::apply::reply::Reply;
 use crate::effect::{Committed, Outcome, RaftInput};
+use crate::membership::V2Membership;
 use crate::now::Now;
 
 impl Member {
@@ -17,6 +18,9 @@ impl Member {
         if let Some(snapshot) = &committed.snapshot {
             let at =
                 snapshot.metadata.as_ref().map_or((0, 0), |metadata| (metadata.index(), metadata.term()));
+            self.report_v2_data_if(|| {
+                V2Membership::parse(snapshot.data()).is_ok_and(|it| it.has_user_content)
+            });
             self.waiting.push_front(Committed { snapshot: None, entries: committed.entries });
             self.install(at);
             return Ok(());
@@ -56,6 +60,8 @@ impl Member {
         for member in outcome.late_attributes.drain(..) {
             self.report(Report::LateAttributes(member));
         }
+        let ignored_v2_write = std::mem::take(&mut outcome.ignored_v2_write);
+        self.report_v2_data_if(|| ignored_v2_write);
         if std::mem::take(&mut outcome.cluster_changed) {
             self.tell_versions(now)?;
         }

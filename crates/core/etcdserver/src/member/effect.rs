@@ -238,6 +238,8 @@ pub enum Report {
     ConfApplied(ConfApplied, Result<ConfEffect, &'static str>),
     /// This member has published its name and client URLs in vain: it was removed before they were applied.
     LateAttributes(u64),
+    /// The cluster has data of the v2 API, which this member does not store. It is reported once.
+    V2Data,
     /// The cluster version has changed.
     ClusterVersion {
         /// The previous version; `None` if there was none.

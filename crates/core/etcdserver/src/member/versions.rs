@@ -18,11 +18,12 @@ pub(super) struct Versions {
     cluster: Option<Version>,
     /// Whether a downgrade was under way when raft was last told.
     is_downgrading: bool,
+    has_reported_v2_data: bool,
 }
 
 impl Versions {
     pub(super) fn new(cluster: Option<Version>) -> Versions {
-        Versions { lowest_server: None, cluster, is_downgrading: false }
+        Versions { lowest_server: None, cluster, is_downgrading: false, has_reported_v2_data: false }
     }
 }
 
@@ -56,6 +57,13 @@ impl Member {
             self.migrate_storage(now, version);
         }
         Ok(())
+    }
+
+    pub(super) fn report_v2_data_if(&mut self, is_found: impl FnOnce() -> bool) {
+        if !self.versions.has_reported_v2_data && is_found() {
+            self.versions.has_reported_v2_data = true;
+            self.report(Report::V2Data);
+        }
     }
 
     /// Makes the storage version follow the cluster version. It is one key, written with the next batch.

@@ -19,4 +19,5 @@ pub use cluster::{Cluster, ConfEffect, Downgrade, Fault};
 pub use conf_state::{conf_state, conf_state_json, parse_conf_state_json};
 pub use member::{ConfContext, Member};
 
+pub(crate) use v2_snapshot::is_v2_client_write;
 pub use v2_snapshot::{V2Membership, VERSION_PATH, v2_attributes_path, v2_member_of_attributes_path};

@@ -11,11 +11,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::etcdserverpb::Request;
 use api::ids;
 use api::raftpb::ConfChange;
 use api::version::Version;
 use bytes::Bytes;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use super::member::{V2Attributes, V2RaftAttributes, read_urls};
 use super::{Cluster, Member};
@@ -31,7 +33,7 @@ pub struct V2Membership {
     pub removed: BTreeSet<u64>,
     /// The cluster version.
     pub version: Option<Version>,
-    /// Whether the store holds data of v2 clients. 3.6 refuses such a store, and nothing serves this data.
+    /// Whether the store holds keys, users or roles of v2 clients. 3.6 refuses such a store, and nothing serves this data.
     pub has_user_content: bool,
 }
 
@@ -48,10 +50,45 @@ pub fn v2_member_of_attributes_path(path: &str) -> Option<u64> {
 /// The path of the v2 request with which releases up to 3.5 set the cluster version.
 pub const VERSION_PATH: &str = "/0/version";
 
+/// Whether a v2 request changes keys, users or roles. Members themselves write only below `/0`.
+pub(crate) fn is_v2_client_write(request: &Request) -> bool {
+    matches!(request.method(), "PUT" | "POST" | "DELETE") && !request.path().starts_with("/0/")
+}
+
 #[derive(Debug, Deserialize)]
 struct Store {
     #[serde(rename = "Root")]
-    root: Option<Node>,
+    root: Option<Root>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Root {
+    #[serde(rename = "Children")]
+    trees: Option<Trees>,
+}
+
+/// The contents of keys are skipped, because they can be nested deeper than the parser allows.
+#[derive(Debug, Deserialize)]
+struct Trees {
+    #[serde(rename = "0")]
+    cluster: Option<Node>,
+    #[serde(rename = "1")]
+    keys: Option<Directory<IgnoredAny>>,
+    /// Its directories of users and roles remain when they are empty.
+    #[serde(rename = "2")]
+    auth: Option<Directory<Directory<IgnoredAny>>>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Directory<T> {
+    #[serde(rename = "Children")]
+    children: Option<BTreeMap<String, T>>,
+}
+
+impl<T> Directory<T> {
+    fn children(&self) -> impl Iterator<Item = &T> {
+        self.children.iter().flat_map(BTreeMap::values)
+    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -90,9 +127,10 @@ impl V2Membership {
             return Ok(found);
         }
         let store: Store = serde_json::from_slice(bytes).map_err(|e| e.to_string())?;
-        let Some(root) = store.root else { return Ok(found) };
-        found.has_user_content = root.child("1").is_some_and(|node| node.entries().next().is_some());
-        let Some(cluster) = root.child("0") else { return Ok(found) };
+        let Some(trees) = store.root.and_then(|root| root.trees) else { return Ok(found) };
+        let mut client_data = trees.keys.iter().chain(trees.auth.iter().flat_map(Directory::children));
+        found.has_user_content = client_data.any(|directory| directory.children().next().is_some());
+        let Some(cluster) = &trees.cluster else { return Ok(found) };
         for (name, node) in cluster.child("members").iter().flat_map(|node| node.entries()) {
             let member = parse_member(name, node)?;
             found.members.insert(member.id, member);
@@ -324,6 +362,15 @@ mod tests {
     fn data_of_v2_clients_is_noticed_and_malformed_json_refused() {
         let with = r#"{"Root":{"Children":{"1":{"Children":{"foo":{"Value":"bar"}}}}}}"#;
         assert!(V2Membership::parse(with.as_bytes()).unwrap().has_user_content);
+        let deep = format!("{}{{}}{}", r#"{"Children":{"d":"#.repeat(200), "}}".repeat(200));
+        for (tree, node, is_data) in [
+            ("1", deep.as_str(), true),
+            ("2", r#"{"Children":{"users":{"Children":{"root":{}}}}}"#, true),
+            ("2", r#"{"Children":{"enabled":{"Children":null},"users":{"Children":{}}}}"#, false),
+        ] {
+            let json = format!(r#"{{"Root":{{"Children":{{"{tree}":{node}}}}}}}"#);
+            assert_eq!(V2Membership::parse(json.as_bytes()).unwrap().has_user_content, is_data, "{node}");
+        }
         assert_eq!(V2Membership::parse(b"").unwrap(), V2Membership::default());
         assert!(V2Membership::parse(b"{").is_err());
         let bad = r#"{"Root":{"Children":{"0":{"Children":{"members":{"Children":{"xyz":{}}}}}}}}"#;

@@ -132,6 +132,10 @@ fn is_forced(applied: u64, newest: u64, count: u64) -> bool {
     applied.saturating_sub(newest) <= count
 }
 
+const V2_DATA: &str = "the cluster has data of the v2 API, which this member does not store";
+const V2_DATA_REMEDY: &str = "If clients still use the v2 API, remove this member from the cluster, because its raft \
+                              snapshots erase their keys on other members too";
+
 impl Shared {
     /// Logs what the member reports about its work.
     pub(crate) fn report(&self, report: &Report) {
@@ -144,6 +148,7 @@ impl Shared {
             }
             Report::ConfApplied(_, told) => self.conf_line(told),
             Report::LateAttributes(member) => self.late_attributes_line(*member),
+            Report::V2Data => logger.warn(V2_DATA, &[("remedy", V2_DATA_REMEDY.into())]),
             Report::ClusterVersion { before, now, is_own } => {
                 self.cluster_version_lines(*now, *before, *is_own);
             }

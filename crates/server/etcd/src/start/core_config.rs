@@ -50,6 +50,8 @@ pub(super) fn core_config(config: &Config) -> Result<etcdserver::Config, String>
         bcrypt_cost: lines::bcrypt_cost(config),
         fast_lease_keep_alive: config.gate("FastLeaseKeepAlive"),
         checksums: config.special.database_checksums,
+        discards_v2_data: (config.raw.text("v2-deprecation").split(','))
+            .any(|stage| matches!(stage, "write-only-skip-check" | "write-only-drop-data")),
         seed,
     })
 }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use disk::{Disk, LockKind, OpenMode};
 use etcdserver::Config;
+use etcdserver::bootstrap::last_writer::MARKER_NAME;
 use etcdserver::bootstrap::{self, Recovered, StorageOptions};
 use gotext::os_words;
 use telemetry::logging::Logger;
@@ -41,7 +42,10 @@ fn touch(path: &Path, logger: &Logger) -> Result<(), String> {
             made.map_err(|error| format!("mkdir {}: {}", path.display(), os_words(&error)))?;
         }
     }
-    let probe = std::path::absolute(path).unwrap_or_else(|_| path.to_path_buf()).join(".touch");
+    let probe = std::path::absolute(path).unwrap_or_else(|_| path.to_path_buf()).join(MARKER_NAME);
+    // Upstream's name for the probe is also that of the marker, which must stay. It may belong to root.
+    let is_marker = probe.metadata().is_ok_and(|file| file.len() > 0);
+    let probe = if is_marker { probe.with_extension("tmp") } else { probe };
     let written = File::options().write(true).create(true).truncate(true).mode(0o600).open(&probe);
     match written.and_then(|_| remove_probe(&probe)) {
         // A member must start on a full disk, so that the user can free space.

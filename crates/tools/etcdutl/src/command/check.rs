@@ -34,7 +34,8 @@ Findings:
   wal-truncated       The WAL lacks entries that were committed.
   wal-torn            The last write is incomplete. The next start discards it.
   snap-corrupt        A .snap file cannot be read. A start does not need it.
-  snapshot-corrupt    A snapshot file is corrupt.",
+  snapshot-corrupt    A snapshot file is corrupt.
+  v2-data             etcd 3.4 or 3.5 has left data of the v2 API, which Mainstay would erase.",
     flags: &[WAL_DIR, Flag::text("name", "", "the member's name; needed only if its WAL is lost")],
     is_new: true,
     run: Some(run),
@@ -152,7 +153,7 @@ fn check_directory(invocation: &Invocation, path: &Path, bases: &[PathBuf]) -> R
     let (ids, name) = (directory.ids(), optional(invocation, "name"));
     let mut report = Report {
         path: path.to_owned(),
-        starts: diagnosis.started_with.is_some(),
+        starts: diagnosis.started_with.is_some() && diagnosis.v2_data.is_none(),
         position: directory.position(),
         revision: directory.database.intact().map_or(0, |database| database.revision),
         cluster_id: ids.map(|ids| ids.cluster_id()),
@@ -195,7 +196,7 @@ fn check_directory(invocation: &Invocation, path: &Path, bases: &[PathBuf]) -> R
     let Position { term, index } = report.position;
     report.summary.push(format!("raft log: last term {term}, last index {index}"));
     report.has_peers = membership.has_peers();
-    Ok(Report { findings: diagnosis.findings, ..report })
+    Ok(Report { findings: diagnosis.all_findings(), ..report })
 }
 
 fn check_file(path: &Path) -> Result<Report, Exit> {
@@ -226,11 +227,18 @@ impl Report {
         self.findings.iter().all(|finding| finding.severity == Severity::Note)
     }
 
+    fn is_damaged(&self) -> bool {
+        self.findings
+            .iter()
+            .any(|finding| finding.severity == Severity::Error && finding.kind != Kind::V2Data)
+    }
+
     fn text(&self) -> String {
         let is_file = !self.path.is_dir();
         let verdict = match (self.is_ok(), self.starts) {
             (true, _) if self.findings.is_empty() => "intact",
             (true, _) => "usable; the member starts without a repair",
+            (false, _) if !self.is_damaged() => "has v2 data; Mainstay does not start on it",
             (false, _) if is_file => "CORRUPT",
             (false, true) => "CORRUPT; do not start the member",
             (false, false) => "CORRUPT; the member does not start",
@@ -250,7 +258,7 @@ impl Report {
                 );
             }
             (Some(remedy), _) => drop(write!(text, "\n{}", Step::render(&remedy.steps))),
-            (None, _) if self.is_ok() => {}
+            (None, _) if !self.is_damaged() => {}
             (None, _) if is_file => {
                 text += "\nUse another snapshot. If this file is the database of a member, check its data directory instead.\n";
             }
@@ -309,7 +317,8 @@ fn survivor_advice(reports: &[Report]) -> String {
         return String::new();
     }
     // Of equal ones the first is named, and an intact one before a corrupt one.
-    let Some(best) = survivors.iter().rev().max_by_key(|report| (report.position, report.is_ok())) else {
+    let Some(best) = survivors.iter().rev().max_by_key(|report| (report.position, !report.is_damaged()))
+    else {
         return String::new();
     };
     let mut clusters = survivors.iter().filter_map(|report| report.cluster_id);

@@ -62,10 +62,11 @@ fn run(invocation: &Invocation) -> Outcome {
         stop_at_gap: invocation.switch("stop-at-gap"),
         new_cluster: invocation.switch("new-cluster"),
     };
-    let findings = findings_text(&diagnosis.findings);
+    let findings = findings_text(&diagnosis.all_findings());
     if diagnosis.is_ok() && !options.new_cluster {
         let hints = Step::render(&hints_without_repair(&directory, &diagnosis, options)?);
-        return out(format!("{shown} needs no repair: start the member as usual.\n{findings}{hints}"));
+        let next = if diagnosis.v2_data.is_none() { ": start the member as usual" } else { "" };
+        return out(format!("{shown} needs no repair{next}.\n{findings}{hints}"));
     }
     out(if findings.is_empty() {
         format!("{shown}: intact\n\n")

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use cli::Exit;
 use cli::progress::Busy;
+use etcdserver::bootstrap::v2_data::{self, V2Data};
 use etcdserver::membership::Member;
 use wal::salvage::End;
 use wal::segment::SegmentName;
@@ -38,6 +39,7 @@ kinds! {
     WalTorn = "wal-torn",
     SnapCorrupt = "snap-corrupt",
     SnapshotCorrupt = "snapshot-corrupt",
+    V2Data = "v2-data",
 }
 
 impl Kind {
@@ -74,6 +76,8 @@ pub(crate) struct Diagnosis {
     pub(crate) findings: Vec<Finding>,
     /// The members that a start would know; `None` if it fails.
     pub(crate) started_with: Option<Vec<Member>>,
+    /// It prevents a start, but is no damage, so the other fields do not consider it.
+    pub(crate) v2_data: Option<V2Data>,
 }
 
 impl Diagnosis {
@@ -83,7 +87,8 @@ impl Diagnosis {
             Start::Succeeds { members, .. } => Some(members.clone()),
             Start::Fails(_) => None,
         };
-        let mut diagnosis = Diagnosis { findings: Vec::new(), started_with };
+        let v2_data = v2_data::find(&*disk(), &directory.config).map_err(Exit::error)?;
+        let mut diagnosis = Diagnosis { findings: Vec::new(), started_with, v2_data };
         diagnosis.examine_database(directory, &start)?;
         diagnosis.examine_wal(directory, &start);
         diagnosis.examine_snap_files(directory)?;
@@ -103,6 +108,16 @@ impl Diagnosis {
     /// Whether the member starts and serves the right data.
     pub(crate) fn is_ok(&self) -> bool {
         self.findings.iter().all(|finding| finding.severity == Severity::Note)
+    }
+
+    /// The findings, including the one about v2 data.
+    pub(crate) fn all_findings(&self) -> Vec<Finding> {
+        let v2_data = self.v2_data.iter().map(|data| Finding {
+            kind: Kind::V2Data,
+            severity: Severity::Error,
+            message: format!("{data}, which Mainstay would erase. {}", V2Data::REMEDY),
+        });
+        self.findings.iter().cloned().chain(v2_data).collect()
     }
 
     /// Whether the database cannot be used as it is.
@@ -172,13 +187,19 @@ impl Diagnosis {
             let message = format!("the WAL ends at entry {last}, but a snapshot was taken at entry {known}");
             self.error(Kind::WalTruncated, message);
         }
-        let (superseded, damage): (Vec<_>, Vec<_>) =
-            log.damage.iter().partition(|place| is_superseded(&dir, &place.path, start));
+        let (superseded, damage): (Vec<_>, Vec<_>) = (log.damage.iter())
+            .partition(|place| is_superseded(&dir, place.gap_after.as_ref().unwrap_or(&place.path), start));
         if let Some(newest) = superseded.last() {
+            let problem = match &newest.gap_after {
+                Some(path) => format!(
+                    "the records after {} are missing, but a start does not need them",
+                    path.display()
+                ),
+                None => format!("{} is corrupt, but a start does not need it", newest.path.display()),
+            };
             let message = format!(
-                "{} is corrupt, but a start does not need it. Upstream etcd does not start until this segment and \
-                 all older ones are purged or moved out of the directory",
-                newest.path.display()
+                "{problem}. Upstream etcd does not start until this segment and all older ones are purged or moved \
+                 out of the directory"
             );
             self.note(Kind::WalCorrupt, message);
         }
@@ -217,7 +238,8 @@ impl Diagnosis {
         }
         if !corrupt.is_empty() {
             let message = format!(
-                "{} cannot be read; .snap files hold no keys, and a start does not need them",
+                "{} cannot be read; .snap files hold no v3 keys, and a start does not need them. Upstream etcd \
+                 3.5 and 3.6 may not start without the newest one",
                 corrupt.join(", ")
             );
             self.note(Kind::SnapCorrupt, message);

@@ -49,8 +49,13 @@ impl Directory {
             // A WAL directory that is lost is a finding, but a mistyped path should not look like one.
             dir.parent().filter(|parent| !parent.as_os_str().is_empty()).map_or(Ok(()), exists)?;
         }
-        let config =
-            Config { data_dir: data_dir(path)?, wal_dir, max_learners: usize::MAX, ..Config::default() };
+        let config = Config {
+            data_dir: data_dir(path)?,
+            wal_dir,
+            max_learners: usize::MAX,
+            discards_v2_data: true,
+            ..Config::default()
+        };
         if let (Some(wait), true) = (wait, config.db_path().exists())
             && let Err(exit) = open(&config.db_path(), true, wait)
             && is_in_use(&exit)

@@ -25,6 +25,8 @@ pub(crate) enum Loss {
     CopiedKeys,
     /// The database had the keys of the WAL, but with other values.
     OtherValues,
+    /// No repair carries the v2 store over.
+    V2Data,
     /// Ranges of revisions whose records are unreadable.
     Revisions(Vec<(i64, i64)>),
     /// Unreadable pages before the compact revision, where gaps between revisions are normal.
@@ -99,6 +101,7 @@ impl fmt::Display for Loss {
                 "values, passwords or permissions in which the database differed from the WAL, because it was \
                  corrupt or was copied into this directory",
             ),
+            Loss::V2Data => f.write_str("all keys and users of the v2 API"),
             Loss::Revisions(gaps) => write!(f, "revisions {}, which are in unreadable pages: {EFFECT}", ranges(gaps)),
             Loss::CompactedPages => f.write_str(
                 "keys in unreadable pages that were last changed before the last compaction; keys that were deleted \

@@ -110,6 +110,7 @@ impl Plan {
         }
         plan.add_doubts(directory, options);
         plan.keep_authentication(directory);
+        plan.losses.extend(diagnosis.v2_data.as_ref().map(|_| Loss::V2Data));
         plan.set_storage_version();
         Ok(Some(plan))
     }
