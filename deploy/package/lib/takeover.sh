@@ -108,5 +108,8 @@ take_over() {
     note "found no member in $data, so there is nothing to copy."
     return 0
   fi
+  case "$1" in
+    3.[0-5].*) remember member && printf '%s\n' "$data" "${wal:+$root$wal}" > "$state/member" ;;
+  esac
   emulate "$1" && keep_edited_unit
 }

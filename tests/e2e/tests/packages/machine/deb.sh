@@ -58,6 +58,24 @@ scenario_dpkg_replaces_a_running_member() {
   check test ! -L /etc/systemd/system/multi-user.target.wants/etcd.service
 }
 
+scenario_v2_keys_stop_the_member_until_they_are_discarded() {
+  repack_debian
+  echo ETCD_ENABLE_V2=true >> /etc/default/etcd
+  start_with_v2_key
+  install_like_apt > output
+  check_v2_rejected 'apt install etcd-server' /var/lib/etcd/default
+
+  pkg -r mainstay-etcd
+  pkg -i debian.deb
+  check eventually has_v2_key
+
+  pkg -r etcd-server
+  pkg -i "$server" > output
+  grep -o 'ETCD_V2_DEPRECATION=[a-z-]*' output >> /etc/default/etcd
+  systemctl restart etcd
+  check_taken_over
+}
+
 scenario_apt_replaces_a_member_and_returns_to_debian() {
   repack_debian
   start_with_data

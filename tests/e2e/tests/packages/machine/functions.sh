@@ -34,6 +34,19 @@ check_taken_over() {
   check compgen -G "$copy/member/wal/*.wal"
 }
 
+start_with_v2_key() {
+  start_with_data
+  curl -fsS -XPUT -d value=kept http://127.0.0.1:2379/v2/keys/key
+}
+has_v2_key() { [[ $(curl -s http://127.0.0.1:2379/v2/keys/key) == *kept* ]]; }
+
+# check_v2_rejected COMMAND DATA. The installation, whose output is in the file `output`, names COMMAND as the way back.
+check_v2_rejected() {
+  check not running
+  check grep -q "return to the former etcd.*run: $1" output
+  check diff -r "$copy/member" "$2/member"
+}
+
 # The old release must be able to start on the copy alone.
 check_copy_starts() {
   "$1" --data-dir "$copy" --listen-client-urls http://127.0.0.1:3379 --advertise-client-urls http://127.0.0.1:3379 \

@@ -103,6 +103,20 @@ scenario_a_disabled_service_with_an_edited_unit() {
   check_taken_over
 }
 
+scenario_v2_keys_stop_the_member() {
+  install_fedora
+  echo ETCD_ENABLE_V2=true >> /etc/etcd/etcd.conf
+  systemctl enable etcd
+  start_with_v2_key
+  pkg -U "$server" > output
+  check_v2_rejected 'dnf swap mainstay-etcd etcd' /var/lib/etcd/default.etcd
+
+  pkg -e mainstay-etcd
+  pkg -i build/RPMS/*/etcd-*.rpm
+  eval "$(sed -n 's/.*dnf swap mainstay-etcd etcd && //p' output)"
+  check eventually has_v2_key
+}
+
 scenario_the_old_package_is_erased_first() {
   install_fedora
   start_with_data
