@@ -187,9 +187,7 @@ impl fmt::Display for Error {
                  database instead (etcdutl snapshot restore --skip-hash-check)"
             ),
             Error::AfterRepair { error, .. } => error.fmt(f),
-            Error::V2Data(data) => {
-                write!(f, "{data}, which Mainstay would erase. No file was changed. {}", V2Data::REMEDY)
-            }
+            Error::V2Data(data) => write!(f, "{data}, which Mainstay would erase. {}", V2Data::REMEDY),
             Error::StorageVersion(text) => write!(f, "version {text:?} is not supported"),
             Error::LowerThanCluster { server, cluster } => write!(
                 f,
