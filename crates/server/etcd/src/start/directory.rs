@@ -21,12 +21,27 @@ const MODE: u32 = 0o700;
 
 /// Makes sure that the directories of a member are there and can be written to. The error is etcd's text.
 pub(super) fn prepare(config: &Config, logger: &Logger) -> Result<(), String> {
+    reject_unfinished_promotion(config)?;
     touch(&config.data_dir, logger).map_err(|why| format!("cannot access data directory: {why}"))?;
     touch(&config.member_dir(), logger).map_err(|why| format!("cannot access member directory: {why}"))?;
     touch(&config.snap_dir(), logger).map_err(|why| {
         let path = config.snap_dir().display().to_string();
         logger.fatal("failed to create snapshot directory", &[("path", path.into()), ("error", why.into())])
     })
+}
+
+/// `etcdctl standby promote` builds the member in `.promoting`. A start before that is complete would serve an empty
+/// cluster.
+fn reject_unfinished_promotion(config: &Config) -> Result<(), String> {
+    let staging = config.data_dir.join(".promoting");
+    let has_unmoved_wal = config.wal_dir.as_ref().is_some_and(|dir| dir.join(".promoting").exists());
+    if has_unmoved_wal || (staging.exists() && !config.member_dir().exists()) {
+        return Err(format!(
+            "the promotion of a standby into {} is not complete; repeat its command, and then start the member",
+            config.data_dir.display()
+        ));
+    }
+    Ok(())
 }
 
 /// Creates a directory, or warns if an existing one is open to others. Then checks that it can be written to.
