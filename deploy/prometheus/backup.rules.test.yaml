@@ -19,6 +19,9 @@ tests:
       - { series: 'mainstay_backup_part_stopped{job="backup", instance="works", part="users"}', values: '0x180' }
       - { series: 'mainstay_backup_part_stopped{job="backup", instance="denied", part="users"}', values: '0x20 1x160' }
       - { series: 'mainstay_backup_recovery_point_timestamp_seconds{job="backup", instance="ahead"}', values: '0+60x20 86400x159' }
+      - { series: 'mainstay_backup_timeline_in_doubt{job="backup", instance="works"}', values: '0x180' }
+      - { series: 'mainstay_backup_timeline_in_doubt{job="backup", instance="emptied"}', values: '0x20 1x160' }
+      - { series: 'mainstay_backup_timeline_unchecked{job="backup", instance="unproven"}', values: '0x20 1x160' }
       - { series: 'up{job="other", instance="unrelated"}', values: '0x180' }
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
@@ -33,6 +36,8 @@ tests:
           - { labels: '{alertname="EtcdBackupDown", instance="exited"}', value: 1 }
           - { labels: '{alertname="EtcdBackupSnapshotOverdue", instance="denied"}', value: 1 }
           - { labels: '{alertname="EtcdBackupAuthUnsaved", instance="denied"}', value: 1 }
+          - { labels: '{alertname="EtcdBackupTimelineInDoubt", instance="emptied"}', value: 1 }
+          - { labels: '{alertname="EtcdBackupTimelineUnchecked", instance="unproven"}', value: 1 }
   - name: no backup has ever run
     interval: 1m
     input_series:

@@ -1,13 +1,13 @@
 //! `checkpoint.json`: what the writer knows about a timeline beyond its snapshots and changes.
 //!
-//! The file is replaced atomically and holds no keys or values. It is advisory: without it a restore yields the same
-//! data, and the writer takes one more full snapshot.
+//! The file is replaced atomically and holds no keys or values. Without it, a restore of the timeline yields
+//! the same data, and the writer takes one more full snapshot.
 
 use serde::{Deserialize, Serialize};
 
 use super::history::Succession;
 use super::parts::Records;
-use super::sample::Sample;
+use super::sample::LegacySample;
 use super::{Full, Life, Store, record};
 use crate::Error;
 
@@ -55,7 +55,10 @@ pub(crate) struct Checkpoint {
     #[serde(default)]
     pub(crate) snapshot_needed: i64,
     pub(crate) succession: Option<Succession>,
-    pub(crate) sample: Option<Sample>,
+    /// Only earlier releases take it.
+    pub(crate) sample: Option<LegacySample>,
+    /// The cluster's raft index has exceeded its revision by at least this.
+    pub(crate) raft_surplus: Option<i64>,
     #[serde(default)]
     pub(crate) parts: Records,
 }

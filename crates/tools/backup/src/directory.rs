@@ -5,9 +5,9 @@
 //! - What root creates gets the repository's owner before it gets its name. So a run as root, even one that is killed,
 //!   never locks a service out of its own repository.
 
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
@@ -63,6 +63,19 @@ impl Drop for NewFile {
     }
 }
 
+/// Creates a directory and those above it, and syncs each new one into its parent. Otherwise a power loss could take
+/// everything that was synced below it.
+pub fn create_durably(directory: &Path, mode: u32) -> io::Result<()> {
+    let directory = std::path::absolute(directory)?;
+    let missing: Vec<&Path> = directory.ancestors().take_while(|path| !path.exists()).collect();
+    DirBuilder::new().recursive(true).mode(mode).create(&directory)?;
+    missing.into_iter().try_for_each(|path| match File::open(parent(path)) {
+        // A directory that may be written but not read cannot be synced.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
+        opened => opened?.sync_all(),
+    })
+}
+
 /// Creates the missing directories above `path`.
 pub(crate) fn create_parents(path: &Path) -> io::Result<()> {
     // A snapshot and a change file can both be the first of a timeline.
@@ -72,7 +85,7 @@ pub(crate) fn create_parents(path: &Path) -> io::Result<()> {
     if directory.try_exists()? {
         return Ok(());
     }
-    fs::create_dir_all(parent(directory))?;
+    create_durably(parent(directory), 0o777)?;
     let (unfinished, ()) = create_unfinished(directory, |path| fs::create_dir(path))?;
     // The owner of the parent could have replaced it with a link.
     let flags = (OFlags::DIRECTORY | OFlags::NOFOLLOW).bits().cast_signed();

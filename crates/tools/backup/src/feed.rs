@@ -6,7 +6,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use api::etcdserverpb::watch_request::RequestUnion;
-use api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use api::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
 use client::{Client, Context, Outgoing, Streaming};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -27,6 +27,8 @@ pub(super) struct Feed {
     /// The server ends the watch once this is dropped.
     _requests: mpsc::Sender<WatchRequest>,
     parts: Parts,
+    /// The id that every response must have.
+    cluster: u64,
 }
 
 /// How a feed begins.
@@ -52,16 +54,16 @@ pub fn now() -> i64 {
 
 impl Feed {
     /// Opens a feed at a revision and waits until it has told `count` changes. They are fewer if nothing comes
-    /// for a while: the revision that `restore --bump-revision` makes has no change. `present` is the revision that
-    /// the cluster has already.
+    /// for a while: the revision that `restore --bump-revision` makes has no change. `header` has the id of the
+    /// cluster, and the revision that it has already.
     pub(super) async fn begin(
         client: &Client,
+        header: &ResponseHeader,
         revision: i64,
         count: usize,
-        present: i64,
     ) -> Result<Begun, Error> {
-        let feed = Feed::open(client, revision, present).await?;
-        let is_long = present - revision >= i64::try_from(count).unwrap_or(i64::MAX);
+        let feed = Feed::open(client, header, revision).await?;
+        let is_long = header.revision - revision >= i64::try_from(count).unwrap_or(i64::MAX);
         let wait = if is_long { HISTORY_WAIT } else { ANSWER_WAIT };
         feed.first(count, wait).await
     }
@@ -71,15 +73,15 @@ impl Feed {
     /// A revision that is also the compact revision may have no change: `--bump-revision` creates such a revision.
     pub(super) async fn begin_at_present(
         client: &Client,
-        present: i64,
+        header: &ResponseHeader,
         is_compacted: bool,
     ) -> Result<Begun, Error> {
         // The first revision is that of an empty store, and has no change.
-        let count = usize::from(present > 1);
+        let count = usize::from(header.revision > 1);
         if is_compacted {
-            Feed::open(client, present, present).await?.first(count, COMPACTED_WAIT).await
+            Feed::open(client, header, header.revision).await?.first(count, COMPACTED_WAIT).await
         } else {
-            Feed::begin(client, present, count, present).await
+            Feed::begin(client, header, header.revision, count).await
         }
     }
 
@@ -95,19 +97,7 @@ impl Feed {
         Ok(Begun::Changes(self, changes))
     }
 
-    /// Asks one endpoint after the other: a learner refuses to be watched, and so does a member that does not follow
-    /// the cluster.
-    async fn open(client: &Client, revision: i64, present: i64) -> Result<Feed, Error> {
-        let mut opened = Feed::open_at_next(client, revision, present).await;
-        for _ in 1..client.endpoints().len() {
-            if opened.is_err() {
-                opened = Feed::open_at_next(client, revision, present).await;
-            }
-        }
-        opened
-    }
-
-    async fn open_at_next(client: &Client, revision: i64, present: i64) -> Result<Feed, Error> {
+    async fn open(client: &Client, header: &ResponseHeader, revision: i64) -> Result<Feed, Error> {
         let every_key = WatchCreateRequest {
             key: "\0".into(),
             range_end: "\0".into(),
@@ -122,7 +112,8 @@ impl Feed {
         let opening = client.duplex(Outgoing(outgoing), Context::none().with_leader());
         let opened = timeout(ANSWER_WAIT, opening).await.unwrap_or(Err(client::Error::DeadlineExceeded));
         let answers = Box::new(opened.map_err(Error::Request)?);
-        Ok(Feed { answers, _requests: requests, parts: Parts { present, rest: None } })
+        let parts = Parts { present: header.revision, rest: None };
+        Ok(Feed { answers, _requests: requests, parts, cluster: header.cluster_id })
     }
 
     /// The next answer. A feed that the server has ended for another reason than a compaction is an error, and
@@ -134,6 +125,10 @@ impl Feed {
             .await
             .map_err(|status| Error::Request(client::Error::of_stream(&status)))?;
         let answer = answer.ok_or(Error::Disrupted(Disruption::WatchClosed))?;
+        // A load balancer may lead to another cluster. The responses of a gRPC proxy may lack the id.
+        if answer.header.is_some_and(|header| ![0, self.cluster].contains(&header.cluster_id)) {
+            return Err(Error::Disrupted(Disruption::OtherCluster));
+        }
         if answer.compact_revision > 0 {
             return Ok(Told::Compacted(answer.compact_revision));
         }

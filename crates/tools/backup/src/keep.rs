@@ -9,6 +9,7 @@
 //!   an empty mount point looks like a new repository.
 //! - Changes that were received are written before the process exits on a signal.
 
+mod doubt;
 mod follow;
 mod ledger;
 pub(super) mod login;
@@ -22,6 +23,7 @@ use std::time::Duration;
 use client::Client;
 use tokio::sync::watch;
 
+use self::doubt::Surroundings;
 use self::follow::Follower;
 use self::recorder::Recorder;
 use super::auth::Method;
@@ -29,17 +31,19 @@ use super::changes::{Change, Fingerprint, Writer};
 use super::checkpoint::Checkpoint;
 use super::encryption::Recipients;
 use super::feed::now;
-use super::history::{Claim, History, decide};
+use super::history::{History, Marked};
 use super::log::{Recurring, log};
 use super::metrics::Metrics;
 use super::policy::{self, Policy, Recorded, Request};
-use super::probe::{Observation, present};
+use super::probe::{Observation, pin, present};
+use super::restore::reader::Timeline;
 use super::resume::{Position, Resume};
 use super::retention::prune;
 use super::sample::Sample;
 use super::schedule::Schedule;
 use super::snapshot::{Saved, Snapshot};
 use super::status::RecoveryPoint;
+use super::survey::Survey;
 use super::{Changes, Life, Store, lives, parts};
 use crate::Error;
 
@@ -49,6 +53,10 @@ const RETRY: Duration = Duration::from_secs(1);
 const FINGERPRINTS: usize = 16;
 /// More than one, because the newest may be dated in the future by a wrong clock.
 const RECENT_SNAPSHOTS: usize = 4;
+
+const RIVAL_WARNING: &str = "Warning: another cluster has also written to this repository since this cluster's backup \
+     began. If that one has replaced this cluster, stop this cluster and its backup. Otherwise give each cluster its \
+     own directory or prefix, and record the timeline that clients use with `etcdctl backup mark`";
 
 /// The flags of `etcdctl backup`.
 #[derive(Clone, Debug)]
@@ -169,9 +177,18 @@ struct Backup<'a> {
     job: Job<'a>,
     /// `None` until the repository's settings were read and, if necessary, updated.
     policy: Option<Policy>,
+    /// The endpoint that is watched.
+    member: Option<Client>,
     life: Life,
     checkpoint: Checkpoint,
     checkpoint_writes: Recurring,
+    sample: Option<Sample>,
+    /// The revision of the sample that was saved last.
+    saved_sample: i64,
+    sample_writes: Recurring,
+    /// The timelines that were considered when the round began.
+    considered: Vec<String>,
+    surroundings: Surroundings,
     /// Which parts had stopped when the checkpoint was last written.
     stopped_parts: [bool; 3],
     recorder: Rc<Recorder<'a>>,
@@ -197,9 +214,15 @@ impl<'a> Backup<'a> {
         Backup {
             job,
             policy: None,
+            member: None,
             life: Life::default(),
             checkpoint: Checkpoint::default(),
             checkpoint_writes: Recurring::default(),
+            sample: None,
+            saved_sample: 0,
+            sample_writes: Recurring::default(),
+            considered: Vec::new(),
+            surroundings: Surroundings::default(),
             stopped_parts: [false; 3],
             recorder: Rc::new(Recorder::new(job, &Life::default(), &Checkpoint::default())),
             term: 0,
@@ -252,13 +275,15 @@ impl<'a> Backup<'a> {
             start = self.start() => start?,
             () = job.stopped() => return Ok(End::Stopped),
         };
-        let Position { life, checkpoint, feed, changes, revision } = position;
+        let Position { life, checkpoint, sample, feed, changes, revision } = position;
+        (self.sample, self.saved_sample) = (sample, 0);
         if life.name != self.life.name {
             self.cancel_snapshot().await;
             self.recorder = Rc::new(Recorder::new(job, &life, &checkpoint));
             self.checkpoint = checkpoint;
         } else {
             self.checkpoint.snapshot_needed = self.checkpoint.snapshot_needed.max(checkpoint.snapshot_needed);
+            self.checkpoint.raft_surplus = checkpoint.raft_surplus;
         }
         self.recorder.recipients.replace(self.recipients().cloned());
         // Earlier releases did not record it.
@@ -285,28 +310,43 @@ impl<'a> Backup<'a> {
         let rejected =
             |conflict| Failure::Fatal(Error::Conflict { repository: store.location().into(), conflict });
         let policy = wanted.request.apply(&known, &lives).map_err(rejected)?;
-        let mut timelines = Vec::new();
+        let (mut timelines, mut loaded) = (Vec::new(), Vec::new());
         for life in lives {
-            let checkpoint = Checkpoint::load(store, &life).await?.checkpoint.unwrap_or_default();
-            timelines.push((life, checkpoint));
+            let found = Checkpoint::load(store, &life).await?;
+            timelines.push((life.clone(), found.checkpoint.clone().unwrap_or_default()));
+            loaded.push(Timeline::new(life, found));
         }
-        let histories: Vec<History> =
-            timelines.iter().map(|(life, checkpoint)| History::of(life, Some(checkpoint))).collect();
-        let claim = if self.has_files() { Claim::Cluster(self.life.cluster) } else { Claim::Latest };
-        if let Some((life, checkpoint)) = decide(&histories, claim).claimed.map(|nth| &timelines[nth]) {
+        let survey = Survey::of(store, &loaded).await?;
+        drop(loaded);
+        self.job.metrics.update(|values| values.note(survey.as_ref()));
+        let histories: &[History] = survey.as_ref().map_or(&[], |survey| &survey.histories);
+        self.considered = histories.iter().map(|history| history.name.clone()).collect();
+        self.surroundings = Surroundings::new(self.considered.clone());
+        let own = histories.iter().position(|history| history.name == self.life.name);
+        if let Some((life, checkpoint)) =
+            own.or(survey.as_ref().map(|it| it.current)).map(|nth| &timelines[nth])
+        {
             // Also while the cluster is unreachable, the metrics show how old the backup is.
             publish(self.job.metrics, &recent_files(life), checkpoint);
         }
         let at = now();
         let header = present(client).await.map_err(Error::Request)?;
+        let (client, header) = pin(client, header).await?;
+        let client = &self.member.insert(client).clone();
         self.term = header.raft_term;
         let method = Method::detect(client).await.map_err(Error::Request)?;
-        let (auth, sample) = (Some(method.read(client).await), Sample::read(client).await.ok());
-        let observation = Observation { at, header: Ok(header), auth, sample };
+        let observation = Observation { at, header: Ok(header), auth: Some(method.read(client).await) };
         let encrypted = policy.recipients.is_some();
         self.adopt(policy, &recorded).await?;
-        let resume = Resume { client, store, header, encrypted };
-        let position = resume.position(timelines, &histories).await?;
+        let marked = survey.as_ref().map_or(&Marked::No, |survey| &survey.marked);
+        let position =
+            Resume { client, store, header, marked, encrypted }.position(timelines, histories).await?;
+        if let Some(Survey { decision, .. }) = &survey
+            && let Some(own) = histories.iter().position(|history| history.name == position.life.name)
+            && decision.best_of(own).is_none_or(|best| decision.live != [best])
+        {
+            log(RIVAL_WARNING);
+        }
         Ok(Start { position, method, observation })
     }
 
@@ -404,6 +444,21 @@ impl<'a> Backup<'a> {
         }
     }
 
+    /// A failure is only logged, because a missing sample at worst begins a timeline after a gap.
+    async fn save_sample(&mut self) {
+        let is_writable = self.has_files() && self.must_have_files().is_ok();
+        let Some(sample) = self.sample.as_ref().filter(|it| is_writable && it.revision != self.saved_sample)
+        else {
+            return;
+        };
+        let failure = sample.save(self.job.store, &self.life).await.err();
+        if failure.is_none() {
+            self.saved_sample = sample.revision;
+        }
+        self.job.metrics.update(|values| values.errors += u64::from(failure.is_some()));
+        self.sample_writes.report("cannot update the sample of keys", failure.as_ref());
+    }
+
     fn collect_parts(&mut self) {
         self.checkpoint.parts.clone_from(&self.recorder.parts.borrow());
     }
@@ -420,6 +475,7 @@ impl<'a> Backup<'a> {
         self.has_pruned = true;
         let snapshot = Snapshot {
             job: self.job,
+            watched: self.member.iter().flat_map(Client::endpoints).collect(),
             life: self.life.without_files(),
             recipients: self.recipients().cloned(),
             auth: self.checkpoint.auth,
@@ -460,6 +516,7 @@ impl<'a> Backup<'a> {
         self.life.full = vec![saved.full];
         self.publish();
         self.save_checkpoint().await;
+        self.save_sample().await;
         Ok(())
     }
 

@@ -19,7 +19,7 @@
 //!
 //! Reading order: this file (names), `changes.rs` (content), `store.rs` and `directory.rs` (where they are), `feed.rs`
 //! (how changes arrive), `keep.rs` (the writer's loop, with `resume.rs`, `snapshot.rs` and `retention.rs`), `past.rs` (how a
-//! revision is found in the files), `history.rs` (which timeline is meant), `parts.rs` (what has stopped), `restore/`
+//! revision is found in the files), `history.rs` and `survey.rs` (which timeline is meant), `parts.rs` (what has stopped), `restore/`
 //! (restoring and verifying).
 
 #![allow(clippy::disallowed_methods, reason = "deadlines, and the times in file names")]
@@ -52,6 +52,7 @@ mod snapshot;
 mod state;
 pub mod status;
 mod store;
+pub mod survey;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -234,38 +235,9 @@ pub fn lives(names: &[String]) -> Vec<Life> {
     lives
 }
 
-/// Whether the later one of two lives took the place of the first. If not, two clusters have their backups in one
-/// place: that of the later life was there before the first life had ended.
-fn took_place(lives: &[Life], first: usize, later: usize) -> bool {
-    let (life, cluster) = (&lives[first], lives[later].cluster);
-    if cluster == life.cluster {
-        return true;
-    }
-    let ended = life.written();
-    lives.iter().all(|other| other.cluster != cluster || other.begun() >= ended)
-}
-
-/// Whether several clusters have their backups in one place.
-fn are_of_several(lives: &[Life]) -> bool {
-    (0..lives.len()).any(|later| (0..later).any(|first| !took_place(lives, first, later)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// Without a word, one of two clusters was restored from the backup of the other.
-    #[test]
-    fn clusters_that_share_a_place_are_told_from_restored_ones() {
-        let life = |begun, cluster, written| Life {
-            full: vec![Full { revision: 1, at: written }],
-            ..Life::new(begun, cluster)
-        };
-        let (one, restored, beside) = (life(10, 1, 20), life(30, 2, 40), life(15, 2, 40));
-        assert!(!are_of_several(&[one.clone(), restored.clone()]));
-        assert!(are_of_several(&[one.clone(), beside]));
-        assert!(are_of_several(&[one, restored, life(50, 1, 60)]));
-    }
 
     #[test]
     fn a_file_that_was_converted_in_place_does_not_hide_the_others() {

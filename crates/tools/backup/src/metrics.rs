@@ -15,6 +15,7 @@ use tokio::sync::Semaphore;
 
 use super::parts::{self, PartStatus};
 use super::status::RecoveryPoint;
+use super::survey::Survey;
 
 /// Further connections wait in the listen queue.
 const CONNECTIONS_MAX: usize = 32;
@@ -30,6 +31,9 @@ pub(super) struct Values {
     /// When the newest full snapshot was taken, in Unix milliseconds; 0 if there is none.
     pub(super) snapshot_ms: i64,
     pub(super) has_unsaved_auth: bool,
+    is_in_doubt: bool,
+    is_unchecked: bool,
+    pub(super) has_failed_survey: bool,
     pub(super) parts: Vec<PartStatus>,
     pub(super) written_bytes: u64,
     pub(super) deleted_files: u64,
@@ -96,7 +100,14 @@ fn respond(path: &str, page: impl Fn() -> String) -> Response<Full<Bytes>> {
     response.headers_mut().insert(CONTENT_TYPE, text);
     response
 }
+
 impl Values {
+    /// Takes the decision between the timelines, if there are any.
+    pub(super) fn note(&mut self, survey: Option<&Survey>) {
+        self.is_in_doubt = survey.is_some_and(|survey| !survey.candidates().is_empty());
+        self.is_unchecked = !self.is_in_doubt && survey.is_some_and(|survey| survey.unchecked.is_some());
+    }
+
     /// The text exposition format.
     fn page(&self) -> String {
         let point = self.recovery_point.unwrap_or_default();
@@ -122,6 +133,16 @@ impl Values {
                 "auth_unsaved",
                 "1 if authentication, users or roles changed after the newest full snapshot.",
                 f64::from(self.has_unsaved_auth),
+            ),
+            metric(
+                "timeline_in_doubt",
+                "1 if the records show that a restore needs --timeline.",
+                f64::from(self.is_in_doubt),
+            ),
+            metric(
+                "timeline_unchecked",
+                "1 if only the data can show whether a restore needs --timeline, or the records cannot be read.",
+                f64::from(self.is_unchecked || self.has_failed_survey),
             ),
             metric("written_bytes_total", "Bytes of snapshots and changes saved.", self.written_bytes as f64),
             metric("deleted_files_total", "Files deleted by the retention.", self.deleted_files as f64),

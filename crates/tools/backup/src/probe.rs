@@ -6,12 +6,13 @@ use std::time::Duration;
 use api::ErrorCode;
 use api::etcdserverpb::{HashKvRequest, HashKvResponse, RangeRequest, ResponseHeader, StatusRequest};
 use client::{Client, Context, Error};
+use futures_util::future::select_ok;
 
 use super::auth::{self, Method};
 use super::checkpoint::AuthState;
 use super::feed::{ANSWER_WAIT, now};
 use crate::Disruption;
-use crate::sample::Sample;
+use crate::history::continuation::Surplus;
 
 /// A member reads its entire database for a hash.
 const HASH_WAIT: Duration = Duration::from_secs(600);
@@ -25,28 +26,55 @@ pub(super) struct Observation {
     pub(super) header: Result<ResponseHeader, Error>,
     /// `None` if it was not requested, or the cluster is unavailable.
     pub(super) auth: Option<Result<AuthState, Error>>,
-    /// `None` if it was not requested, or could not be read. The previous sample then stays valid.
-    pub(super) sample: Option<Sample>,
 }
 
-/// What a poll reads besides the revision.
-#[derive(Clone, Copy)]
-pub(super) struct Extras {
-    pub(super) auth: Option<Method>,
-    pub(super) takes_sample: bool,
-}
-
-/// Polls the cluster.
-pub(super) async fn observe(client: &Client, extras: Extras) -> Observation {
+/// Polls the cluster, and with a method also the state of authentication.
+pub(super) async fn observe(client: &Client, auth: Option<Method>) -> Observation {
     let at = now();
     let header = present(client).await;
-    let auth = match (&header, extras.auth) {
+    let auth = match (&header, auth) {
         (Err(error), _) => auth::is_denial(error).then_some(Ok(auth::DENIED)),
         (Ok(_), Some(method)) => Some(method.read(client).await),
         (Ok(_), None) => None,
     };
-    let sample = if extras.takes_sample && header.is_ok() { Sample::read(client).await.ok() } else { None };
-    Observation { at, header, auth, sample }
+    Observation { at, header, auth }
+}
+
+/// A client for the one endpoint that has sent `header`, and a header that is certain to be from there. Endpoints may
+/// reach several clusters, even with the same ids, so everything that is saved comes from one.
+pub(super) async fn pin(
+    client: &Client,
+    header: ResponseHeader,
+) -> Result<(Client, ResponseHeader), crate::Error> {
+    let endpoints = client.endpoints();
+    if endpoints.len() <= 1 {
+        return Ok((client.clone(), header));
+    }
+    let probe = async |endpoint: &String, member_id: Option<u64>| {
+        let member = client.only(endpoint).map_err(crate::Error::Request)?;
+        let own = present(&member).await.map_err(crate::Error::Request)?;
+        let is_wanted = own.cluster_id == header.cluster_id && member_id.is_none_or(|id| id == own.member_id);
+        is_wanted.then_some((member, own)).ok_or(crate::Error::Disrupted(Disruption::OtherCluster))
+    };
+    let first =
+        |member_id| select_ok(endpoints.iter().map(move |endpoint| Box::pin(probe(endpoint, member_id))));
+    match first(Some(header.member_id)).await {
+        Ok((pinned, _)) => Ok(pinned),
+        // A proxy may ask another member each time.
+        Err(_) => Ok(first(None).await?.0),
+    }
+}
+
+/// Reads the raft index between two revisions. `None` if the member does not report it, or a proxy has asked one that
+/// is behind. The keys alone then decide.
+pub(super) async fn surplus(member: &Client) -> Option<Surplus> {
+    let before = present(member).await.ok()?;
+    let status = member.call(StatusRequest {}, Context::timeout(ANSWER_WAIT)).await.ok()?;
+    let (header, after) = (status.header?, present(member).await.ok()?);
+    let index = i64::try_from(status.raft_index.max(status.raft_applied_index)).ok()?;
+    let is_one_member = [header.member_id, after.member_id] == [before.member_id; 2];
+    (index > 0 && is_one_member && header.revision >= before.revision)
+        .then(|| Surplus { min: index - after.revision, max: index - before.revision })
 }
 
 /// The current revision, term and ids of a cluster, from a linearizable read.
@@ -94,11 +122,12 @@ pub(super) async fn compact_revision(
 }
 
 /// Hashes the current revision, on a follower if an endpoint is one.
-pub(super) async fn hash_kv(client: &Client) -> Result<HashKvResponse, crate::Error> {
+pub(super) async fn hash_kv(client: &Client, cluster: u64) -> Result<HashKvResponse, crate::Error> {
     let mut chosen = Err(crate::Error::Disrupted(Disruption::NoVoter));
     for endpoint in client.endpoints() {
         let member = client.only(&endpoint).map_err(crate::Error::Request)?;
         match member.call(StatusRequest {}, Context::timeout(ANSWER_WAIT)).await {
+            Ok(status) if status.header.is_some_and(|header| header.cluster_id != cluster) => {}
             Ok(status) if status.is_learner || status.leader == 0 => {}
             Ok(status) => {
                 chosen = Ok(member);

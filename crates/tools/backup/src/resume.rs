@@ -8,6 +8,7 @@
 //!   continues only if the cluster's keys agree with its sample (`sample.rs`).
 //! - No private key is needed.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::ErrorCode;
@@ -21,11 +22,13 @@ use snapcopy::Sha256;
 use super::changes::{self, Change, Fingerprint};
 use super::checkpoint::{Checkpoint, Origin};
 use super::feed::{Begun, Feed, now};
-use super::history::{Claim, History, Succession, Verdict, decide};
+use super::history::continuation::{Findings, Need, Source, Standing};
+use super::history::{History, Marked, Succession};
 use super::log::log;
-use super::probe::read_at;
-use super::sample::{Evidence, Sample};
-use super::{Life, Store, encryption, record};
+use super::probe::{read_at, surplus};
+use super::sample::{KeyMatch, Sample};
+use super::survey::fingerprints;
+use super::{Life, Store, record};
 use crate::{Disruption, Error};
 
 /// Range requests grow towards this size, and to at most this many keys.
@@ -41,6 +44,8 @@ const SEARCHED_KEYS: usize = 50_000;
 pub(super) struct Position {
     pub(super) life: Life,
     pub(super) checkpoint: Checkpoint,
+    /// `None` if the keys could not be read.
+    pub(super) sample: Option<Sample>,
     pub(super) feed: Feed,
     /// What the watch has already delivered.
     pub(super) changes: Vec<Change>,
@@ -48,68 +53,85 @@ pub(super) struct Position {
     pub(super) revision: i64,
 }
 
-/// What the cluster still has of a timeline.
-enum Standing {
-    /// All that was saved last. The watch continues after it, and has delivered these changes.
-    Same(Feed, Vec<Change>),
-    /// The revisions to compare are compacted.
-    Compacted,
-    /// Another history.
-    Other,
-    /// There is nothing to compare with.
-    Unknown,
-}
+/// A watch after the end of a timeline, and the changes that it has delivered.
+type Continuation = (Feed, Vec<Change>);
 
 /// What the decision depends on.
 pub(super) struct Resume<'a> {
+    /// It has only one endpoint.
     pub(super) client: &'a Client,
     pub(super) store: &'a Store,
     /// The current state of the cluster.
     pub(super) header: ResponseHeader,
+    pub(super) marked: &'a Marked,
     /// Whether new files are encrypted.
     pub(super) encrypted: bool,
 }
 
+/// The timelines of the repository, and what is known of the cluster so far.
+struct Examination {
+    timelines: Vec<(Life, Checkpoint)>,
+    findings: Findings,
+    watches: BTreeMap<usize, Continuation>,
+    keys: Option<Vec<KeyValue>>,
+}
+
 impl Resume<'_> {
-    /// Continues the cluster's timeline if the cluster still has that history, and otherwise starts one. `histories`
-    /// describe `timelines`.
+    /// Continues the timeline whose history the cluster has, and otherwise starts one. `histories` describe
+    /// `timelines`.
     pub(super) async fn position(
         &self,
-        mut timelines: Vec<(Life, Checkpoint)>,
+        timelines: Vec<(Life, Checkpoint)>,
         histories: &[History],
     ) -> Result<Position, Error> {
-        let (until, cluster) = (self.header.revision, self.header.cluster_id);
-        // The newest timeline has the last name, even after a clock was set back.
-        let begun_at = timelines.last().map_or(0, |(life, _)| life.begun() + 1).max(now());
-        let newest_sample = timelines.last().and_then(|(_, checkpoint)| checkpoint.sample.clone());
-        let decision = decide(histories, Claim::Cluster(cluster));
-        if matches!(decision.verdict, Verdict::Replaced | Verdict::Contested) {
-            log(RIVAL_WARNING);
-        }
-        let (mut with_gap, mut evidence) = (None, Evidence::None);
-        if let Some((mut life, checkpoint)) = decision.claimed.map(|nth| timelines.swap_remove(nth)) {
-            match self.standing(&mut life, &checkpoint).await? {
-                Standing::Same(feed, changes) => {
-                    let revision = changes.last().map_or(life.followed(), Change::revision);
-                    return Ok(Position { life, checkpoint, feed, changes, revision });
-                }
-                Standing::Compacted => evidence = self.compare_keys(&life, &checkpoint).await?,
-                Standing::Other => evidence = Evidence::Differs,
-                Standing::Unknown => {}
+        let (id, revision) = (self.header.cluster_id, self.header.revision);
+        let source = Source { id, revision, surplus: surplus(self.client).await };
+        let mut known =
+            Examination { timelines, findings: Findings::default(), watches: BTreeMap::new(), keys: None };
+        let continued = self.conclude(&mut known, |findings| source.continued(histories, findings)).await?;
+        let mut position = match continued.and_then(|nth| known.watches.remove_entry(&nth)) {
+            Some((nth, (feed, changes))) => {
+                let (life, checkpoint) = known.timelines.swap_remove(nth);
+                let revision = changes.last().map_or(life.followed(), Change::revision);
+                let sample =
+                    Sample::load(self.store, &life).await?.filter(|it| it.revision >= life.followed());
+                Position { life, checkpoint, sample, feed, changes, revision }
             }
-            with_gap = (evidence == Evidence::Continues).then_some((life, checkpoint));
+            None => self.start_at_present(&mut known, histories, source, continued).await?,
+        };
+        let recorded = &mut position.checkpoint.raft_surplus;
+        *recorded = source.surplus.map(|surplus| surplus.min).max(*recorded);
+        if position.sample.is_none() {
+            // Changes are saved without a sample too.
+            let failed = |error: &Error| log(&format!("cannot sample the keys: {error}"));
+            let keys = self.first_keys(&mut known.keys).await.inspect_err(failed).ok();
+            position.sample = keys.map(|keys| Sample::new(revision, keys, keys.len() < SEARCHED_KEYS));
         }
+        Ok(position)
+    }
+
+    /// Continues a timeline after a gap, or begins one.
+    async fn start_at_present(
+        &self,
+        known: &mut Examination,
+        histories: &[History],
+        source: Source,
+        with_gap: Option<usize>,
+    ) -> Result<Position, Error> {
+        let until = source.revision;
         // The watch starts at the current revision, not after it, so that the next run has something to compare.
         let is_compacted =
             until > 1 && read_at(self.client, until - 1).await.map_err(Error::Request)?.is_none();
         let just_compacted = || Error::Disrupted(Disruption::Compacted);
-        let Begun::Changes(feed, changes) = Feed::begin_at_present(self.client, until, is_compacted).await?
+        let Begun::Changes(feed, changes) =
+            Feed::begin_at_present(self.client, &self.header, is_compacted).await?
         else {
             return Err(just_compacted());
         };
         let has_first_change = changes.first().is_some_and(|change| change.revision() == until);
         let revision = changes.last().map_or(until, Change::revision);
-        if let Some((life, mut checkpoint)) = with_gap.filter(|_| has_first_change) {
+        if let Some(nth) = with_gap.filter(|_| has_first_change) {
+            let (life, mut checkpoint) = known.timelines.swap_remove(nth);
             let last = life.followed();
             log(&if last + 1 < until {
                 format!(
@@ -120,98 +142,141 @@ impl Resume<'_> {
             });
             // A sample does not cover every key, so a restore must not depend on the earlier files.
             checkpoint.snapshot_needed = until;
-            return Ok(Position { life, checkpoint, feed, changes, revision });
+            return Ok(Position { life, checkpoint, sample: None, feed, changes, revision });
         }
-        let own = decision.claimed.map(|nth| &histories[nth]);
-        let differing = own.filter(|_| evidence == Evidence::Differs).map(|own| &own.name[..]);
-        let mut succession = Succession::new(histories, cluster, until, differing);
-        if let Some(sample) = newest_sample {
-            succession.is_unrelated = sample.is_unrelated_to(&self.first_keys().await?);
-        }
-        let mut checkpoint = Checkpoint { succession: Some(succession), ..Checkpoint::default() };
+        let succession =
+            self.conclude(known, |findings| source.succession(histories, self.marked, findings)).await?;
+        // The newest timeline has the last name, even after a clock was set back.
+        let begun_at = known.timelines.last().map_or(0, |(life, _)| life.begun() + 1).max(now());
+        let life = Life { encrypted: self.encrypted, ..Life::new(begun_at, source.id) };
+        let mut origin = None;
         if until > 1 && !has_first_change {
-            checkpoint.origin = Some(self.origin(until).await?.ok_or_else(just_compacted)?);
+            origin = Some(self.origin(until).await?.ok_or_else(just_compacted)?);
         }
-        let life = Life { encrypted: self.encrypted, ..Life::new(begun_at, self.header.cluster_id) };
-        if let Some(previous) = own.or(histories.last()) {
-            log_new_timeline(&life, previous, evidence);
+        if let Some(previous) = histories.iter().rfind(|it| it.cluster == source.id).or(histories.last()) {
+            log_new_timeline(&life, previous, &succession);
         }
-        Ok(Position { life, checkpoint, feed, changes, revision })
+        let checkpoint = Checkpoint { succession: Some(succession), origin, ..Checkpoint::default() };
+        Ok(Position { life, checkpoint, sample: None, feed, changes, revision })
     }
 
-    /// Compares the cluster's keys with those that the timeline has sampled, or else changed last.
-    async fn compare_keys(&self, life: &Life, checkpoint: &Checkpoint) -> Result<Evidence, Error> {
-        let recorded = checkpoint.sample.as_ref().filter(|sample| sample.is_usable_at(life.last()));
-        let sample = match (recorded, life.changes.iter().max_by_key(|changes| changes.last)) {
-            (Some(sample), _) => sample.clone(),
-            (None, Some(newest)) if !life.encrypted => {
-                let bytes = self.store.read(&life.path(&newest.name())).await?;
-                Sample::of_changes(&changes::read(&bytes).unwrap_or_default())
+    /// Makes the comparisons that a decision needs. Each is needed once.
+    async fn conclude<T>(
+        &self,
+        known: &mut Examination,
+        decide: impl Fn(&Findings) -> Result<T, Need>,
+    ) -> Result<T, Error> {
+        loop {
+            match decide(&known.findings) {
+                Ok(decision) => return Ok(decision),
+                Err(Need::Changes(nth)) => {
+                    let is_old = nth + 1 < known.timelines.len();
+                    let (life, checkpoint) = &mut known.timelines[nth];
+                    let (standing, watch) = match self.standing(life, checkpoint).await {
+                        // Old files may be in an archive tier, which must not stop the backup.
+                        Err(error @ Error::Storage { .. }) if is_old => {
+                            log(&format!("cannot compare the cluster with an earlier timeline: {error}"));
+                            (Standing::Unknown, None)
+                        }
+                        result => result?,
+                    };
+                    known.findings.changes.insert(nth, standing);
+                    known.watches.extend(watch.map(|watch| (nth, watch)));
+                }
+                Err(Need::Keys(nth)) => {
+                    let (life, checkpoint) = &known.timelines[nth];
+                    let keys = self.first_keys(&mut known.keys).await?;
+                    known.findings.keys.insert(nth, self.compare_keys(life, checkpoint, keys).await?);
+                }
             }
-            // An empty store is the beginning of every history.
-            _ if life.last() <= 1 => return Ok(Evidence::Continues),
-            _ => return Ok(Evidence::None),
+        }
+    }
+
+    /// Compares the cluster's keys with those that a timeline has sampled, and those that it changed after that.
+    async fn compare_keys(
+        &self,
+        life: &Life,
+        checkpoint: &Checkpoint,
+        keys: &[KeyValue],
+    ) -> Result<KeyMatch, Error> {
+        let sample = Sample::load(self.store, life).await?;
+        let sampled = sample.as_ref().map_or(0, |sample| sample.revision);
+        let found = sample.map(|sample| sample.judge(keys)).unwrap_or_default();
+        let found = checkpoint.sample.iter().fold(found, |found, legacy| found.and(legacy.judge(keys)));
+        let newest = life.changes.iter().max_by_key(|file| file.last);
+        let Some(newest) = newest.filter(|file| file.last > sampled && !life.encrypted) else {
+            return Ok(found);
         };
-        Ok(sample.judge(&self.first_keys().await?))
+        // The file only adds evidence. Without it, a timeline is begun at worst.
+        let bytes = self.store.read(&life.path(&newest.name())).await.unwrap_or_default();
+        let changed = Sample::of_changes(&changes::read(&bytes).unwrap_or_default()).judge(keys);
+        Ok(found.and(KeyMatch { has_other_keys: false, ..changed }))
     }
 
     /// The keys among which those of a sample are searched.
-    async fn first_keys(&self) -> Result<Vec<KeyValue>, Error> {
-        let (mut kvs, request) = (Vec::new(), RangeRequest { keys_only: true, ..Default::default() });
-        let collect = |page: &[KeyValue]| {
-            kvs.extend_from_slice(page);
-            kvs.len() < SEARCHED_KEYS
-        };
-        self.scan(request, collect).await.map_err(Error::Request)?;
-        Ok(kvs)
+    async fn first_keys<'k>(&self, known: &'k mut Option<Vec<KeyValue>>) -> Result<&'k [KeyValue], Error> {
+        if known.is_none() {
+            let (mut kvs, request) = (Vec::new(), RangeRequest { keys_only: true, ..Default::default() });
+            let collect = |page: &[KeyValue]| {
+                kvs.extend_from_slice(page);
+                kvs.len() < SEARCHED_KEYS
+            };
+            self.scan(request, collect).await.map_err(Error::Request)?;
+            *known = Some(kvs);
+        }
+        Ok(known.as_deref().unwrap_or_default())
     }
 
     /// Compares the end of a timeline with the same revisions in the cluster.
-    async fn standing(&self, life: &mut Life, checkpoint: &Checkpoint) -> Result<Standing, Error> {
+    async fn standing(
+        &self,
+        life: &mut Life,
+        checkpoint: &Checkpoint,
+    ) -> Result<(Standing, Option<Continuation>), Error> {
         let header = &self.header;
         let term = life.changes.iter().map(|changes| changes.term).max().unwrap_or(0);
-        let is_behind = life.last() > header.revision || term > header.raft_term;
-        if is_behind {
-            return Ok(Standing::Other);
+        if life.last() > header.revision || (life.cluster == header.cluster_id && term > header.raft_term) {
+            return Ok((Standing::Other, None));
         }
         if life.encrypted != self.encrypted {
-            return Ok(Standing::Unknown);
+            return Ok((Standing::Unknown, None));
         }
         let mut saved = self.last_saved(life).await?;
         if saved.is_empty() && life.last() > 1 {
             let Some(origin) = checkpoint.origin.as_ref().filter(|origin| origin.revision == life.last())
             else {
-                return Ok(Standing::Unknown);
+                return Ok((Standing::Unknown, None));
             };
             match self.origin(origin.revision).await? {
                 Some(found) if found == *origin => {}
-                Some(_) => return Ok(Standing::Other),
-                None => return Ok(Standing::Compacted),
+                Some(_) => return Ok((Standing::Other, None)),
+                None => return Ok((Standing::Compacted, None)),
             }
         }
-        loop {
+        let standing = loop {
             let from = saved.first().map_or(life.followed() + 1, |saved| saved.revision);
             // Only a response reveals that the revision is compacted.
             let count = saved.len().max(usize::from(from <= header.revision));
-            match Feed::begin(self.client, from, count, header.revision).await? {
-                Begun::Changes(_, changes) if !are_same(&changes, &saved) => return Ok(Standing::Other),
+            match Feed::begin(self.client, header, from, count).await? {
+                Begun::Changes(_, changes) if !are_same(&changes, &saved) => break Standing::Other,
                 Begun::Changes(feed, mut changes) if changes.len() >= saved.len() => {
-                    return Ok(Standing::Same(feed, changes.split_off(saved.len())));
+                    return Ok((Standing::Same, Some((feed, changes.split_off(saved.len())))));
                 }
                 // Later revisions exist, so silence says nothing about the history.
                 Begun::Changes(..) if life.followed() < header.revision => {
                     return Err(Error::Disrupted(Disruption::WatchSilent));
                 }
-                Begun::Changes(..) => return Ok(Standing::Unknown),
+                Begun::Changes(..) => break Standing::Unknown,
                 Begun::Compacted(oldest) => {
                     let count = saved.len();
                     saved.retain(|saved| saved.revision >= oldest);
                     if saved.is_empty() || saved.len() == count {
-                        return Ok(Standing::Compacted);
+                        break Standing::Compacted;
                     }
                 }
             }
-        }
+        };
+        Ok((standing, None))
     }
 
     /// The fingerprints in the newest intact change file. Corrupt files are dropped from `life`, so that their
@@ -219,12 +284,7 @@ impl Resume<'_> {
     async fn last_saved(&self, life: &mut Life) -> Result<Vec<Fingerprint>, Error> {
         while let Some(newest) = life.changes.iter().max_by_key(|changes| changes.last).cloned() {
             let file = life.path(&newest.name());
-            let saved = if life.encrypted {
-                encryption::fingerprints(&self.store.head(&file).await?)
-            } else {
-                let changes = changes::read(&self.store.read(&file).await?).unwrap_or_default();
-                changes.iter().map(Fingerprint::of).collect()
-            };
+            let saved = fingerprints(self.store, life, &newest).await?;
             if saved.last().is_some_and(|saved| saved.revision == newest.last) {
                 return Ok(saved);
             }
@@ -280,18 +340,14 @@ impl Resume<'_> {
     }
 }
 
-const RIVAL_WARNING: &str = "Warning: another cluster has also written to this repository since this cluster's backup \
-     began. If that one has replaced this cluster, stop this cluster and its backup. Otherwise give each cluster its \
-     own directory or prefix";
-
-fn log_new_timeline(life: &Life, previous: &History, evidence: Evidence) {
+fn log_new_timeline(life: &Life, previous: &History, succession: &Succession) {
     let cause = if previous.cluster != life.cluster {
         format!(
             "the cluster id differs: {:x}, not {:x}; unless this cluster replaces that one, give it its own \
              directory or prefix",
             life.cluster, previous.cluster
         )
-    } else if evidence == Evidence::Differs {
+    } else if succession.differs_from(&previous.name) {
         "Warning: it was restored or has started empty; the old timeline is kept".to_owned()
     } else {
         "Warning: its history cannot be compared, so it may have been restored or have started empty; the old \

@@ -11,7 +11,9 @@ use super::feed::now;
 use super::log::log;
 use super::metrics::Metrics;
 use super::policy::{Recorded, Retention};
-use super::{Keep, Life, Store, duration, encryption, life_of, lives, state, took_place};
+use super::sample::Sample;
+use super::survey::{Survey, with_checkpoints};
+use super::{Keep, Life, Store, duration, encryption, life_of, lives, state};
 use crate::Error;
 
 /// Applies the retention: the longer of the repository's and this run's, because another run may have changed the
@@ -33,11 +35,16 @@ pub(super) async fn prune(store: &Store, wanted: &Keep, metrics: &Metrics) -> Re
         delete(file).await?;
         store.remove_directory(directory)?;
     }
-    for (life, old) in lives.iter().zip(obsolete(&lives, oldest, snapshots_within(keep, wanted.full_every))) {
+    let survey = Survey::of(store, &with_checkpoints(store, lives.clone()).await?).await?;
+    let live = survey.map(|survey| survey.decision.live).unwrap_or_default();
+    let obsolete = obsolete(&lives, &live, oldest, snapshots_within(keep, wanted.full_every));
+    for (life, old) in lives.iter().zip(obsolete) {
         let is_expired = *life == old;
         let mut files = old.files();
-        if is_expired && store.read_optional(&Checkpoint::path(life)).await?.is_some() {
-            files.push(Checkpoint::path(life));
+        for record in [Sample::path(life), Checkpoint::path(life)] {
+            if is_expired && store.read_optional(&record).await?.is_some() {
+                files.push(record);
+            }
         }
         for file in files {
             delete(&file).await?;
@@ -66,16 +73,17 @@ fn snapshots_within(keep: Duration, full_every: Duration) -> usize {
     usize::try_from(snapshots.saturating_sub(1).max(1)).unwrap_or(usize::MAX)
 }
 
-/// The files that nothing after `oldest` needs. A life that ended before it is not needed at all once a later one has
-/// a full copy from before it, unless that is of another cluster with its backup in the same place. In the others the
+/// The files that nothing after `oldest` needs. A life that ended before it is not needed at all once one that has replaced
+/// it has a full copy from before it. Nothing has replaced those in `live`. In the others the
 /// last full copy before it stays, because restoring the state at `oldest` starts from that one, and so does the newest
 /// file of changes, by which the history of the cluster is recognized.
 ///
 /// `newer` full copies stay besides. As many are made after `oldest`, unless the clock is wrong or the backup did not
 /// run.
-fn obsolete(lives: &[Life], oldest: i64, newer: usize) -> Vec<Life> {
+fn obsolete(lives: &[Life], live: &[usize], oldest: i64, newer: usize) -> Vec<Life> {
     let of_life = |(nth, life): (usize, &Life)| {
-        let later = (nth + 1..lives.len()).filter(|later| took_place(lives, nth, *later));
+        let later =
+            (0..lives.len()).filter(|other| !live.contains(&nth) && (*other > nth || live.contains(other)));
         let later: Vec<&Life> = later.map(|later| &lives[later]).collect();
         let newer = newer.saturating_sub(later.iter().map(|life| life.full.len()).sum());
         let is_followed = later.iter().any(|next| next.full.first().is_some_and(|full| full.at < oldest));
@@ -111,6 +119,11 @@ pub(super) mod tests {
             changes: changes.iter().map(|&(first, last)| Changes { first, last, at: 0, term: 2 }).collect(),
             ..Life::new(begun, 7)
         }
+    }
+
+    /// For lives that have each replaced the one before.
+    fn obsolete(lives: &[Life], oldest: i64, newer: usize) -> Vec<Life> {
+        super::obsolete(lives, &[lives.len() - 1], oldest, newer)
     }
 
     #[test]
@@ -187,13 +200,11 @@ pub(super) mod tests {
     #[test]
     fn the_backup_of_another_cluster_does_not_replace_this_one() {
         let one = life(1, &[(10, 100), (20, 200)], &[(10, 25)]);
-        let other = |begun| Life { cluster: 8, ..life(begun, &[(35, 260), (36, 800)], &[(35, 36)]) };
-        let removed = |others: &[Life]| {
-            let lives = [std::slice::from_ref(&one), others].concat();
-            obsolete(&lives, 500, 0)[0].full.len()
-        };
-        assert_eq!(removed(&[other(150)]), 1);
-        assert_eq!(removed(&[other(250)]), 2, "a restored one begins after it");
-        assert_eq!(removed(&[other(150), other(250)]), 1, "only the backup of the other one was begun anew");
+        let lives = [one, Life { cluster: 8, ..life(150, &[(35, 260), (36, 300)], &[(35, 36)]) }];
+        let removed =
+            |live: &[usize]| super::obsolete(&lives, live, 500, 0).into_iter().map(|old| old.full.len());
+        assert!(removed(&[0, 1]).eq([1, 1]), "both may be in use");
+        assert!(removed(&[1]).eq([2, 1]), "the later one has replaced the other");
+        assert!(removed(&[0]).eq([1, 2]), "the operator has marked the earlier one");
     }
 }

@@ -1,163 +1,207 @@
-//! Recognizes a history whose saved revisions the cluster has compacted.
+//! `sample.json`: recognizes a history whose saved revisions the cluster has compacted.
 //!
 //! Compaction keeps the creation revision, the last revision and the version of each key. A cluster that started empty
-//! or was restored has used the same revisions for other writes, so its keys contradict a sample of the saved ones.
+//! or was restored has used the same revisions for other writes, so its keys contradict a sample of the saved ones. The
+//! sample has the oldest keys, which are the most likely to outlive a gap, and follows the saved changes.
+//!
+//! The writer cannot use its snapshots instead, because it has no key to decrypt them.
 
 use std::collections::BTreeMap;
 
-use api::etcdserverpb::RangeRequest;
 use api::mvccpb::KeyValue;
-use client::{Client, Context};
 use serde::{Deserialize, Serialize};
 use snapcopy::Sha256;
 
 use crate::changes::Change;
-use crate::feed::ANSWER_WAIT;
+use crate::{Error, Life, Store, record};
 
-const SAMPLE_KEYS: i64 = 64;
+pub(crate) const FILE: &str = "sample.json";
+const KEYS_MAX: usize = 512;
 
-/// Whether a cluster has the history of a timeline.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Evidence {
-    Continues,
-    Differs,
-    None,
-}
-
-/// Which keys a sample has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-enum Coverage {
-    All,
-    /// The first ones in key order.
-    First,
-    Some,
+/// What the keys of a cluster show about a timeline.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct KeyMatch {
+    /// Whether they cannot have come from the end of the timeline.
+    pub(crate) contradicts: bool,
+    /// The newest sampled write of which they have a trace, or 0.
+    pub(crate) common_revision: i64,
+    /// Whether keys that the sample lacks were created within its revisions.
+    pub(crate) has_other_keys: bool,
 }
 
 /// Keys that existed at one revision.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Sample {
+    pub(crate) revision: i64,
+    /// It has every key that was created up to this revision.
+    complete_until: i64,
+    /// The creation revision, the last revision and the version, by a hash of the name.
+    keys: BTreeMap<String, [i64; 3]>,
+}
+
+/// The first 64 keys, which earlier releases recorded in the checkpoint.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LegacySample {
     revision: i64,
-    coverage: Coverage,
-    /// The last revision and the version, by a hash of the name and the creation revision.
+    coverage: String,
+    /// The last revision and the version, by a hash of the creation revision and the name.
     keys: BTreeMap<String, [i64; 2]>,
 }
 
-fn id(kv: &KeyValue) -> String {
-    let mut hash = Sha256::new_with_prefix(kv.create_revision.to_be_bytes());
-    hash.update(&kv.key);
-    crate::record::hex(hash)[..16].to_owned()
+fn id(prefix: &[u8], key: &[u8]) -> String {
+    let mut hash = Sha256::new_with_prefix(prefix);
+    hash.update(key);
+    let first = hash.finalize()[..8].iter().fold(0, |id, byte| id << 8 | u64::from(*byte));
+    format!("{first:016x}")
+}
+
+fn entry(kv: &KeyValue) -> [i64; 3] {
+    [kv.create_revision, kv.mod_revision, kv.version]
 }
 
 impl Sample {
-    fn new<'a>(revision: i64, coverage: Coverage, kvs: impl IntoIterator<Item = &'a KeyValue>) -> Sample {
-        let keys = kvs.into_iter().map(|kv| (id(kv), [kv.mod_revision, kv.version])).collect();
-        Sample { revision, coverage, keys }
+    /// From keys that were read at `revision` or later. `is_all` is false if the cluster has more.
+    pub(crate) fn new(revision: i64, kvs: &[KeyValue], is_all: bool) -> Sample {
+        let mut oldest: Vec<&KeyValue> = kvs.iter().collect();
+        oldest.sort_by_key(|kv| kv.create_revision);
+        let complete_until = oldest.get(KEYS_MAX).map_or(revision, |kv| revision.min(kv.create_revision - 1));
+        let keys = oldest.into_iter().take(KEYS_MAX).map(|kv| (id(&[], &kv.key), entry(kv))).collect();
+        Sample { revision, complete_until: if is_all { complete_until } else { 0 }, keys }
     }
 
-    /// The first keys of a cluster, in one request.
-    pub(crate) async fn read(client: &Client) -> Result<Sample, client::Error> {
-        let (key, range_end) = ("\0".into(), "\0".into());
-        let request =
-            RangeRequest { key, range_end, limit: SAMPLE_KEYS, keys_only: true, ..Default::default() };
-        let page = client.call(request, Context::timeout(ANSWER_WAIT)).await?;
-        let coverage = if page.more { Coverage::First } else { Coverage::All };
-        Ok(Sample::new(page.header.map_or(0, |header| header.revision), coverage, &page.kvs))
-    }
-
-    /// The keys that some changes have left, for a timeline that has recorded no sample.
+    /// The keys that consecutive changes have left.
     pub(crate) fn of_changes(changes: &[Change]) -> Sample {
-        let events = changes.iter().flat_map(|change| &change.events);
-        let last: BTreeMap<_, _> =
-            events.filter_map(|event| event.kv.as_ref()).map(|kv| (&kv.key, kv)).collect();
-        let revision = changes.last().map_or(0, Change::revision);
-        Sample::new(revision, Coverage::Some, last.into_values().filter(|kv| kv.version > 0))
+        let mut sample = Sample::default();
+        changes.iter().for_each(|change| sample.apply(change));
+        Sample { complete_until: 0, ..sample }
     }
 
-    /// Whether it has every key. Such a sample is cheap to take again.
-    pub(crate) fn is_complete(&self) -> bool {
-        self.coverage == Coverage::All
-    }
-
-    /// An empty sample says nothing about the keys that were saved after it.
-    pub(crate) fn is_usable_at(&self, revision: i64) -> bool {
-        !self.keys.is_empty() || self.revision >= revision
-    }
-
-    pub(crate) fn has_same_keys(&self, other: &Sample) -> bool {
-        self.keys.keys().eq(other.keys.keys())
-    }
-
-    /// Whether a cluster has none of these keys, although it has others from the same revisions. A cluster that was
-    /// restored from any state of the sampled history normally keeps some, and one that started empty does not.
-    pub(crate) fn is_unrelated_to(&self, kvs: &[KeyValue]) -> bool {
-        let mut old = kvs.iter().filter(|kv| kv.create_revision <= self.revision).peekable();
-        !self.keys.is_empty() && old.peek().is_some() && old.all(|kv| !self.keys.contains_key(&id(kv)))
-    }
-
-    /// Compares it with the first keys of a cluster, in key order.
-    pub(crate) fn judge(&self, kvs: &[KeyValue]) -> Evidence {
-        let (mut survivors, mut has_stranger) = (0, false);
-        for kv in kvs.iter().filter(|kv| kv.create_revision <= self.revision) {
-            let Some(&[modified, version]) = self.keys.get(&id(kv)) else {
-                has_stranger = true;
-                continue;
-            };
-            // Each write since the sample has taken a revision.
-            let is_rewritten = (1..=kv.mod_revision - self.revision).contains(&(kv.version - version));
-            let is_possible = is_rewritten || [kv.mod_revision, kv.version] == [modified, version];
-            if !is_possible || (has_stranger && self.coverage == Coverage::First) {
-                return Evidence::Differs;
-            }
-            survivors += 1;
+    /// Takes the next change. Those that it already has are skipped.
+    pub(crate) fn apply(&mut self, change: &Change) {
+        let revision = change.revision();
+        if revision <= self.revision {
+            return;
         }
-        match self.coverage {
-            Coverage::All if has_stranger => Evidence::Differs,
-            Coverage::All if self.keys.is_empty() => Evidence::Continues,
-            _ if survivors > 0 => Evidence::Continues,
-            _ => Evidence::None,
+        let mut is_complete = self.complete_until == self.revision;
+        for kv in change.events.iter().filter_map(|event| event.kv.as_ref()) {
+            let (id, has_space) = (id(&[], &kv.key), self.keys.len() < KEYS_MAX);
+            match self.keys.get(&id) {
+                Some([_, modified, _]) if *modified > revision => {}
+                _ if kv.version == 0 => drop(self.keys.remove(&id)),
+                None if !has_space => is_complete = false,
+                _ => drop(self.keys.insert(id, entry(kv))),
+            }
+        }
+        self.revision = revision;
+        if is_complete {
+            self.complete_until = revision;
+        }
+    }
+
+    /// Compares it with keys of a cluster.
+    pub(crate) fn judge(&self, kvs: &[KeyValue]) -> KeyMatch {
+        let mut found = KeyMatch::default();
+        for kv in kvs.iter().filter(|kv| kv.create_revision <= self.revision) {
+            match self.keys.get(&id(&[], &kv.key)) {
+                Some(&[created, modified, version]) if created == kv.create_revision => {
+                    // Each write since the sample has taken a revision.
+                    let since = self.revision.max(modified);
+                    let is_rewritten = (1..=kv.mod_revision - since).contains(&(kv.version - version));
+                    let is_unchanged = [kv.mod_revision, kv.version] == [modified, version];
+                    found.contradicts |= !is_rewritten && !is_unchanged;
+                    found.common_revision =
+                        found.common_revision.max(if is_unchanged { modified } else { created });
+                }
+                sampled => {
+                    found.contradicts |= sampled.is_some() || kv.create_revision <= self.complete_until;
+                    found.has_other_keys |= !self.keys.is_empty();
+                }
+            }
+        }
+        found
+    }
+
+    pub(crate) fn path(life: &Life) -> String {
+        format!("{}/{FILE}", life.name)
+    }
+
+    /// `None` if the file is missing or unusable. The writer then takes another sample.
+    pub(crate) async fn load(store: &Store, life: &Life) -> Result<Option<Sample>, Error> {
+        Ok(store.read_optional(&Sample::path(life)).await?.and_then(|bytes| record::decode(&bytes).ok()))
+    }
+
+    pub(crate) async fn save(&self, store: &Store, life: &Life) -> Result<(), Error> {
+        store.replace(&Sample::path(life), record::encode(self)).await
+    }
+}
+
+impl LegacySample {
+    /// Its hashes can be converted only for keys that still exist.
+    pub(crate) fn judge(&self, kvs: &[KeyValue]) -> KeyMatch {
+        let convert = |kv: &KeyValue| {
+            let [modified, version] = self.keys.get(&id(&kv.create_revision.to_be_bytes(), &kv.key))?;
+            Some((id(&[], &kv.key), [kv.create_revision, *modified, *version]))
+        };
+        let complete_until = if self.coverage == "all" { self.revision } else { 0 };
+        let sample = Sample {
+            revision: self.revision,
+            complete_until,
+            keys: kvs.iter().filter_map(convert).collect(),
+        };
+        let found = sample.judge(kvs);
+        KeyMatch {
+            has_other_keys: found.has_other_keys || (found.contradicts && !self.keys.is_empty()),
+            ..found
+        }
+    }
+}
+
+impl KeyMatch {
+    /// Combines the results of two samples.
+    pub(crate) fn and(self, other: KeyMatch) -> KeyMatch {
+        KeyMatch {
+            contradicts: self.contradicts || other.contradicts,
+            common_revision: self.common_revision.max(other.common_revision),
+            has_other_keys: self.has_other_keys || other.has_other_keys,
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use api::mvccpb::Event;
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
 
     use super::*;
 
+    /// A cluster, and the sample of a writer that has followed it.
     #[derive(Clone, Default)]
-    struct Store {
-        revision: i64,
-        keys: BTreeMap<u8, KeyValue>,
+    struct Followed {
+        keys: BTreeMap<u16, KeyValue>,
+        sample: Sample,
     }
 
-    impl Store {
-        fn put(&mut self, key: u8) {
-            self.revision += 1;
-            let new =
-                KeyValue { key: vec![key].into(), create_revision: self.revision, ..Default::default() };
+    impl Followed {
+        fn write(&mut self, key: u16, deletes: bool) {
+            let revision = self.sample.revision + 1;
+            let new = KeyValue {
+                key: key.to_be_bytes().to_vec().into(),
+                create_revision: revision,
+                ..Default::default()
+            };
             let kv = self.keys.entry(key).or_insert(new);
-            (kv.mod_revision, kv.version) = (self.revision, kv.version + 1);
-        }
-
-        fn run(mut self, rng: &mut SmallRng, steps: usize) -> Store {
-            for _ in 0..steps {
-                let key = rng.random_range(0..100);
-                if rng.random_bool(0.2) && self.keys.remove(&key).is_some() {
-                    self.revision += 1;
-                } else {
-                    self.put(key);
-                }
+            (kv.mod_revision, kv.version) = (revision, if deletes { 0 } else { kv.version + 1 });
+            let events = vec![Event { kv: Some(kv.clone()), ..Event::default() }];
+            if deletes {
+                self.keys.remove(&key);
             }
-            self
+            self.sample.apply(&Change { at: 0, is_older: false, events });
         }
 
-        fn sample(&self) -> Sample {
-            let count = SAMPLE_KEYS as usize;
-            let coverage = if self.keys.len() > count { Coverage::First } else { Coverage::All };
-            Sample::new(self.revision, coverage, self.keys.values().take(count))
+        fn run(mut self, rng: &mut SmallRng, steps: usize) -> Followed {
+            (0..steps).for_each(|_| self.write(rng.random_range(0..1000), rng.random_bool(0.2)));
+            self
         }
 
         fn kvs(&self) -> Vec<KeyValue> {
@@ -166,26 +210,29 @@ mod tests {
     }
 
     #[test]
-    fn a_continued_history_never_differs_and_an_emptied_one_never_continues() {
-        for seed in property::seeds(0..300) {
+    fn a_continued_history_never_contradicts_and_an_emptied_one_always_does() {
+        for seed in property::seeds(0..40) {
             let rng = &mut SmallRng::seed_from_u64(seed);
-            let (before, after) = (rng.random_range(30..300), rng.random_range(0..40));
-            let saved = Store::default().run(rng, before);
-            let (continued, emptied) =
-                (saved.clone().run(rng, after), Store::default().run(rng, before + after));
-            assert_eq!(saved.sample().judge(&continued.kvs()), Evidence::Continues, "seed {seed}");
-            assert!(!saved.sample().is_unrelated_to(&continued.kvs()), "seed {seed}");
-            assert_ne!(saved.sample().judge(&emptied.kvs()), Evidence::Continues, "seed {seed}");
+            let (before, after) = (rng.random_range(30..3000), rng.random_range(0..40));
+            let mut saved = Followed::default().run(rng, before);
+            if rng.random() {
+                saved.sample = Sample::new(saved.sample.revision, &saved.kvs(), true);
+                saved = saved.run(rng, after);
+            }
+            let continued = saved.sample.judge(&saved.clone().run(rng, after).kvs());
+            assert!(!continued.contradicts && continued.common_revision > 0, "seed {seed}");
+            let emptied = Followed::default().run(rng, before + 2 * after);
+            assert!(saved.sample.judge(&emptied.kvs()).contradicts, "seed {seed}");
         }
     }
 
-    /// An application creates the same first key in the emptied cluster.
+    /// Short-lived keys that sorted first filled the sample, so every gap began a timeline.
     #[test]
-    fn a_key_that_is_created_again_at_the_same_revision_proves_nothing() {
-        let (mut saved, mut emptied) = (Store::default(), Store::default());
-        (0..20).for_each(|key| saved.put(key));
-        (0..500).for_each(|_| emptied.put(0));
-        assert_eq!(saved.sample().judge(&emptied.kvs()), Evidence::Differs);
-        assert_eq!(saved.sample().judge(&[]), Evidence::None);
+    fn short_lived_keys_do_not_displace_the_others() {
+        let mut cluster = Followed::default();
+        (5000..5010).chain(0..2000).for_each(|key| cluster.write(key, false));
+        let sample = Sample::new(cluster.sample.revision, &cluster.kvs(), true);
+        (0..2000).for_each(|key| cluster.write(key, true));
+        assert_eq!(sample.judge(&cluster.kvs()), KeyMatch { common_revision: 10, ..KeyMatch::default() });
     }
 }

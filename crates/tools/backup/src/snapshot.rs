@@ -25,6 +25,8 @@ const PIECE_WAIT: Duration = Duration::from_secs(600);
 /// A snapshot to take.
 pub(super) struct Snapshot<'a> {
     pub(super) job: Job<'a>,
+    /// The endpoint from which the changes come. It is tried first, because another may reach a copy of the cluster.
+    pub(super) watched: Vec<String>,
     /// Its timeline; the lists of files are not used.
     pub(super) life: Life,
     pub(super) recipients: Option<Recipients>,
@@ -96,10 +98,7 @@ impl Snapshot<'_> {
         if let Err(error) = store.remove_unfinished() {
             self.job.report(&format!("cannot delete unfinished files: {error}"));
         }
-        let (member, header) = member(client).await?;
-        if header.cluster_id != self.life.cluster {
-            return Err(Error::Disrupted(Disruption::OtherCluster));
-        }
+        let (member, header) = member(client, &self.watched, self.life.cluster).await?;
         // The revision and the snapshot come from the same member, so the snapshot holds at least that revision.
         let full = Full { revision: header.revision, at: now() };
         let opening = timeout(PIECE_WAIT, member.stream(SnapshotRequest {}, Context::none()));
@@ -135,13 +134,20 @@ impl Snapshot<'_> {
     }
 }
 
-/// The first endpoint that serves a linearizable read, and so is up to date, with the header of its response.
-async fn member(client: &Client) -> Result<(Client, ResponseHeader), Error> {
+/// The cluster's first endpoint that serves a linearizable read, and so is up to date, with the header of its response.
+async fn member(
+    client: &Client,
+    preferred: &[String],
+    cluster: u64,
+) -> Result<(Client, ResponseHeader), Error> {
     let mut failure = Error::Disrupted(Disruption::NoEndpoint);
-    for endpoint in client.endpoints() {
+    let mut endpoints = client.endpoints();
+    endpoints.sort_by_key(|endpoint| !preferred.contains(endpoint));
+    for endpoint in endpoints {
         let member = client.only(&endpoint).map_err(Error::Request)?;
         match present(&member).await {
-            Ok(header) => return Ok((member, header)),
+            Ok(header) if header.cluster_id == cluster => return Ok((member, header)),
+            Ok(_) => failure = Error::Disrupted(Disruption::OtherCluster),
             Err(error) => failure = Error::Request(error),
         }
     }

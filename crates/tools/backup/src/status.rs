@@ -6,17 +6,28 @@ use std::fmt;
 use cli::check::Check;
 
 use super::checkpoint::{Checkpoint, Loaded};
-use super::history::{Claim, History, decide};
+use super::history::Marked;
 use super::parts::{self, PartStatus};
 use super::past::{RestorableRange, restorable_ranges, shown, time_at};
 use super::policy::{self, Policy, Recorded};
-use super::{Life, Store, are_of_several, lives};
+use super::restore::reader;
+use super::survey::{MARK_FILE, Survey};
+use super::{Life, Store, lives};
 use crate::Error;
 
 pub use super::feed::now;
 
 /// The clocks of the writer and of this machine may differ by this much.
 pub const CLOCK_SKEW_MS: i64 = 60_000;
+
+/// Without a limit from the operator, a backup counts as current for this long, as in the alert rules.
+const CURRENT_MS: i64 = 600_000;
+
+/// The check of a recovery point for which the operator has given no limit with `flag`. `None` if it is recent.
+pub fn unchecked_age(time_ms: i64, flag: &str) -> Option<Check> {
+    let reason = format!("the data is from {}; give the age that you accept with {flag}", shown(time_ms));
+    (now() - time_ms > CURRENT_MS || is_future(time_ms)).then(|| Check::not_checked("age", reason))
+}
 
 /// Whether a recorded time comes from a wrong clock.
 pub fn is_future(time_ms: i64) -> bool {
@@ -87,7 +98,7 @@ pub enum Warning {
         /// The highest revision of an earlier one.
         earlier: i64,
     },
-    /// The newest timeline began with none of the keys that the previous one had sampled.
+    /// The newest timeline began empty, or with none of the keys that the previous one had sampled.
     Unrelated,
     /// No full snapshot has the current users and roles.
     UnsavedAuth {
@@ -98,6 +109,8 @@ pub enum Warning {
     SeveralClusters,
     /// Several timelines may be the live one.
     Contested,
+    /// The mark is corrupt or from a later release.
+    MarkUnreadable,
     /// An encrypted repository has unencrypted timelines.
     PartlyPlaintext,
     /// The settings file is corrupt or from a later release.
@@ -117,6 +130,7 @@ impl Warning {
             Warning::UnsavedAuth { .. } => "auth-unsaved",
             Warning::SeveralClusters => "several-clusters",
             Warning::Contested => "contested",
+            Warning::MarkUnreadable => "mark-unreadable",
             Warning::PartlyPlaintext => "partly-plaintext",
             Warning::SettingsUnreadable => "settings-unreadable",
         }
@@ -148,8 +162,9 @@ impl fmt::Display for Warning {
                  lost its data and started empty, a restore needs --timeline; `etcdctl backup verify` checks that"
             ),
             Warning::Unrelated => formatter.write_str(
-                "the newest timeline began with other keys than the previous one had. If the cluster lost its data and \
-                 started empty, a restore needs --timeline; `etcdctl backup verify` checks that",
+                "the newest timeline began with other keys than the previous one had, or with none. If the cluster lost \
+                 its data and started empty, a restore needs --timeline; `etcdctl backup verify` checks that. If that \
+                 was intended, record it with `etcdctl backup mark`",
             ),
             Warning::UnsavedAuth { since_ms } => write!(
                 formatter,
@@ -162,7 +177,11 @@ impl fmt::Display for Warning {
             ),
             Warning::Contested => formatter.write_str(
                 "several clusters have been backed up here side by side, so a restore needs --timeline. Stop the \
-                 backup of the abandoned cluster, and move the directory of its timeline out of the repository",
+                 backup of the abandoned cluster, and record the timeline that clients use with `etcdctl backup mark`",
+            ),
+            Warning::MarkUnreadable => write!(
+                formatter,
+                "{MARK_FILE} is corrupt, or a later release wrote it; run `etcdctl backup mark` again"
             ),
             Warning::PartlyPlaintext => formatter
                 .write_str("some timelines are not encrypted; an earlier release may be writing here"),
@@ -186,6 +205,12 @@ pub struct Status {
     pub parts: Vec<PartStatus>,
     /// The timelines that may be the live one, if there are several.
     pub candidates: Vec<String>,
+    /// The timeline that the operator has marked.
+    pub marked: Option<String>,
+    /// A timeline that only a restore can compare with the current one.
+    pub unchecked: Option<String>,
+    /// The index of the live timeline, or of the candidate that was backed up last.
+    current: usize,
 }
 
 impl Status {
@@ -200,51 +225,52 @@ impl Status {
         let recorded = Recorded::load(store).await?;
         let policy = recorded.policy();
         let conditions = [
-            (are_of_several(&lives), Warning::SeveralClusters),
             (
                 policy.recipients.is_some() && lives.iter().any(|life| !life.encrypted),
                 Warning::PartlyPlaintext,
             ),
             (matches!(recorded, Recorded::Corrupt | Recorded::Unsupported), Warning::SettingsUnreadable),
         ];
-        let timeline = |mut life: Life| {
+        let with_checkpoint = |life: Life| {
             let checkpoint = checkpoints.iter().find(|(_, name)| *name == life.name);
-            let Loaded { checkpoint, is_corrupt } =
-                checkpoint.map(|(loaded, _)| loaded.clone()).unwrap_or_default();
-            checkpoint.iter().for_each(|checkpoint| checkpoint.hide_misdated_snapshots(&mut life));
-            Timeline {
-                ranges: ranges(&life, checkpoint.as_ref()),
-                life,
-                checkpoint,
-                is_checkpoint_corrupt: is_corrupt,
-            }
+            let loaded: Loaded = checkpoint.map(|(loaded, _)| loaded.clone()).unwrap_or_default();
+            reader::Timeline::new(life, loaded)
         };
-        let timelines: Vec<Timeline> = lives.into_iter().map(timeline).collect();
-        let mut warnings = timelines.last().map(Timeline::warnings).unwrap_or_default();
-        warnings.extend(conditions.into_iter().filter_map(|(holds, warning)| holds.then_some(warning)));
-        warnings.extend(revision_went_back(&timelines).or_else(|| unrelated(&timelines)));
-        let history = |timeline: &Timeline| History::of(&timeline.life, timeline.checkpoint.as_ref());
-        let histories: Vec<History> = timelines.iter().map(history).collect();
-        let mut candidates: Vec<String> =
-            decide(&histories, Claim::Latest).live.iter().map(|nth| histories[*nth].name.clone()).collect();
-        if candidates.len() > 1 {
-            warnings.push(Warning::Contested);
-        } else {
-            candidates.clear();
+        let timelines: Vec<reader::Timeline> = lives.into_iter().map(with_checkpoint).collect();
+        let survey = Survey::of(store, &timelines).await?;
+        let timeline = |reader::Timeline { life, checkpoint, is_checkpoint_corrupt }| Timeline {
+            ranges: ranges(&life, checkpoint.as_ref()),
+            life,
+            checkpoint,
+            is_checkpoint_corrupt,
+        };
+        let mut status =
+            Status { timelines: timelines.into_iter().map(timeline).collect(), policy, ..Status::default() };
+        if let Some(survey) = &survey {
+            let name = |nth: usize| survey.histories[nth].name.clone();
+            status.current = survey.current;
+            status.warnings = status.timelines[survey.current].warnings();
+            status.candidates = survey.candidates().into_iter().map(name).collect();
+            (status.marked, status.unchecked) =
+                (survey.decision.marked.map(name), survey.unchecked.map(name));
         }
-        let restorable = timelines.iter().rfind(|timeline| !timeline.ranges.is_empty());
-        let parts = restorable.map(|it| parts::of(&it.life, it.checkpoint.as_ref())).unwrap_or_default();
-        Ok(Status { timelines, policy, warnings, parts, candidates })
+        status
+            .warnings
+            .extend(conditions.into_iter().filter_map(|(holds, warning)| holds.then_some(warning)));
+        status.warnings.extend(survey.iter().flat_map(doubts));
+        let restorable = status.recovery_point().map(|(it, _)| parts::of(&it.life, it.checkpoint.as_ref()));
+        Ok(Status { parts: restorable.unwrap_or_default(), ..status })
     }
 
-    /// The result for each part, and for the choice of the timeline.
+    /// The result for each part, and for the choice of the timeline. A doubt is no failure, because nothing is lost.
     pub fn checks(&self) -> Vec<Check> {
-        let is_doubt =
-            |warning: &Warning| matches!(warning, Warning::RevisionWentBack { .. } | Warning::Unrelated);
         let timeline = if !self.candidates.is_empty() {
             Check::not_checked("timeline", format!("the live one may be {}", self.candidates.join(" or ")))
-        } else if self.warnings.iter().any(is_doubt) {
-            Check::not_checked("timeline", "the newest one may belong to a cluster that started empty")
+        } else if let Some(other) = &self.unchecked {
+            let reason = format!(
+                "only the keys show whether the live one continues {other}; run `etcdctl backup verify`"
+            );
+            Check::not_checked("timeline", reason)
         } else {
             Check::passed("timeline")
         };
@@ -261,24 +287,33 @@ impl Status {
         self.recovery_point().is_none() && self.timelines.last().is_some_and(has_begun)
     }
 
-    /// The newest timeline that can restore anything, and the newest state in it.
+    /// The live timeline, or else the newest one that can restore anything, and the newest state in it.
     pub fn recovery_point(&self) -> Option<(&Timeline, RecoveryPoint)> {
-        let mut newest_first = self.timelines.iter().rev();
-        newest_first.find_map(|timeline| Some((timeline, RecoveryPoint::at_end(timeline.ranges.last()?))))
+        let mut preferred = self.timelines.get(self.current).into_iter().chain(self.timelines.iter().rev());
+        preferred.find_map(|timeline| Some((timeline, RecoveryPoint::at_end(timeline.ranges.last()?))))
     }
 }
 
-/// Names do not show whether the cluster was restored on purpose or started empty; only `verify` counts the keys.
-fn revision_went_back(timelines: &[Timeline]) -> Option<Warning> {
-    let (newest, earlier) = timelines.split_last()?;
-    let (newest, earlier) = (newest.life.last(), earlier.iter().map(|timeline| timeline.life.last()).max()?);
-    (newest < earlier).then_some(Warning::RevisionWentBack { newest, earlier })
-}
-
-fn unrelated(timelines: &[Timeline]) -> Option<Warning> {
-    let [.., previous, newest] = timelines else { return None };
-    let succession = newest.checkpoint.as_ref()?.succession.as_ref()?;
-    succession.is_unrelated_to(&previous.life.name).then_some(Warning::Unrelated)
+fn doubts(survey: &Survey) -> Vec<Warning> {
+    let Survey { histories, decision, .. } = survey;
+    let current = &histories[survey.current];
+    let mut warnings = Vec::new();
+    if decision.live.iter().any(|nth| histories[*nth].cluster != current.cluster) {
+        warnings.push(Warning::SeveralClusters);
+    }
+    if let Some(earlier) = survey.lost.or(survey.unchecked).map(|nth| &histories[nth]) {
+        if current.last_revision < earlier.last_revision {
+            warnings.push(Warning::RevisionWentBack {
+                newest: current.last_revision,
+                earlier: earlier.last_revision,
+            });
+        } else if survey.lost.is_some() || current.is_unrelated_to(earlier) {
+            warnings.push(Warning::Unrelated);
+        }
+    }
+    warnings.extend((decision.live.len() > 1).then_some(Warning::Contested));
+    warnings.extend((survey.marked == Marked::Unreadable).then_some(Warning::MarkUnreadable));
+    warnings
 }
 
 impl Timeline {

@@ -14,7 +14,7 @@ use object_store::path::Path as Name;
 use object_store::{GetResult, GetResultPayload, ObjectStore, ObjectStoreExt, WriteMultipart};
 
 use super::checkpoint::Checkpoint;
-use super::directory::{NewFile, create_parents};
+use super::directory::{NewFile, create_durably, create_parents};
 use super::encryption::{self, Decryption, DecryptionError, Identities};
 use super::log::log;
 use super::s3::{Bucket, Settings, part_size};
@@ -61,7 +61,7 @@ impl Store {
             return Err(Error::UnsupportedScheme(place.into()));
         }
         let refused = |error: &dyn std::fmt::Display| Error::storage(place, error);
-        std::fs::create_dir_all(place).map_err(|error| refused(&error))?;
+        create_durably(Path::new(place), 0o777).map_err(|error| refused(&error))?;
         let folder = Path::new(place).canonicalize().map_err(|error| refused(&error))?;
         let inner = LocalFileSystem::new_with_prefix(&folder).map_err(|error| refused(&error))?;
         Ok(Store {
@@ -106,6 +106,10 @@ impl Store {
     /// Makes the reading methods decrypt with these keys, and `list` fail if they do not fit the repository.
     pub fn with_identities(self, identities: Identities) -> Store {
         Store { identities: Some(Arc::new(identities)), ..self }
+    }
+
+    pub(crate) fn has_identities(&self) -> bool {
+        self.identities.is_some()
     }
 
     /// All files, as `DIRECTORY/FILE`.
@@ -480,7 +484,7 @@ fn is_unfinished(name: &str) -> bool {
         let is_ours = Full::parse(file).is_some()
             || Changes::parse(file).is_some()
             || crate::state::time_of(file).is_some();
-        nth.parse::<u32>().is_ok() && (is_ours || Checkpoint::is_name(file))
+        nth.parse::<u32>().is_ok() && (is_ours || Checkpoint::is_name(file) || file == crate::sample::FILE)
     })
 }
 

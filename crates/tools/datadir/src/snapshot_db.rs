@@ -211,12 +211,26 @@ impl SnapshotDb {
     /// # Errors
     /// The database is corrupt.
     pub fn value(&self, stored: &StoredKey) -> Result<Bytes, Exit> {
+        Ok(self.key_value(stored)?.value)
+    }
+
+    /// Like [`SnapshotDb::value`], with the revisions and the version of the key.
+    ///
+    /// # Errors
+    /// The database is corrupt.
+    pub fn key_value(&self, stored: &StoredKey) -> Result<KeyValue, Exit> {
         let (view, record_key) = (self.db.reader().view(), stored.revision.key());
         let record = view.get(Bucket::Key.name(), &record_key).map_err(Exit::error)?;
         let missing = || Exit::error(format!("the record of revision {} is missing", stored.revision.main));
-        let (_, _, KeyValue { value, .. }) =
-            crate::database::decode_record(&record_key, record.ok_or_else(missing)?)?;
-        Ok(value)
+        Ok(crate::database::decode_record(&record_key, record.ok_or_else(missing)?)?.2)
+    }
+
+    /// Whether another database has the same users, roles and authentication setting.
+    ///
+    /// # Errors
+    /// One of them is corrupt.
+    pub fn has_same_auth(&self, other: &SnapshotDb) -> Result<bool, Exit> {
+        Ok(self.auth_batch()? == other.auth_batch()?)
     }
 
     /// A batch that replaces the users, roles and authentication setting of a database with those of this one.

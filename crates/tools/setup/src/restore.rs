@@ -59,8 +59,6 @@ pub struct Earlier<'a> {
     pub provenance: Option<&'a Value>,
     /// The IDs that the cluster has had.
     pub cluster_ids: [u64; 2],
-    /// The IDs of its members.
-    pub member_ids: Vec<u64>,
     /// The revision at which it started.
     pub first_revision: i64,
     /// Whether it had the same location and flags.
@@ -168,7 +166,6 @@ fn compare(state: &State, request: &Restore<'_>, is_complete: bool) -> Result<Ch
     let earlier = Earlier {
         provenance: state.provenance.as_ref(),
         cluster_ids: [state.first_cluster_id, state.cluster.id],
-        member_ids: state.cluster.members.iter().map(|member| member.id).collect(),
         first_revision: state.policy.known_revision,
         is_same_command,
     };

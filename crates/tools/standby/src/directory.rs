@@ -13,13 +13,12 @@
 //!
 //! Locks end with their process, so `kill -9` leaves none behind, and no process id is needed to stop the follower.
 
-use std::fs::{self, DirBuilder, File, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use backup::directory::NewFile;
+use backup::directory::{NewFile, create_durably};
 use backup::record;
 use backup::restore::mirror::Mirror;
 use datadir::ownership::{Owner, set_owner_recursively};
@@ -130,7 +129,7 @@ pub(crate) fn names(dir: &Path) -> Result<Vec<String>, Error> {
 }
 
 fn create_private(dir: &Path) -> Result<(), Error> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::file("create", dir))
+    create_durably(dir, 0o700).map_err(Error::file("create", dir))
 }
 
 /// What a process that was killed while it saved the state has left.

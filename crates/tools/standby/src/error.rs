@@ -24,6 +24,8 @@ pub enum Error {
     NoData(Option<Problem>),
     /// A promotion into this data directory has begun.
     Promoting(PathBuf),
+    /// A member was started in this data directory before the promotion into it was complete.
+    StartedEarly(PathBuf),
     /// The standby was promoted into this data directory.
     Promoted(PathBuf),
     /// Whether an interrupted promotion has published its data directory is unknown.
@@ -119,6 +121,7 @@ impl fmt::Display for Error {
                  repository into a new directory",
                 data_dir.display()
             ),
+            Error::StartedEarly(data_dir) => describe_early_start(data_dir, f),
             Error::Promoted(data_dir) => write!(
                 f,
                 "this standby was already promoted, and its data is in {}. Start the member there if it is not running. \
@@ -127,13 +130,7 @@ impl fmt::Display for Error {
             ),
             Error::Unusable { cause, repository } => describe_unusable(cause, repository, f),
             Error::MarkerUnreadable { marker, revision, cause } => describe_marker(marker, *revision, cause, f),
-            Error::Shared(database) => write!(
-                f,
-                "an interrupted promotion has linked the database into a data directory that has since been moved, \
-                 so a member may be using it. Move that directory back and run the command again. To locate it, \
-                 run: find / -samefile {}",
-                quoted(database)
-            ),
+            Error::Shared(database) => describe_shared(database, f),
             Error::Problem(problem) => f.write_str(&problem.message),
             Error::Unsafe(problem) => write!(
                 f,
@@ -182,6 +179,25 @@ fn describe_unreadable(dir: &Path, f: &mut fmt::Formatter<'_>) -> fmt::Result {
          --mark-compacted --initial-cluster-token NEW_TOKEN --data-dir NEW_DIRECTORY",
         dir.join(crate::directory::STATE).display(),
         quoted(&dir.join(crate::directory::DATABASE))
+    )
+}
+
+fn describe_early_start(data_dir: &Path, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    write!(
+        f,
+        "a member was started in {0} before the promotion was complete, so it has none of the standby's data. Stop \
+         it, move {0}/member away, and run this command again",
+        data_dir.display()
+    )
+}
+
+fn describe_shared(database: &Path, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    write!(
+        f,
+        "an interrupted promotion has linked the database into a data directory that has since been moved, so a \
+         member may be using it. Move that directory back and run the command again. To locate it, run: find / \
+         -samefile {}",
+        quoted(database)
     )
 }
 

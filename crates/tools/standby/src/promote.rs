@@ -57,7 +57,7 @@ pub fn check(dir: &Path, options: PromoteOptions) -> Result<Status, Error> {
     if !is_in_use && !options.is_offline {
         // Nobody has retried since, and the promotion will.
         state.forget_transient_problems();
-        // The other timeline may have been moved away. If the repository cannot show that, the promotion fails later.
+        // The operator may have marked the standby's timeline. If the repository cannot show that, the promotion fails later.
         state.problems.remove(&ProblemKind::NewTimeline);
         state.is_source_auth_enabled = false;
     } else if !options.is_offline && state.has(ProblemKind::Changes) && has_newer_snapshot(&state) {
@@ -176,6 +176,11 @@ pub fn promote(dir: &Path, request: &Request, options: PromoteOptions) -> Result
             let promoted = complete(&directory, state, &staging)?;
             let is_same = absolute(&request.config.data_dir)? == staging.data_dir;
             return if is_same { Ok(promoted) } else { Err(Error::Promoted(staging.data_dir)) };
+        }
+        Stage::Promoting(staging)
+            if staging.has_member() && absolute(&request.config.data_dir)? == staging.data_dir =>
+        {
+            return Err(Error::StartedEarly(staging.data_dir));
         }
         Stage::Promoting(staging) => staging.discard(&directory.database())?,
         Stage::Promoted(data_dir) => return Err(Error::Promoted(data_dir)),

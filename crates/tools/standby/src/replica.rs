@@ -2,7 +2,7 @@
 //! each new full snapshot. Failures become problems in the state, and never remove data.
 //!
 //! Invariants:
-//! - Only one timeline is ever applied. A source that was restored or has started empty gets a new one.
+//! - Only one history is ever applied. The standby moves to another timeline only if that is proven to continue its own.
 //! - A second copy replaces the first by a rename, and only once it has at least the same revision.
 //! - After a wrong hash, the database is not changed any more.
 
@@ -11,10 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backup::Full;
-use backup::history::{Claim, Decision, History, Verdict, decide};
+use backup::history::{Extent, History, Marked, Verdict};
 use backup::log::log;
 use backup::parts::{Condition, Part, PartStatus};
 use backup::past::shown;
+use backup::restore::choice::{Choice, Comparisons};
 use backup::restore::data_dir::AuthPolicy;
 use backup::restore::mirror::{Created, HashCheck, HashOutcome, Mirror, Obstacle};
 use backup::restore::reader::{Reader, Timeline};
@@ -35,6 +36,17 @@ pub(crate) struct Replica {
     reader: Option<Arc<Reader>>,
     /// `None` after a failure, until it is opened again.
     mirror: Option<Mirror>,
+    comparisons: Comparisons,
+    /// The other timelines and the mark when the standby's timeline was last found to be the only live one.
+    approved: Option<(Vec<Extent>, Marked)>,
+}
+
+/// A listing, and what it shows about the standby's timeline.
+struct Judged {
+    timelines: Vec<Timeline>,
+    verdict: Verdict,
+    /// The indexes of the timelines that may be live.
+    candidates: Vec<usize>,
 }
 
 /// A second copy that is complete and closed.
@@ -46,7 +58,15 @@ pub(crate) struct Built {
 
 impl Replica {
     pub(crate) fn new(directory: Directory, state: State, source: Source) -> Replica {
-        Replica { directory, state, source, reader: None, mirror: None }
+        Replica {
+            directory,
+            state,
+            source,
+            reader: None,
+            mirror: None,
+            comparisons: Comparisons::default(),
+            approved: None,
+        }
     }
 
     /// Records a problem or its end, and logs it if it is new.
@@ -89,6 +109,7 @@ impl Replica {
 
     /// Records what a listing shows about the repository, without applying it.
     pub(crate) fn inspect(&mut self, listing: Result<Vec<Timeline>, Error>) -> Option<Timeline> {
+        let listing = listing.and_then(|timelines| self.judge(timelines));
         let repository = &self.source.repository;
         let failure = listing.as_ref().err().map(|error| match error {
             Error::Backup(backup::Error::NoBackup) => format!("{repository}: {error}"),
@@ -98,8 +119,46 @@ impl Replica {
             ProblemKind::Repository,
             failure.map(|cause| format!("cannot read the repository: {cause}")),
         );
-        let mut timelines = listing.ok()?;
-        self.find(&timelines).map(|own| timelines.swap_remove(own))
+        let mut judged = listing.ok()?;
+        self.find(&judged).map(|own| judged.timelines.swap_remove(own))
+    }
+
+    /// Decides as a restore does. That takes a complete listing, so it is repeated only if another timeline or the mark
+    /// has changed.
+    fn judge(&mut self, mut timelines: Vec<Timeline>) -> Result<Judged, Error> {
+        let (reader, own) = (self.reader()?, self.state.timeline.clone());
+        let position = timelines.iter().position(|timeline| Some(&timeline.life.name) == own.as_ref());
+        let others = timelines.iter().filter(|timeline| Some(&timeline.life.name) != own.as_ref());
+        let others: Vec<Extent> = others.map(|timeline| timeline.history().extent()).collect();
+        let marked = if others.is_empty() { Marked::No } else { reader.mark()? };
+        let surroundings = (others, marked);
+        if position.is_some() && self.approved.as_ref() == Some(&surroundings) {
+            return Ok(Judged {
+                timelines,
+                verdict: Verdict::Live,
+                candidates: position.into_iter().collect(),
+            });
+        }
+        if self.state.cursor != Cursor::default() && position.is_some() && timelines.len() > 1 {
+            timelines = reader.timelines()?;
+        }
+        let mut choice = Choice::new(&reader, &timelines, &mut self.comparisons)?;
+        let candidates = choice.candidates();
+        let verdict = match &own {
+            Some(own) => choice.verdict(own),
+            None if candidates.len() > 1 => Verdict::Contested,
+            None => Verdict::Live,
+        };
+        let position = timelines.iter().position(|timeline| Some(&timeline.life.name) == own.as_ref());
+        if let (Verdict::Moved(new), Some(old)) = (verdict, position)
+            && !choice.have_same_changes(old, new)
+        {
+            // Keys cannot show what was deleted in between, so the database is built again.
+            self.state.snapshot = None;
+        }
+        self.approved = (verdict == Verdict::Live && own.is_some()).then_some(surroundings);
+        self.state.timelines = Some(timelines.iter().map(|timeline| timeline.life.name.clone()).collect());
+        Ok(Judged { timelines, verdict, candidates })
     }
 
     /// Applies a listing. Returns the newest full snapshot if a second copy must be built from it.
@@ -130,12 +189,19 @@ impl Replica {
     }
 
     /// The standby's timeline in a listing; the live one if it has none yet.
-    fn find(&mut self, timelines: &[Timeline]) -> Option<usize> {
+    fn find(&mut self, judged: &Judged) -> Option<usize> {
+        let (timelines, verdict) = (&judged.timelines, judged.verdict);
         let histories: Vec<History> = timelines.iter().map(Timeline::history).collect();
+        if let Verdict::Moved(nth) = verdict {
+            log(&format!("following timeline {}, which continues the standby's data", histories[nth].name));
+            (self.state.timeline, self.state.cursor) = (Some(histories[nth].name.clone()), Cursor::default());
+        }
         let own = self.state.timeline.clone();
-        let Decision { verdict, claimed, live } =
-            decide(&histories, own.as_deref().map_or(Claim::Latest, Claim::Timeline));
-        let rivals = live.iter().filter(|nth| Some(**nth) != claimed);
+        let claimed = match &own {
+            Some(own) => histories.iter().position(|history| history.name == *own),
+            None => judged.candidates.last().copied(),
+        };
+        let rivals = judged.candidates.iter().filter(|nth| Some(**nth) != claimed);
         let rivals: Vec<String> = rivals.map(|nth| histories[*nth].name.clone()).collect();
         let foreign = format!(
             "{} does not have the standby's timeline {}, so it is another cluster's repository, or that timeline has \
@@ -150,7 +216,8 @@ impl Replica {
             self.note(ProblemKind::NewTimeline, describe_rivals(verdict, &rivals));
         }
         self.state.rivals = rivals;
-        self.state.later = histories.iter().filter(|it| self.state.precedes(it)).map(History::mark).collect();
+        self.state.later =
+            histories.iter().filter(|it| self.state.precedes(it)).map(History::extent).collect();
         let found = &timelines[claimed?];
         let parts = found.parts();
         let is_new = |part: &&PartStatus| {
@@ -203,7 +270,7 @@ impl Replica {
             progress.obstacle.filter(|found| !(is_snapshot_ahead && matches!(found, Obstacle::Gap(_))));
         // Another writer may supply what is missing, in a file that begins before the cursor. Only a complete listing
         // shows that a rival is gone.
-        let needs_all = obstacle.is_some() || self.state.rivals.iter().any(|name| *name < timeline.life.name);
+        let needs_all = obstacle.is_some() || !self.state.rivals.is_empty();
         self.state.cursor = if needs_all { Cursor::default() } else { Cursor::after(timeline, revision) };
         self.note(ProblemKind::Changes, obstacle.as_ref().map(describe));
         Ok(())
@@ -291,6 +358,7 @@ impl Replica {
         self.state.hashes.seen_ms = self.state.hashes.seen_ms.max(built.snapshot.at.min(now()));
         self.state.snapshot = Some(built.snapshot);
         // This settles the problems of the first copy.
+        self.state.cursor = Cursor::default();
         self.apply(Ok(timelines));
         Ok(())
     }
@@ -319,8 +387,8 @@ impl Replica {
 }
 
 fn list(reader: &Reader, state: &State) -> Result<Vec<Timeline>, backup::Error> {
-    match &state.timeline {
-        Some(name) => reader.timelines_since(name, state.cursor),
+    match state.timeline.as_ref().zip(state.timelines.as_ref()) {
+        Some((name, earlier)) => reader.timelines_since(name, state.cursor, earlier),
         None => reader.timelines(),
     }
 }
@@ -334,14 +402,15 @@ fn describe_rivals(verdict: Verdict, rivals: &[String]) -> Option<String> {
     match verdict {
         Verdict::Replaced => Some(format!(
             "the repository has a new timeline, {rivals}, so the source may have been restored or have started empty. \
-             The standby keeps its data. If the new timeline is the right one, follow it into a new directory"
+             The standby keeps its data. If the new timeline is the right one, follow it into a new directory. \
+             Otherwise record that the standby's timeline is the right one with `etcdctl backup mark`"
         )),
         Verdict::Contested => Some(format!(
             "another cluster has been backed up beside the standby's source, in timeline {rivals}. If that cluster is \
-             abandoned, stop its backup, and move the directory of that timeline out of the repository. Otherwise \
+             abandoned, stop its backup, and record the standby's timeline with `etcdctl backup mark`. Otherwise \
              follow that timeline into a new directory"
         )),
-        Verdict::Live | Verdict::Unknown => None,
+        Verdict::Live | Verdict::Moved(_) | Verdict::Unknown => None,
     }
 }
 

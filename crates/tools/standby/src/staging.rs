@@ -1,7 +1,7 @@
 //! Turns the standby's database into a data directory, so that a crash at any step loses nothing.
 //!
-//! The member's files are written below `DATA/.promoting`, where no server looks, and appear by one rename. On the same
-//! file system the database is a hard link, so the standby keeps its own name for it until the member is complete.
+//! The member's files are written below `DATA/.promoting`, and appear by one rename. Until then, the server refuses
+//! to start there. On the same file system the database is a hard link, so the standby keeps its own name for it until the member is complete.
 //! The marker `member/promoted` tells a second attempt that the rename has happened, and that a member may have run.
 
 use std::fs::{self, File};
@@ -94,6 +94,10 @@ impl Staging {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(false),
             Err(cause) => Err(Error::MarkerUnreadable { marker, revision: self.first_revision, cause }),
         }
+    }
+
+    pub(crate) fn has_member(&self) -> bool {
+        self.config().member_dir().exists()
     }
 
     pub(crate) fn marker(&self) -> PathBuf {

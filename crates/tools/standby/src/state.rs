@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use backup::Full;
-use backup::history::{History, Mark};
+use backup::history::{Extent, History};
 use backup::parts::{Condition, Part, PartStatus};
 use backup::restore::tail::Cursor;
 use serde::{Deserialize, Serialize};
@@ -20,13 +20,15 @@ use crate::{Error, Source, directory};
 pub(crate) struct State {
     /// The repository in which the timeline was last found.
     pub(crate) source: Source,
-    /// Recorded before the first database gets its name, and never changed.
+    /// Recorded before the first database gets its name. It changes only to a timeline that continues it.
     pub(crate) timeline: Option<String>,
     /// The full snapshot that the database was built from.
     pub(crate) snapshot: Option<Full>,
     pub(crate) position: Option<Position>,
     /// Where the next listing may start.
     pub(crate) cursor: Cursor,
+    /// The timelines in the last complete listing. Earlier releases recorded none.
+    pub(crate) timelines: Option<Vec<String>>,
     pub(crate) highest_revision: i64,
     /// Whether the backup last saw authentication enabled.
     pub(crate) is_source_auth_enabled: bool,
@@ -41,7 +43,7 @@ pub(crate) struct State {
     pub(crate) rivals: Vec<String>,
     /// The timelines that began after its own, as of the last listing.
     #[serde(default)]
-    pub(crate) later: Vec<Mark>,
+    pub(crate) later: Vec<Extent>,
     /// Each is cleared only by the check that found it, so an unreachable repository hides none.
     pub(crate) problems: BTreeMap<ProblemKind, String>,
     pub(crate) stage: Stage,
@@ -217,7 +219,7 @@ pub struct Status {
     /// The other timelines that may be the live one.
     pub rivals: Vec<String>,
     /// The timelines that began after its own, as of the last listing.
-    pub later: Vec<Mark>,
+    pub later: Vec<Extent>,
     /// How the repository is reached.
     pub source: Source,
     /// The most severe problem.

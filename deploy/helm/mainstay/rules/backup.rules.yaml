@@ -49,3 +49,17 @@ groups:
         annotations:
           summary: "The backup at {{ $labels.instance }} no longer saves the {{ $labels.part }}"
           description: Run etcdctl backup status, which gives the cause. If its password has changed, restart the backup with the new one.
+      - alert: EtcdBackupTimelineInDoubt
+        expr: mainstay_backup_timeline_in_doubt == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "The backup at {{ $labels.instance }} cannot tell which timeline the clients use"
+          description: The cluster has started empty, or a second one writes to the repository. Run etcdctl backup verify, and then etcdctl backup mark.
+      - alert: EtcdBackupTimelineUnchecked
+        expr: mainstay_backup_timeline_unchecked == 1
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The backup at {{ $labels.instance }} has begun a timeline that may lack earlier data"
+          description: Run etcdctl backup verify, which compares the keys. If the new timeline is right, record that with etcdctl backup mark.

@@ -20,6 +20,7 @@ init b 2 --restore b-standby
 start b
 
 save b second
+root b backup b-backups --once
 init b 2 --restore b-standby | grep 'Nothing was restored'
 follow a-standby
 kill_member b
@@ -75,6 +76,14 @@ init rehearsal 9 --restore backups 2>&1 | grep 'Warning: a server is running at 
 # The timelines that a forced promotion has left aside do not make its repetition another restore.
 init forced 8 --restore late --force
 init forced 8 --restore late --force | grep 'Nothing was restored'
+
+# A relative time selects the restored cluster's own history once that is in the repository.
+init relative 7 --restore b-backups --time '0s ago'
+init relative 7 --restore b-backups --time '0s ago' | grep 'Nothing was restored'
+start relative
+root relative backup b-backups --once
+kill_member relative
+fails restore-again init relative 7 --restore b-backups --time '0s ago'
 
 # A failback from a standby that has only the host's own past is possible, but not silent.
 start forced

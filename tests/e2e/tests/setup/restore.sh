@@ -181,7 +181,11 @@ init m1 | grep 'authentication is disabled'
 (root doctor || true) | tee report | grep 'authentication is disabled'
 (. m1/root.env; grep -o 'etcdctl .*auth enable' report | bash -e)
 root auth status | grep true
+# A newer file at the same path is another backup, even if the restored cluster wrote it.
+restore open.db | grep 'Nothing was restored'
+root snapshot save open.db
 kill_member m1
+fails restore-again restore open.db --move-existing-data
 no_leftovers
 
 # An empty cluster can have the saved CA too.

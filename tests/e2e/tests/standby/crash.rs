@@ -98,6 +98,13 @@ fn a_killed_promotion_is_completed_by_the_same_command() {
         if is_published {
             super::on(&site, &start_promoted(&site, &ours()), "put 0 kept").ok();
         }
+        // The server started an empty cluster beside the unfinished member.
+        if !is_published && site.path("new/.promoting").exists() {
+            let listen = "--listen-client-urls=http://127.0.0.1:0 --advertise-client-urls=http://127.0.0.1:0";
+            let started = site
+                .run(ours().etcd, &format!("--data-dir=new {listen} --listen-peer-urls=http://127.0.0.1:0"));
+            assert!(started.code == 1 && started.stderr.contains("is not complete"), "{started:?}");
+        }
         // A marker that cannot be read was taken for a promotion that had not come this far.
         if is_published && status(&site)["state"] == "promoting" {
             site.run("mv", "new/member/promoted marker").ok();

@@ -75,7 +75,7 @@ fn an_old_site_that_comes_back_makes_the_operator_choose() {
 
     let rejected = site.ctl("standby promote --dir=second --data-dir=other --yes");
     assert!(follow_advice(&site, &rejected.stderr, &name(old)).contains("Restored revision 3 into other"));
-    std::fs::rename(old, site.path("abandoned")).unwrap();
+    site.log_of(&format!("backup mark bk --timeline={}", name(new)));
     site.log_of("standby promote --dir=second --data-dir=third --yes");
 }
 

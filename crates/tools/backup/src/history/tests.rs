@@ -1,221 +1,275 @@
-//! A seeded search over the lives of clusters that share a repository, and the cases that it does not generate.
+//! Every short life of clusters that share a repository, and the cases that `model.rs` does not have.
 
-use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
 
+use super::model::{Flags, Step, World};
 use super::*;
 
-const BUMP: i64 = 1_000_000;
+const FLAGS: [Flags; 4] = [
+    Flags { bumps: false, changes_id: false },
+    Flags { bumps: true, changes_id: false },
+    Flags { bumps: false, changes_id: true },
+    Flags { bumps: true, changes_id: true },
+];
 
-/// A cluster, which is abandoned once a later one exists.
-struct Site {
-    id: u64,
-    revision: i64,
-    clock_error: i64,
-    /// Whether it has been backed up since it was abandoned, and with new revisions.
-    is_back: bool,
-    has_diverged: bool,
+fn steps(flags: &[Flags]) -> Vec<Step> {
+    let mut steps = vec![
+        Step::Write,
+        Step::EditAndCompact,
+        Step::ReplaceAndCompact,
+        Step::BackUpOnce,
+        Step::StartWriter,
+        Step::KillWriter(0),
+        Step::KillWriter(1),
+        Step::OldHostReturns { writes: false },
+        Step::OldHostReturns { writes: true },
+        Step::Retention,
+        Step::Mark,
+    ];
+    for flags in flags {
+        steps.extend([Step::Restore(*flags), Step::RestoreOldSnapshot(*flags)]);
+        let empty = Step::StartEmpty(Flags { bumps: false, ..*flags });
+        steps.extend((!steps.contains(&empty)).then_some(empty));
+    }
+    steps
 }
 
-struct World {
-    histories: Vec<History>,
-    sites: Vec<Site>,
-    now: i64,
+/// Checks a restore and the standby, and lets the standby move.
+fn check(world: &mut World) -> Result<bool, &'static str> {
+    let ((restored, verdict), truth) = (world.judge(), &world.truth);
+    let is_right = |nth: usize| world.timelines[nth].db == truth.db || truth.is_disguised;
+    match restored {
+        Some(nth) if !is_right(nth) => return Err("a restore yields the wrong data"),
+        None if !truth.may_refuse => return Err("a restore is refused without a reason"),
+        _ => {}
+    }
+    let followed = match verdict {
+        Verdict::Live => world.timelines.iter().position(|saved| saved.history.name == world.standby),
+        Verdict::Moved(nth) => Some(nth),
+        Verdict::Contested | Verdict::Replaced | Verdict::Unknown => None,
+    };
+    match followed {
+        Some(nth) if !is_right(nth) => return Err("a standby is content with the wrong data"),
+        Some(nth) => world.standby.clone_from(&world.timelines[nth].history.name),
+        None if world.has_one_history() => return Err("a standby halts although there is one history"),
+        None => {}
+    }
+    Ok(restored.is_some())
 }
 
-impl World {
-    fn new() -> World {
-        World { histories: Vec::new(), sites: Vec::new(), now: 1_000_000_000_000 }
-    }
+struct Search {
+    steps: Vec<Step>,
+    path: Vec<Step>,
+    /// Hashes of states, each with the number of steps that was left.
+    visited: BTreeSet<u64>,
+    /// The number of states in which a restore was refused, and went ahead.
+    outcomes: [usize; 2],
+    /// Each with its number of steps.
+    faults: Vec<(usize, String)>,
+}
 
-    /// A new cluster from a bumped restore, and its first backup.
-    fn fail_over(&mut self, clock_error: i64) {
-        let revision = self.histories.iter().map(|it| it.last_revision).max().unwrap_or(0) + BUMP;
-        let id = self.sites.len() as u64 + 1;
-        self.sites.iter_mut().for_each(|site| (site.is_back, site.has_diverged) = (false, false));
-        self.sites.push(Site { id, revision, clock_error, is_back: false, has_diverged: false });
-        self.back_up(self.sites.len() - 1, 0, true);
-    }
-
-    /// As the writer does it. Without a proof, it begins a timeline.
-    fn back_up(&mut self, nth: usize, writes: i64, has_proof: bool) {
-        self.now += 1000;
-        let is_abandoned = nth + 1 < self.sites.len();
-        let site = &mut self.sites[nth];
-        site.revision += writes;
-        site.is_back |= is_abandoned;
-        site.has_diverged |= is_abandoned && writes > 0;
-        let time = self.now + site.clock_error;
-        let claimed = decide(&self.histories, Claim::Cluster(site.id)).claimed.filter(|_| has_proof);
-        let index = claimed.unwrap_or_else(|| {
-            let begun_ms = self.histories.last().map_or(0, |it| it.begun_ms + 1).max(time);
-            let succession = Some(Succession::new(&self.histories, site.id, site.revision, None));
-            let history = History::single(Life::new(begun_ms, site.id).name, site.id, 0);
-            self.histories.push(History { begun_ms, succession, first_revision: site.revision, ..history });
-            self.histories.len() - 1
-        });
-        let history = &mut self.histories[index];
-        if history.last_revision < site.revision {
-            history.written_ms = time;
+impl Search {
+    fn explore(&mut self, before: &World, depth: usize) {
+        for step in self.steps.clone() {
+            let reaches_repository = before.has_writer()
+                || matches!(
+                    step,
+                    Step::BackUpOnce
+                        | Step::StartWriter
+                        | Step::OldHostReturns { .. }
+                        | Step::Retention
+                        | Step::Mark
+                );
+            if depth == 1 && !reaches_repository {
+                continue;
+            }
+            let (mut world, mut hasher) = (before.clone(), DefaultHasher::new());
+            if !world.step(step) {
+                continue;
+            }
+            if depth > 1 {
+                (&world, depth).hash(&mut hasher);
+                if !self.visited.insert(hasher.finish()) {
+                    continue;
+                }
+            }
+            self.path.push(step);
+            if reaches_repository {
+                match check(&mut world) {
+                    Ok(is_restored) => self.outcomes[usize::from(is_restored)] += 1,
+                    Err(fault) => {
+                        self.faults.push((self.path.len(), format!("{fault} after {:?}", self.path)));
+                        self.path.pop();
+                        continue;
+                    }
+                }
+            }
+            if depth > 1 {
+                self.explore(&world, depth - 1);
+            }
+            self.path.pop();
         }
-        (history.last_revision, history.polled_ms) = (site.revision, time);
-        // A timeline that the live cluster begins above an old site's revisions counts as a failback, and replaces it.
-        if !is_abandoned && claimed.is_none() {
-            self.sites.iter_mut().for_each(|site| site.has_diverged = false);
-        }
-    }
-
-    fn provenance(&self) -> Provenance {
-        Provenance { selectors: String::new(), histories: self.histories.iter().map(History::mark).collect() }
     }
 }
 
-fn request<'a>(provenance: Option<&'a Provenance>, clusters: &'a [u64]) -> Repetition<'a> {
-    Repetition {
-        provenance,
-        clusters,
-        first_revision: 2 * BUMP,
-        selectors: "",
-        is_pinned: false,
-        is_same_command: true,
-        is_unused_standby: false,
-    }
+/// Tries every sequence of up to `depth` steps after a first backup.
+fn search(steps: Vec<Step>, depth: usize) {
+    let mut search =
+        Search { steps, path: Vec::new(), visited: BTreeSet::new(), outcomes: [0; 2], faults: Vec::new() };
+    search.explore(&World::new(), depth);
+    println!("refused and restored: {:?}", search.outcomes);
+    search.faults.sort();
+    let shortest: Vec<&str> = search.faults.iter().take(40).map(|(_, fault)| &**fault).collect();
+    assert!(shortest.is_empty(), "{} faults, such as:\n{}", search.faults.len(), shortest.join("\n"));
+    assert!(search.outcomes.iter().all(|count| *count > 1000), "{:?}", search.outcomes);
 }
 
 #[test]
-fn no_life_of_several_sites_selects_an_abandoned_history_or_doubts_an_intact_one() {
-    let (mut certain, mut doubted) = (0, 0);
-    for seed in property::seeds(0..2000) {
-        let (mut rng, mut world) = (SmallRng::seed_from_u64(seed), World::new());
-        world.fail_over(0);
-        let (mut restored, mut is_source_changed) = (None, false);
-        for step in 0..12 {
-            let current = world.sites.len() - 1;
-            let (writes, has_proof) = (rng.random_range(0..3), rng.random_bool(0.8));
-            match rng.random_range(0..8) {
-                0 | 1 => {
-                    (restored, is_source_changed) = (Some(world.provenance()), false);
-                    world.fail_over([0, 0, 86_400_000, -86_400_000][rng.random_range(0..4)]);
-                }
-                2 if current > 0 => {
-                    world.back_up(rng.random_range(0..current), writes, has_proof);
-                    is_source_changed |= writes > 0 || !has_proof;
-                }
-                _ => world.back_up(current, writes, has_proof),
-            }
-            let (at, site) = (format!("seed {seed}, step {step}"), world.sites.last().unwrap());
-            let Decision { verdict, claimed, live } = decide(&world.histories, Claim::Latest);
-            let is_current = |nth: &usize| {
-                (world.histories[*nth].cluster, world.histories[*nth].last_revision)
-                    == (site.id, site.revision)
-            };
-            assert!(live.iter().any(is_current), "{at}: the live history is no candidate");
-            if verdict == Verdict::Live {
-                assert!(is_current(&claimed.unwrap()), "{at}: an abandoned history was selected");
-                assert!(world.sites.iter().all(|site| !site.has_diverged), "{at}: writes were ignored");
-                certain += 1;
-            } else {
-                assert!(world.sites.iter().any(|site| site.is_back), "{at}: an intact repository is doubted");
-                doubted += 1;
-            }
-            for (nth, history) in world.histories.iter().enumerate() {
-                let standby = decide(&world.histories, Claim::Timeline(&history.name)).verdict;
-                assert_eq!(standby == Verdict::Live, live == [nth], "{at}: a standby and a restore disagree");
-            }
-            if let Some(provenance) = &restored {
-                let clusters = [site.id];
-                let again = decide(&world.histories, Claim::Restored(request(Some(provenance), &clusters)));
-                assert_eq!(again.verdict == Verdict::Live, !is_source_changed, "{at}: a repeated restore");
-            }
-        }
-    }
-    assert!(certain > 1000 && doubted > 1000, "{certain} and {doubted}");
+fn every_life_of_six_steps_with_plain_restores() {
+    search(steps(&FLAGS[0..=0]), 6);
 }
 
-fn two_sites() -> World {
+#[test]
+fn every_life_of_six_steps_with_bumped_restores() {
+    search(steps(&FLAGS[1..=1]), 6);
+}
+
+#[test]
+fn every_life_of_six_steps_with_new_ids() {
+    search(steps(&FLAGS[2..=2]), 6);
+}
+
+#[test]
+fn every_life_of_six_steps_with_bumped_restores_and_new_ids() {
+    search(steps(&FLAGS[3..=3]), 6);
+}
+
+#[test]
+fn every_life_of_five_steps_with_all_kinds_of_restore() {
+    search([steps(&FLAGS), vec![Step::GrantLeases]].concat(), 5);
+}
+
+/// A repository whose data cannot be read.
+struct Unreadable;
+
+impl Data for Unreadable {
+    fn have_same_changes(&mut self, _: usize, _: usize) -> Option<bool> {
+        None
+    }
+
+    fn compare_keys(&mut self, _: usize, _: usize) -> Option<Comparison> {
+        None
+    }
+}
+
+fn after(steps: &[Step]) -> World {
     let mut world = World::new();
-    world.fail_over(0);
-    world.fail_over(0);
+    assert!(steps.iter().all(|step| world.step(*step)));
     world
 }
 
+fn live(histories: &[History]) -> Vec<usize> {
+    decide(histories, &Marked::No, &mut Unreadable).live
+}
+
+const FAIL_OVER: [Step; 2] = [Step::Restore(FLAGS[3]), Step::BackUpOnce];
+
 #[test]
-fn an_idle_old_site_is_a_candidate_until_it_is_outlasted() {
-    let mut world = two_sites();
-    world.back_up(0, 0, true);
-    assert_eq!(decide(&world.histories, Claim::Latest).verdict, Verdict::Contested);
-    world.now += OUTLAST_MS;
-    world.back_up(1, 0, true);
-    assert_eq!(decide(&world.histories, Claim::Latest).verdict, Verdict::Live);
+fn only_a_timeline_of_an_earlier_release_outlasts_an_idle_old_site() {
+    let mut histories =
+        after(&[&FAIL_OVER[..], &[Step::OldHostReturns { writes: false }]].concat()).histories();
+    histories[1].polled_ms += 3_600_000;
+    assert_eq!(live(&histories), [0, 1]);
+    histories[1].succession.as_mut().unwrap().is_restored = None;
+    assert_eq!(live(&histories), [1]);
+}
+
+#[test]
+fn timelines_without_records_are_judged_by_their_times_and_revisions() {
+    let legacy = |world: World| {
+        let strip = |history| History { succession: None, surplus: None, ..history };
+        world.histories().into_iter().map(strip).collect::<Vec<_>>()
+    };
+    assert_eq!(live(&legacy(after(&FAIL_OVER))), [1]);
+    assert_eq!(live(&legacy(after(&[Step::RestoreOldSnapshot(FLAGS[0]), Step::BackUpOnce]))), [1]);
+    let mut histories = legacy(after(&[&FAIL_OVER[..], &[Step::OldHostReturns { writes: true }]].concat()));
+    assert_eq!(live(&histories), [0, 1]);
+    for (revision, expected) in [(5, vec![1, 2]), (5000, vec![2])] {
+        histories.truncate(2);
+        let returned = History::single(Life::new(9, 1).name, 1, revision);
+        histories.push(History { first_revision: revision, begun_ms: 9, written_ms: 9, ..returned });
+        assert_eq!(live(&histories), expected, "only a failback has the revisions in between");
+    }
+}
+
+#[test]
+fn a_restore_that_the_raft_index_no_longer_shows_is_recognized_by_its_keys() {
+    for flags in [FLAGS[0], FLAGS[2]] {
+        let world =
+            after(&[Step::Restore(flags), Step::GrantLeases, Step::StartWriter, Step::ReplaceAndCompact]);
+        assert_eq!(world.judge().0, Some(world.timelines.len() - 1));
+    }
 }
 
 #[test]
 fn an_expired_timeline_is_remembered() {
-    let mut world = two_sites();
-    let expired = world.histories.remove(0);
-    assert_eq!(decide(&world.histories, Claim::Timeline(&expired.name)).verdict, Verdict::Replaced);
-    assert_eq!(decide(&world.histories, Claim::Timeline(&Life::new(1, 9).name)).verdict, Verdict::Unknown);
-    world.back_up(0, 1, true);
-    assert_eq!(decide(&world.histories, Claim::Latest).live, [0, 1]);
+    let mut world = after(&[&FAIL_OVER[..], &[Step::Retention]].concat());
+    assert_eq!(world.judge(), (Some(0), Verdict::Replaced));
+    assert!(world.step(Step::OldHostReturns { writes: false }));
+    assert_eq!(live(&world.histories()), [0, 1]);
+    world.standby = Life::new(1, 9).name;
+    assert_eq!(world.judge().1, Verdict::Unknown);
 }
 
 #[test]
-fn timelines_of_earlier_releases_are_judged_by_their_times_and_revisions() {
-    let live = |world: &World| {
-        let legacy = |history: &History| History { succession: None, ..history.clone() };
-        decide(&world.histories.iter().map(legacy).collect::<Vec<_>>(), Claim::Latest).live
-    };
-    assert_eq!(live(&two_sites()), [1]);
-    for (writes, has_proof, expected) in
-        [(1, true, vec![0, 1]), (1, false, vec![1, 2]), (2 * BUMP, false, vec![2])]
-    {
-        let mut world = two_sites();
-        world.back_up(0, writes, has_proof);
-        assert_eq!(live(&world), expected);
-    }
-}
+fn what_cannot_be_read_is_not_taken_for_agreement() {
+    let restore = [Step::StartWriter, Step::StartWriter, Step::Restore(FLAGS[3]), Step::Write];
+    let histories = after(&restore).histories();
+    let decision = decide(&histories, &Marked::No, &mut Unreadable);
+    assert_eq!((decision.rivals(), decision.live), (vec![1, 2], vec![2]));
+    assert_eq!(decide(&histories, &Marked::Unreadable, &mut Unreadable).live, [0, 2]);
 
-#[test]
-fn one_cluster_id_is_contested_only_if_its_histories_are_proven_to_differ() {
-    for (differs, verdict) in [(false, Verdict::Live), (true, Verdict::Contested)] {
-        let mut old = History::single(Life::new(1, 7).name, 7, 10);
-        let succession = Some(Succession::new(&[old.clone()], 7, 5, differs.then_some(&old.name[..])));
-        let new = History { succession, ..History::single(Life::new(2, 7).name, 7, 5) };
-        old.last_revision += 1;
-        assert_eq!(decide(&[old, new], Claim::Latest).verdict, verdict);
+    for (first, is_known) in [(Step::StartWriter, true), (Step::Write, false)] {
+        let histories = after(&[first, Step::StartEmpty(FLAGS[0]), Step::StartWriter]).histories();
+        let loss = decide(&histories, &Marked::No, &mut Unreadable).loss(&histories, 1, &mut Unreadable);
+        assert_eq!((loss.of, loss.unchecked), (is_known.then_some(0), Some(0)));
     }
 }
 
 #[test]
 fn a_restore_is_identified_by_its_data() {
     let mut world = World::new();
-    world.fail_over(0);
-    let provenance = world.provenance();
-    let (recorded, legacy) = (request(Some(&provenance), &[2]), request(None, &[2]));
-    let verdict = |world: &World, request| decide(&world.histories, Claim::Restored(request)).verdict;
-    assert_eq!(verdict(&world, Repetition { is_same_command: false, ..recorded }), Verdict::Live);
-    assert_eq!(verdict(&world, Repetition { selectors: "--revision 4", ..recorded }), Verdict::Replaced);
-    assert_eq!(verdict(&World::new(), recorded), Verdict::Unknown);
-    assert_eq!(verdict(&world, legacy), Verdict::Unknown);
-    assert_eq!(verdict(&world, Repetition { is_unused_standby: true, ..legacy }), Verdict::Replaced);
-    world.back_up(0, 1, true);
-    assert_eq!(verdict(&world, recorded), Verdict::Replaced);
-    assert_eq!(verdict(&world, Repetition { is_pinned: true, ..recorded }), Verdict::Live);
-    world.fail_over(0);
-    assert_eq!(verdict(&world, legacy), Verdict::Unknown);
-    world.fail_over(0);
-    assert_eq!(verdict(&world, legacy), Verdict::Replaced);
-}
-
-/// The repository was created after the failover, so it did not know the old site, and took it for a restored cluster.
-#[test]
-fn an_old_site_that_the_repository_has_never_seen_replaces_nothing() {
-    for (revision, verdict) in [(10, Verdict::Contested), (BUMP, Verdict::Live), (BUMP + 3, Verdict::Live)] {
-        let mut world = World::new();
-        world.fail_over(0);
-        world.back_up(0, 5, true);
-        world.sites.push(Site { id: 9, revision, clock_error: 0, is_back: false, has_diverged: false });
-        world.back_up(1, 0, true);
-        assert_eq!(decide(&world.histories, Claim::Latest).verdict, verdict, "at revision {revision}");
+    let selected = Selected { timeline: world.standby.clone(), revision: 4 };
+    let histories = world.histories().iter().map(History::extent).collect();
+    let provenance = Provenance { selectors: String::new(), histories, selected: Some(selected.clone()) };
+    let recorded = Repetition {
+        provenance: Some(&provenance),
+        clusters: &[3],
+        first_revision: 1000,
+        selectors: "",
+        is_pinned: false,
+        selected: None,
+        is_same_command: true,
+        is_unused_standby: false,
+    };
+    let legacy = Repetition { provenance: None, ..recorded };
+    let verdict = |world: &World, request| repeats(&world.histories(), request);
+    assert_eq!(verdict(&world, Repetition { is_same_command: false, ..recorded }), Repeats::Yes);
+    assert_eq!(verdict(&world, Repetition { selectors: "--revision 4", ..recorded }), Repeats::No);
+    assert_eq!(verdict(&world, Repetition { selected: Some(&selected), ..recorded }), Repeats::Yes);
+    let later = Selected { revision: 1004, ..selected.clone() };
+    for request in [recorded, legacy] {
+        assert_eq!(verdict(&world, Repetition { selected: Some(&later), ..request }), Repeats::No);
     }
+    assert_eq!(repeats(&[], recorded), Repeats::Unknown);
+    assert_eq!(verdict(&world, legacy), Repeats::Unknown);
+    assert_eq!(verdict(&world, Repetition { is_unused_standby: true, ..legacy }), Repeats::No);
+    assert!(world.step(Step::Write) && world.step(Step::BackUpOnce));
+    assert_eq!(verdict(&world, recorded), Repeats::No);
+    assert_eq!(verdict(&world, Repetition { is_pinned: true, ..recorded }), Repeats::Yes);
+    assert!(FAIL_OVER.into_iter().all(|step| world.step(step)));
+    assert_eq!(verdict(&world, Repetition { is_pinned: true, ..recorded }), Repeats::No);
+    assert_eq!(verdict(&world, Repetition { is_pinned: true, clusters: &[2], ..recorded }), Repeats::Yes);
+    assert_eq!(verdict(&world, legacy), Repeats::No);
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Interval, MissedTickBehavior, sleep_until, timeout};
 
+use super::doubt::Outcome;
 use super::recorder::Occasion;
 use super::{Backup, Buffer, End, Task};
 use crate::Error;
@@ -13,8 +14,7 @@ use crate::changes::Change;
 use crate::checkpoint::AuthState;
 use crate::feed::{Feed, Told, now};
 use crate::log::{Recurring, log};
-use crate::probe::{Extras, Observation, Pace, observe};
-use crate::sample::Sample;
+use crate::probe::{Observation, Pace, observe};
 use crate::status::RecoveryPoint;
 
 /// Buffered changes are written as soon as they exceed this size.
@@ -24,6 +24,8 @@ const POLL_MIN: Duration = Duration::from_secs(1);
 const POLL_MAX: Duration = Duration::from_secs(30);
 /// The interval of checkpoints while change files show the progress, and of enumerating users and roles.
 const SLOW_POLL: Duration = Duration::from_secs(60);
+/// The other timelines of the repository are checked at every tenth poll.
+const POLLS_PER_DOUBT_CHECK: u32 = 10;
 /// Time between two checks that the watched member follows the cluster.
 const PACE_EVERY: Duration = Duration::from_secs(120);
 /// After a signal: the time for the last poll, for a full snapshot, and for the remaining changes.
@@ -47,6 +49,8 @@ pub(super) struct Follower<'b, 'a> {
     unconfirmed: Option<RecoveryPoint>,
     /// When a poll last wrote the checkpoint.
     checkpointed: Option<Instant>,
+    /// When a poll last wrote the sample.
+    sampled: Instant,
     method: Method,
     /// When the requests that are too expensive for every poll were last sent.
     slow_polled: Instant,
@@ -54,6 +58,9 @@ pub(super) struct Follower<'b, 'a> {
     poll: Option<Task<'a, Observation>>,
     /// The recorder's poll.
     state_poll: Option<Task<'a, ()>>,
+    doubt_check: Option<Task<'a, Result<Option<Outcome>, Error>>>,
+    doubt_checks: Recurring,
+    polls: u32,
     pace: Pace,
     pace_at: Instant,
     snapshot_at: Instant,
@@ -86,11 +93,15 @@ impl<'b, 'a> Follower<'b, 'a> {
             cluster_revision: 0,
             unconfirmed: None,
             checkpointed: None,
+            sampled: start,
             method,
             slow_polled: start,
             auth_polls: Recurring::default(),
             poll: None,
             state_poll: None,
+            doubt_check: None,
+            doubt_checks: Recurring::default(),
+            polls: 0,
             pace: Pace { told: revision, present: revision },
             pace_at: start + PACE_EVERY,
             snapshot_at: start,
@@ -107,9 +118,10 @@ impl<'b, 'a> Follower<'b, 'a> {
         let (job, recorder) = (self.backup.job, Rc::clone(&self.backup.recorder));
         recorder.received(&changes);
         // Written at once, because the files decide whether a snapshot is due.
-        self.buffer.extend(changes);
+        self.buffer(changes);
         self.flush().await?;
         self.observed(observation).await;
+        self.backup.save_sample().await;
         self.begin_state_poll(Occasion::Connected);
         let end = tokio::select! {
             end = self.run() => end,
@@ -119,6 +131,7 @@ impl<'b, 'a> Follower<'b, 'a> {
         if matches!(end, Ok(End::Complete | End::Stopped)) {
             self.backup.save_checkpoint().await;
         }
+        self.backup.save_sample().await;
         let is_pass_complete = job.wanted.once && end == Ok(End::Complete) && self.stopped_at.is_none();
         if is_pass_complete {
             let rest = async { tokio::join!(recorder.finish(SINGLE_PASS_TTL_WAIT), recorder.record_hash()) };
@@ -168,6 +181,9 @@ impl<'b, 'a> Follower<'b, 'a> {
                     }
                 }
                 () = finished(&mut self.state_poll) => self.state_poll = None,
+                result = finished(&mut self.doubt_check) => if self.checked_doubt(result) && is_open_ended {
+                    return Ok(End::Disconnected);
+                },
                 result = finished(&mut self.backup.snapshot) => {
                     if matches!(result, Ok(Some(_))) {
                         self.begin_state_poll(Occasion::AfterSnapshot);
@@ -221,8 +237,31 @@ impl<'b, 'a> Follower<'b, 'a> {
         self.backup.term = self.backup.term.max(term);
         self.revision = changes.last().map_or(self.revision, Change::revision);
         self.backup.recorder.received(&changes);
-        self.buffer.extend(changes);
+        self.buffer(changes);
         if self.buffer.len() > BYTES_MAX { self.flush().await } else { Ok(()) }
+    }
+
+    fn buffer(&mut self, changes: Vec<Change>) {
+        if let Some(sample) = &mut self.backup.sample {
+            changes.iter().for_each(|change| sample.apply(change));
+        }
+        self.buffer.extend(changes);
+    }
+
+    /// Returns whether the writer should connect again, to join another writer's timeline of the same cluster.
+    fn checked_doubt(&mut self, result: Result<Option<Outcome>, Error>) -> bool {
+        self.doubt_check = None;
+        self.doubt_checks.report("cannot check the other timelines", result.as_ref().err());
+        let backup = &mut *self.backup;
+        backup.job.metrics.update(|values| values.has_failed_survey = result.is_err());
+        let Ok(Some(Outcome { surroundings, survey })) = result else { return false };
+        backup.surroundings = surroundings;
+        backup.job.metrics.update(|values| values.note(survey.as_ref()));
+        let duplicate = survey.as_ref().and_then(|survey| survey.duplicate_of(&backup.life.name));
+        let duplicate = duplicate.filter(|name| backup.considered.iter().all(|known| known != name));
+        duplicate
+            .inspect(|name| log(&format!("another writer has begun timeline {name}; reconnecting")))
+            .is_some()
     }
 
     async fn flush(&mut self) -> Result<(), Error> {
@@ -236,8 +275,7 @@ impl<'b, 'a> Follower<'b, 'a> {
         self.stopped_at = Some(Instant::now());
         (self.poll, self.state_poll) = (None, None);
         self.flush().await?;
-        let extras = Extras { auth: Some(self.method), takes_sample: false };
-        match timeout(LAST_POLL_WAIT, observe(self.backup.job.client, extras)).await {
+        match timeout(LAST_POLL_WAIT, observe(self.backup.job.client, Some(self.method))).await {
             Ok(observation) => {
                 if observation.header.is_ok() {
                     self.begin_state_poll(Occasion::Exit);
@@ -257,12 +295,13 @@ impl<'b, 'a> Follower<'b, 'a> {
         if is_slow_due {
             self.slow_polled = Instant::now();
         }
-        let is_small = self.backup.checkpoint.sample.as_ref().is_none_or(Sample::is_complete);
-        let extras = Extras {
-            auth: ((is_slow_due || self.method == Method::Status) && !job.wanted.once).then_some(self.method),
-            takes_sample: (is_slow_due || is_small) && !job.wanted.once,
-        };
-        self.poll = Some(Box::pin(observe(job.client, extras)));
+        let reads_auth = (is_slow_due || self.method == Method::Status) && !job.wanted.once;
+        self.poll = Some(Box::pin(observe(job.client, reads_auth.then_some(self.method))));
+        if self.polls == 0 && self.doubt_check.is_none() && !job.wanted.once {
+            let (surroundings, own) = (self.backup.surroundings.clone(), self.backup.life.name.clone());
+            self.doubt_check = Some(Box::pin(surroundings.check(job.store, own)));
+        }
+        self.polls = (self.polls + 1) % POLLS_PER_DOUBT_CHECK;
         if self.state_poll.is_none() && !job.wanted.once {
             self.begin_state_poll(Occasion::Periodic);
         }
@@ -286,7 +325,7 @@ impl<'b, 'a> Follower<'b, 'a> {
     }
 
     async fn observed(&mut self, observation: Observation) {
-        let before = self.backup.checkpoint.clone();
+        let (before, is_reachable) = (self.backup.checkpoint.clone(), observation.header.is_ok());
         // Behind the same address there may be another or a restored cluster, which the watch is about to notice.
         let is_ours = observation.header.as_ref().ok().is_none_or(|header| {
             header.cluster_id == self.backup.life.cluster && header.revision >= self.cluster_revision
@@ -302,11 +341,6 @@ impl<'b, 'a> Follower<'b, 'a> {
         } else if let Err(error) = &observation.header {
             self.backup.recorder.parts.borrow_mut().users.failed(&Error::Request(error.clone()));
         }
-        let mut has_other_keys = false;
-        if let Some(sample) = observation.sample.filter(|_| is_ours) {
-            has_other_keys = before.sample.as_ref().is_none_or(|before| !before.has_same_keys(&sample));
-            self.backup.checkpoint.sample = Some(sample);
-        }
         if let Some(header) = observation.header.ok().filter(|_| is_ours) {
             self.cluster_revision = header.revision;
             self.unconfirmed
@@ -318,12 +352,17 @@ impl<'b, 'a> Follower<'b, 'a> {
         let checkpoint = &self.backup.checkpoint;
         // While changes arrive, the names of their files show the progress.
         let is_idle = checkpoint.time_ms != before.time_ms;
-        let is_old = self.checkpointed.is_none_or(|at| at.elapsed() >= SLOW_POLL);
+        // Without a cluster, a late save of an earlier poll would look as if it had come back.
+        let is_old = is_reachable && self.checkpointed.is_none_or(|at| at.elapsed() >= SLOW_POLL);
         let is_changed =
             checkpoint.auth != before.auth || checkpoint.parts.stopped() != self.backup.stopped_parts;
-        if is_idle || is_old || is_changed || has_other_keys {
+        if is_idle || is_old || is_changed {
             self.checkpointed = Some(Instant::now());
             self.backup.save_checkpoint().await;
+        }
+        if self.sampled.elapsed() >= SLOW_POLL {
+            self.sampled = Instant::now();
+            self.backup.save_sample().await;
         }
     }
 

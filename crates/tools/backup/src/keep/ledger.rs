@@ -170,6 +170,15 @@ impl Ledger {
         self.chain = None;
     }
 
+    pub(super) fn is_chain_ended(&self) -> bool {
+        self.chain.is_none()
+    }
+
+    /// The file on which the next one may build.
+    pub(super) fn last_file(&self) -> Option<StateFile> {
+        self.chain.as_ref().map(|chain| chain.last)
+    }
+
     /// The next state file, if anything has changed. Pass its chain to [`Ledger::written`] once it is stored.
     pub(super) fn next_file(&mut self, now: i64) -> Option<(StateFile, StateRecord, Chain)> {
         let differences = self.granted.len() + self.ended.len();

@@ -246,13 +246,27 @@ impl<'a> Recorder<'a> {
         if self.job.store.must_have(&self.life.name).is_err() {
             return;
         }
-        let Some((file, record, chain)) = self.ledger.borrow_mut().next_file(now()) else { return };
-        let failure = self.write(&file.name(), record.to_file()).await.err();
-        match failure {
-            None => self.ledger.borrow_mut().written(chain),
-            Some(_) => self.job.metrics.update(|values| values.errors += 1),
+        let mut failure = self.write_next_state().await.err();
+        if failure.is_none() && self.ledger.borrow().is_chain_ended() {
+            failure = self.write_next_state().await.err();
         }
+        self.job.metrics.update(|values| values.errors += u64::from(failure.is_some()));
         self.write_log.borrow_mut().report("cannot record leases and compaction", failure.as_ref());
+    }
+
+    /// Ends the chain if the file before the new one is gone. Another run's retention cannot know that a chain is still
+    /// being extended, and deletes it from its end.
+    async fn write_next_state(&self) -> Result<(), Error> {
+        let previous = self.ledger.borrow().last_file();
+        let Some((file, record, chain)) = self.ledger.borrow_mut().next_file(now()) else { return Ok(()) };
+        self.write(&file.name(), record.to_file()).await?;
+        if let Some(previous) = previous.filter(|_| file.sequence > 0)
+            && self.job.store.read_optional(&self.life.path(&previous.name())).await?.is_none()
+        {
+            return self.job.store.remove(&self.life.path(&file.name())).await;
+        }
+        self.ledger.borrow_mut().written(chain);
+        Ok(())
     }
 
     /// Records a hash if one is due.
@@ -271,7 +285,7 @@ impl<'a> Recorder<'a> {
     }
 
     async fn try_record_hash(&self) -> Result<(), Error> {
-        let response = probe::hash_kv(self.client().await?).await?;
+        let response = probe::hash_kv(self.client().await?, self.life.cluster).await?;
         let header = self.own(response.header)?;
         // Before 3.6, the header has the revision that was hashed.
         let revision = if response.hash_revision > 0 { response.hash_revision } else { header.revision };

@@ -1,10 +1,11 @@
 //! Reading a backup: restoring it into a data directory or a running cluster, and verifying it.
 //!
-//! Reading order: `reader.rs` (fetches and checks files), `target.rs` (from flags to a timeline and a revision),
+//! Reading order: `reader.rs` (fetches and checks files), `target.rs` with `choice.rs` (from flags to a timeline and a revision),
 //! `replay.rs` (runs the plan of `../past.rs`, avoiding corrupt files), `rebuild.rs` (adds compaction and leases from
 //! `states.rs`, and `users.rs`), then its users: `data_dir.rs` and `mirror.rs`. `verify.rs`, `deletions.rs` and
 //! `key_history.rs` only read.
 
+pub mod choice;
 pub mod data_dir;
 pub mod deletions;
 pub mod key_history;

@@ -16,11 +16,12 @@ use tokio::sync::oneshot;
 use crate::Error;
 use crate::changes::{self, Change};
 use crate::checkpoint::{Checkpoint, Loaded};
-use crate::history::History;
+use crate::history::{History, Marked};
 use crate::parts::{self, PartStatus};
 use crate::policy::{self, Recorded};
 use crate::state::{HashFile, HashRecord, StateFile, StateRecord};
 use crate::store::{Fetched, Local};
+use crate::survey::{load_mark, with_checkpoints};
 use crate::{Changes, Full, Life, Store, lives};
 
 /// Small change files that are fetched at the same time. Their cost is the latency of the bucket.
@@ -65,11 +66,11 @@ pub struct Timeline {
     pub life: Life,
     /// Earlier releases wrote none.
     pub(crate) checkpoint: Option<Checkpoint>,
-    pub(super) is_checkpoint_corrupt: bool,
+    pub(crate) is_checkpoint_corrupt: bool,
 }
 
 impl Timeline {
-    pub(super) fn new(mut life: Life, Loaded { checkpoint, is_corrupt }: Loaded) -> Timeline {
+    pub(crate) fn new(mut life: Life, Loaded { checkpoint, is_corrupt }: Loaded) -> Timeline {
         checkpoint.iter().for_each(|checkpoint| checkpoint.hide_misdated_snapshots(&mut life));
         Timeline { life, checkpoint, is_checkpoint_corrupt: is_corrupt }
     }
@@ -183,11 +184,8 @@ impl Reader {
 
     /// All timelines, oldest first. There is at least one.
     pub fn timelines(&self) -> Result<Vec<Timeline>, Error> {
-        let mut timelines = Vec::new();
-        for life in self.list()? {
-            let loaded = self.runtime.block_on(Checkpoint::load(&self.store, &life))?;
-            timelines.push(Timeline::new(life, loaded));
-        }
+        let lives = self.list()?;
+        let mut timelines = self.runtime.block_on(with_checkpoints(&self.store, lives))?;
         if timelines.is_empty() {
             return Err(Error::NoBackup);
         }
@@ -203,6 +201,11 @@ impl Reader {
             }
         }
         Ok(timelines)
+    }
+
+    /// The operator's mark.
+    pub fn mark(&self) -> Result<Marked, Error> {
+        self.runtime.block_on(load_mark(&self.store))
     }
 
     /// Describes a corrupt settings file. A restore does not need that file, but the writer does.

@@ -113,7 +113,7 @@ impl<'a> Rebuild<'a> {
         if self.target.pins.is_some_and(|wanted| wanted.checksum != pins.checksum) {
             return Err(Error::PointDiffers);
         }
-        self.auth.report(self.target, self.snapshot);
+        self.auth.report(self.reader, self.target, self.snapshot);
         self.report(revision, unknown_ttls);
         warn_of_quota(db.size(), compaction);
         Ok(Contents {

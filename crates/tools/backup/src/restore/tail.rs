@@ -6,12 +6,10 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::reader::{Reader, Timeline};
-use crate::checkpoint::{Checkpoint, Loaded};
+use crate::checkpoint::Checkpoint;
 use crate::store::NameRange;
-use crate::{Error, Life, StateFile, cluster_of, lives, past};
-
-/// The number of replaced timelines whose checkpoints are polled, in case their clusters come back.
-const PREDECESSORS_POLLED: usize = 2;
+use crate::survey::{checkpoints_before, with_checkpoints};
+use crate::{Error, Life, StateFile, lives, past};
 
 /// The revisions in the names of the first files that a reader still needs. The default lists everything.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,36 +53,31 @@ fn needed_chains(files: &[StateFile], revision: i64) -> BTreeSet<i64> {
 }
 
 impl Reader {
-    /// The timeline `name` without the files before `cursor`, and all later timelines. The last ones that it has
-    /// replaced are included with only their checkpoints. If that timeline is missing, all timelines.
-    pub fn timelines_since(&self, name: &str, cursor: Cursor) -> Result<Vec<Timeline>, Error> {
+    /// The timeline `name` without the files before `cursor`, and all later timelines. The last ones in
+    /// `earlier` are included with only their checkpoints. If that timeline is missing, all timelines.
+    pub fn timelines_since(
+        &self,
+        name: &str,
+        cursor: Cursor,
+        earlier: &[String],
+    ) -> Result<Vec<Timeline>, Error> {
         if cursor == Cursor::default() {
             return self.timelines();
         }
-        let load = |name: &str| {
-            let life = Life { name: name.into(), cluster: cluster_of(name).unwrap_or(0), ..Life::default() };
-            self.runtime
-                .block_on(Checkpoint::load(&self.store, &life))
-                .map(|loaded| Timeline::new(life, loaded))
-        };
         // Before the listing: a newer checkpoint would make files seem missing.
-        let Timeline { checkpoint, is_checkpoint_corrupt: is_corrupt, .. } = load(name)?;
+        let own = Life { name: name.into(), ..Life::default() };
+        let loaded = self.runtime.block_on(Checkpoint::load(&self.store, &own))?;
         let mut lives =
             lives(&self.runtime.block_on(self.store.list_ranges(&cursor.ranges(name)))?).into_iter();
         let Some(life) = lives.next().filter(|life| life.name == name) else { return self.timelines() };
         // Another writer may continue a chain that began before the cursor.
         let has_base = |base: &i64| life.states.iter().any(|file| (file.base, file.sequence) == (*base, 0));
         if cursor.states > 0 && !needed_chains(&life.states, cursor.changes).iter().all(has_base) {
-            return self.timelines_since(name, Cursor { states: 0, ..cursor });
+            return self.timelines_since(name, Cursor { states: 0, ..cursor }, earlier);
         }
-        let succession = checkpoint.as_ref().and_then(|checkpoint| checkpoint.succession.as_ref());
-        let replaced = succession.iter().flat_map(|it| &it.predecessors).filter(|mark| mark.differs);
-        let mut timelines = Vec::new();
-        for mark in replaced.rev().take(PREDECESSORS_POLLED) {
-            timelines.splice(..0, Some(load(&mark.timeline)?).filter(|earlier| earlier.checkpoint.is_some()));
-        }
-        timelines.push(Timeline::new(life, Loaded { checkpoint, is_corrupt }));
-        timelines.extend(lives.map(|life| Timeline::new(life, Loaded::default())));
+        let mut timelines = self.runtime.block_on(checkpoints_before(&self.store, name, earlier))?;
+        timelines.push(Timeline::new(life, loaded));
+        timelines.extend(self.runtime.block_on(with_checkpoints(&self.store, lives.collect()))?);
         Ok(timelines)
     }
 }
@@ -118,7 +111,7 @@ mod tests {
         [2, 5, 6].into_iter().for_each(|revision| write(revision, revision, 0));
         let cursor = Cursor::after(&backup.reader.timelines().unwrap()[0], 7);
         let listed =
-            || backup.reader.timelines_since(&backup.life.name, cursor).unwrap()[0].life.states.len();
+            || backup.reader.timelines_since(&backup.life.name, cursor, &[]).unwrap()[0].life.states.len();
         assert_eq!(listed(), 2);
         write(8, 2, 1);
         assert_eq!(listed(), 4);
@@ -136,11 +129,11 @@ mod tests {
             backup.life = Life::new(begun, 8);
             backup.write(300, [change(2, 0, 1)]);
         }
-        let listed = backup.reader.timelines_since(&name, cursor).unwrap();
+        let listed = backup.reader.timelines_since(&name, cursor, &[]).unwrap();
         let firsts =
             |timeline: &Timeline| timeline.life.changes.iter().map(|file| file.first).collect::<Vec<_>>();
         assert_eq!(listed.iter().map(firsts).collect::<Vec<_>>(), [vec![7, 8, 9], vec![2]]);
         assert_eq!([1, 8, 20].map(|revision| listed[0].time_at(revision)), [0, 80, 90]);
-        assert_eq!(backup.reader.timelines_since(&Life::new(70, 9).name, cursor).unwrap().len(), 3);
+        assert_eq!(backup.reader.timelines_since(&Life::new(70, 9).name, cursor, &[]).unwrap().len(), 3);
     }
 }

@@ -5,27 +5,26 @@
 
 use std::fmt::Write;
 
-use datadir::snapshot_db::StoredKey;
 use gotext::quantity;
 
+use super::choice::{Choice, Comparisons};
 use super::point::Pins;
 use super::reader::{BadFile, Reader, Timeline};
 use super::time::precise;
-use super::{counted, replay, revisions, warn};
+use super::{revisions, warn};
 use crate::Error;
 use crate::changes::Change;
 use crate::feed::now;
-use crate::history::{Claim, History, decide};
-use crate::past::{RestorePoint, reach, restorable_ranges};
+use crate::past::{RestorePoint, reach};
 use crate::status::CLOCK_SKEW_MS;
-use crate::{Full, Life, are_of_several};
+use crate::{Full, Life};
 
 /// The state that the user requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wanted {
-    /// The end of the newest timeline.
+    /// The end of the live timeline.
     Latest,
-    /// This revision, in the newest timeline that has it.
+    /// This revision, in the live timeline, or else in the newest that has it.
     Revision(i64),
     /// In Unix milliseconds.
     Time(i64),
@@ -50,8 +49,13 @@ impl<'a> Target<'a> {
         Target { is_latest: true, ..Target::at_revision(timeline, timeline.latest_revision()) }
     }
 
-    fn at_revision(timeline: &'a Timeline, revision: i64) -> Target<'a> {
+    pub(super) fn at_revision(timeline: &'a Timeline, revision: i64) -> Target<'a> {
         Target { timeline, point: RestorePoint { revision, time: None }, is_latest: false, pins: None }
+    }
+
+    /// The revision that was selected.
+    pub fn revision(&self) -> i64 {
+        self.point.revision
     }
 
     fn pinned(timeline: &'a Timeline, pins: Pins) -> Result<Target<'a>, Error> {
@@ -91,7 +95,7 @@ pub fn filter<'a>(timelines: &'a [Timeline], name: Option<&str>) -> Result<&'a [
 }
 
 /// Lists the timelines for a user who has to choose one.
-pub(super) fn choices(timelines: &[Timeline]) -> String {
+pub(crate) fn choices(timelines: &[Timeline]) -> String {
     let mut text = "Select a timeline with one of these flags:".to_owned();
     for timeline in timelines {
         let life = &timeline.life;
@@ -104,65 +108,89 @@ pub(super) fn choices(timelines: &[Timeline]) -> String {
 
 /// Selects the target among `timelines`, which must not be empty.
 pub fn select<'a>(reader: &Reader, timelines: &'a [Timeline], wanted: Wanted) -> Result<Target<'a>, Error> {
-    reject_contested(timelines, wanted)?;
+    let mut comparisons = Comparisons::default();
+    let mut choice = Choice::new(reader, timelines, &mut comparisons)?;
+    let live = choice.candidates();
+    let others = (0..timelines.len()).filter(|nth| !live.contains(nth));
+    let preferred: Vec<&Timeline> =
+        others.chain(live.iter().copied()).rev().map(|nth| &timelines[nth]).collect();
     let target = match wanted {
-        Wanted::Latest => Target::latest(timelines.last().expect("there is a timeline")),
+        Wanted::Latest => Target::latest(preferred[0]),
         Wanted::Revision(revision) => {
-            Target::at_revision(with_revision(reader, timelines, revision)?, revision)
+            Target::at_revision(with_revision(reader, timelines, &preferred, revision)?, revision)
         }
-        Wanted::Time(time) => at_time(reader, timelines, time)?,
-        Wanted::Point(pins) => Target::pinned(timelines.last().expect("there is a timeline"), pins)?,
+        Wanted::Time(time) => at_time(reader, &preferred, time)?,
+        Wanted::Point(pins) => Target::pinned(preferred[0], pins)?,
     };
     if let Some(problem) = target.timeline.checkpoint_problem() {
         warn(&problem);
     }
     if timelines.len() > 1 {
-        let name = &target.timeline.life.name;
-        if target.timeline.life.full.is_empty() {
+        let Life { name, cluster, full, .. } = &target.timeline.life;
+        if full.is_empty() {
             return Err(Error::Target(format!(
                 "timeline {name} has no full snapshot. {}",
                 choices(timelines)
             )));
         }
-        reject_emptied_cluster(reader, timelines, target, wanted)?;
-        let lives: Vec<Life> = timelines.iter().map(|timeline| timeline.life.clone()).collect();
-        let of = if are_of_several(&lives) { " of different clusters" } else { "" };
-        warn(&format!("the backup has {} timelines{of}; using {name}. {}", lives.len(), choices(timelines)));
+        let chosen = timelines.partition_point(|timeline| timeline.life.name < *name);
+        approve(&mut choice, timelines, chosen, wanted)?;
+        let is_mixed = live.iter().any(|nth| timelines[*nth].life.cluster != *cluster) && live.len() > 1;
+        warn(&format!(
+            "the backup has {} timelines{}; using {name}.{}\n{}",
+            timelines.len(),
+            if is_mixed { " of different clusters" } else { "" },
+            choice.discarded_by(chosen),
+            choices(timelines)
+        ));
     }
     Ok(target)
 }
 
-/// Fails if several timelines have the wanted state, and nothing has replaced any of them.
-fn reject_contested(timelines: &[Timeline], wanted: Wanted) -> Result<(), Error> {
-    let histories: Vec<History> = timelines.iter().map(Timeline::history).collect();
-    let has_state = |timeline: &&Timeline| match wanted {
+/// Fails if another timeline that has the wanted state may be the one that is meant.
+fn approve(
+    choice: &mut Choice<'_>,
+    timelines: &[Timeline],
+    chosen: usize,
+    wanted: Wanted,
+) -> Result<(), Error> {
+    choice.approve(chosen, |nth| match wanted {
+        // The first snapshot of an earlier timeline may hold revisions before its name.
         Wanted::Revision(revision) => {
-            (timeline.life.first()..=timeline.latest_revision()).contains(&revision)
+            revision <= timelines[nth].latest_revision()
+                && (nth <= chosen || timelines[nth].life.first() <= revision)
         }
-        Wanted::Time(time) => start_time(&timeline.life) <= time,
+        Wanted::Time(time) => nth == chosen || start_time(&timelines[nth].life) <= time,
         Wanted::Latest | Wanted::Point(_) => true,
+    })?;
+    // The mark says which timeline the clients use now, but not since when.
+    let Wanted::Time(time) = wanted else { return Ok(()) };
+    let was_running = |nth: &usize| {
+        (start_time(&timelines[*nth].life)..=end_time(&timelines[*nth])).contains(&time)
+            && !choice.is_same_cluster(chosen, *nth)
     };
-    let live = decide(&histories, Claim::Latest).live.into_iter().map(|nth| &timelines[nth]);
-    let candidates: Vec<String> = live.filter(has_state).map(|timeline| timeline.life.name.clone()).collect();
-    if candidates.len() < 2 {
-        return Ok(());
+    match (chosen + 1..timelines.len()).rfind(was_running) {
+        Some(other) => {
+            let reason = format!("two clusters may have been in use at {}", precise(time));
+            Err(choice.reject(&reason, &[chosen, other]))
+        }
+        None => Ok(()),
     }
-    let reason = format!(
-        "timelines {} belong to clusters that were backed up side by side, as when an old site starts again after a \
-         failover. The backup cannot tell which one the clients used. {}",
-        candidates.join(" and "),
-        choices(timelines)
-    );
-    Err(Error::Ambiguous { reason, candidates })
 }
 
-/// Warns if a restore without `--timeline` would reject the newest of several timelines.
-pub fn warn_of_doubt(reader: &Reader, timelines: &[Timeline]) {
-    let Some(newest) = timelines.last() else { return };
-    let emptied = || reject_emptied_cluster(reader, timelines, Target::latest(newest), Wanted::Latest);
-    if let Err(error) = reject_contested(timelines, Wanted::Latest).and_then(|()| emptied()) {
-        warn(&format!("a restore needs --timeline, because {error}"));
+/// Warns if a restore of the latest state would need `--timeline`.
+pub fn warn_of_doubt(reader: &Reader, timelines: &[Timeline]) -> Result<(), Error> {
+    let mut comparisons = Comparisons::default();
+    let mut choice = Choice::new(reader, timelines, &mut comparisons)?;
+    let Some(&live) = choice.candidates().last() else { return Ok(()) };
+    match approve(&mut choice, timelines, live, Wanted::Latest) {
+        Err(error) => warn(&format!("a restore needs --timeline, because {error}")),
+        Ok(()) => match choice.discarded_by(live) {
+            numbers if numbers.is_empty() => {}
+            numbers => warn(&format!("a restore uses timeline {}.{numbers}", timelines[live].life.name)),
+        },
     }
+    Ok(())
 }
 
 /// The earliest time that `--time` accepts for a timeline: when its first file was written.
@@ -180,14 +208,15 @@ pub(super) fn end_time(timeline: &Timeline) -> i64 {
     timeline.life.written().max(timeline.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.time_ms))
 }
 
-/// The newest timeline that includes a revision. A restored cluster reuses revision numbers, so several may.
+/// The first of `preferred` that includes a revision. A restored cluster reuses revision numbers, so several may.
 fn with_revision<'a>(
     reader: &Reader,
-    timelines: &'a [Timeline],
+    timelines: &[Timeline],
+    preferred: &[&'a Timeline],
     revision: i64,
 ) -> Result<&'a Timeline, Error> {
     let mut candidates =
-        timelines.iter().rev().filter(|timeline| timeline.latest_revision() >= revision).peekable();
+        preferred.iter().copied().filter(|timeline| timeline.latest_revision() >= revision).peekable();
     while let Some(timeline) = candidates.next() {
         let life = &timeline.life;
         if revision >= life.first() || candidates.peek().is_none() {
@@ -207,11 +236,12 @@ fn with_revision<'a>(
     )))
 }
 
-fn at_time<'a>(reader: &Reader, timelines: &'a [Timeline], requested: i64) -> Result<Target<'a>, Error> {
+/// The state at a time, in the first of `timelines` that had begun by then.
+fn at_time<'a>(reader: &Reader, timelines: &[&'a Timeline], requested: i64) -> Result<Target<'a>, Error> {
     let start = timelines.iter().map(|timeline| start_time(&timeline.life)).min().unwrap_or(0);
     // A time that `date` printed just after the first backup is truncated to the second, and so precedes it.
     let time = if requested == start - start % 1000 { start } else { requested };
-    let Some(timeline) = timelines.iter().rev().find(|timeline| start_time(&timeline.life) <= time) else {
+    let Some(timeline) = timelines.iter().copied().find(|timeline| start_time(&timeline.life) <= time) else {
         let text = format!("{} is before this backup, which begins at {}", precise(time), precise(start));
         return Err(Error::Target(text));
     };
@@ -303,79 +333,6 @@ fn position_at(reader: &Reader, timeline: &Timeline, time: i64) -> Result<Positi
     }
 }
 
-/// A cluster that has lost its data starts again at revision 1, and a running backup then begins a timeline of the
-/// empty cluster. That timeline is the newest, but hardly the one to restore. File names cannot distinguish it from
-/// the timeline of a cluster that was restored on purpose, so the keys are compared.
-fn reject_emptied_cluster(
-    reader: &Reader,
-    timelines: &[Timeline],
-    target: Target<'_>,
-    wanted: Wanted,
-) -> Result<(), Error> {
-    let life = &target.timeline.life;
-    let earlier = timelines.iter().take_while(|timeline| timeline.life.name != life.name);
-    // A cluster that has started empty may have passed its old revision.
-    let went_further = earlier.filter(|timeline| {
-        timeline.latest_revision() >= life.first() || may_be_unrelated(target.timeline, &timeline.life)
-    });
-    let alternatives = went_further.filter_map(|timeline| {
-        let last = restorable_ranges(&timeline.life).last()?.last;
-        match wanted {
-            Wanted::Revision(revision) => (revision <= last).then(|| Target::at_revision(timeline, revision)),
-            Wanted::Latest | Wanted::Time(_) | Wanted::Point(_) => Some(Target::at_revision(timeline, last)),
-        }
-    });
-    let Some(alternative) = alternatives.max_by_key(|target| target.timeline.latest_revision()) else {
-        return Ok(());
-    };
-    let keys_of = |target| Ok::<_, Error>(replay::into_scratch(reader, target)?.output.keys(b"")?);
-    let other = &alternative.timeline.life.name;
-    let (keys, other_keys) = match keys_of(target).and_then(|keys| Ok((keys, keys_of(alternative)?))) {
-        Ok(keys) => keys,
-        // The comparison is a safeguard. It must not prevent a restore that is possible.
-        Err(error) => {
-            warn(&format!("cannot compare with timeline {other}: {error}"));
-            return Ok(());
-        }
-    };
-    // A restore keeps the revision at which each key was created. Both lists are in key order.
-    let is_shared = |key: &StoredKey| {
-        let found = other_keys.binary_search_by(|other| other.key.cmp(&key.key));
-        found.is_ok_and(|at| other_keys[at].create_revision == key.create_revision)
-    };
-    let is_unrelated = !other_keys.is_empty() && !keys.iter().any(is_shared);
-    if !is_unrelated && keys.len() * 2 >= other_keys.len() {
-        return Ok(());
-    }
-    let reason = format!(
-        "timeline {} has {} at revision {}, but the earlier timeline {other} has {} at revision {}. {}The \
-         cluster may have lost its data and started empty. {}",
-        life.name,
-        counted(keys.len(), "key"),
-        target.point.revision,
-        other_keys.len(),
-        alternative.point.revision,
-        if is_unrelated && !keys.is_empty() {
-            "No key was created at the same revision in both. "
-        } else {
-            ""
-        },
-        choices(timelines)
-    );
-    Err(Error::Ambiguous { reason, candidates: vec![other.clone(), life.name.clone()] })
-}
-
-/// Whether the writer began a timeline directly after `earlier`, either with other keys, or under the same cluster ID
-/// and without the mark of a bumped restore.
-fn may_be_unrelated(timeline: &Timeline, earlier: &Life) -> bool {
-    let Some(checkpoint) = &timeline.checkpoint else { return false };
-    let Some(succession) = &checkpoint.succession else { return false };
-    let is_restarted = timeline.life.cluster == earlier.cluster
-        && checkpoint.origin.is_none()
-        && succession.predecessors.last().is_some_and(|mark| mark.timeline == earlier.name);
-    is_restarted || succession.is_unrelated_to(&earlier.name)
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::reader::tests::{Fixture, change};
@@ -443,8 +400,8 @@ mod tests {
         let mut life = backup.life.clone();
         life.full[0].at = 5_100;
         life.changes.clear();
-        let timelines = [Timeline { life, checkpoint: None, is_checkpoint_corrupt: false }];
-        let is_accepted = |time| at_time(&backup.reader, &timelines, time).is_ok();
+        let timeline = Timeline { life, checkpoint: None, is_checkpoint_corrupt: false };
+        let is_accepted = |time| at_time(&backup.reader, &[&timeline], time).is_ok();
         assert_eq!([4_999, 5_000, now(), now() + 3_600_000].map(is_accepted), [false, true, true, false]);
     }
 }

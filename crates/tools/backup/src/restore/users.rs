@@ -3,6 +3,8 @@
 //! Change files hold only keys. Users, roles and the authentication setting come from a full snapshot, so
 //! authentication that was enabled after that snapshot needs care: the restored cluster must not be open by surprise.
 
+use datadir::snapshot_db::SnapshotDb;
+
 use super::reader::{Reader, Snapshot};
 use super::target::{Target, pinned_snapshot};
 use super::time::precise;
@@ -22,7 +24,7 @@ pub enum AuthPolicy {
 }
 
 /// Warns if the cluster is known to have had newer users and roles at the target than `source` may have.
-fn warn_of_outdated_users(target: Target<'_>, source: &Snapshot) {
+fn warn_of_outdated_users(reader: &Reader, target: Target<'_>, source: &Snapshot) {
     let (timeline, point) = (target.timeline, target.point);
     let skipped = timeline.life.full.iter().chain(timeline.lost_snapshot()).rfind(|full| {
         **full > source.full
@@ -31,7 +33,10 @@ fn warn_of_outdated_users(target: Target<'_>, source: &Snapshot) {
     });
     let cause = match skipped {
         Some(full) => format!("the full snapshot of {} is missing or corrupt", precise(full.at)),
-        None => match stale_users(target).or_else(|| within_outage(target, source)) {
+        None => match stale_users(target)
+            .or_else(|| within_outage(target, source))
+            .or_else(|| changed_since(reader, target, source))
+        {
             Some(cause) => cause,
             None => return,
         },
@@ -78,6 +83,28 @@ fn within_outage(target: Target<'_>, source: &Snapshot) -> Option<String> {
     (is_later && is_outdated).then(|| format!("the backup could not check them between {since} and {until}"))
 }
 
+/// Whether the next snapshot has other users and roles. Nothing records at which revision between the two they changed.
+fn changed_since(reader: &Reader, target: Target<'_>, source: &Snapshot) -> Option<String> {
+    let timeline = target.timeline;
+    let next = timeline.life.full.iter().find(|full| **full > source.full)?;
+    let checkpoint = timeline.checkpoint.as_ref();
+    let is_unchanged = checkpoint.is_some_and(|it| it.auth.is_some() && it.auth_since_ms <= source.full.at);
+    if !source.is_auth_enabled || is_unchanged || target.point.time.is_some_and(|time| time <= source.full.at)
+    {
+        return None;
+    }
+    let are_same = reader.snapshot(&timeline.life, next).and_then(|next| {
+        Ok(SnapshotDb::open(next.path())?.has_same_auth(&SnapshotDb::open(source.path())?)?)
+    });
+    match are_same {
+        Ok(true) => None,
+        Ok(false) => {
+            Some(format!("they had changed by {}, possibly before the restored revision", precise(next.at)))
+        }
+        Err(bad) => Some(format!("the next full snapshot cannot be compared with them ({})", bad.message)),
+    }
+}
+
 /// Where users, roles and the authentication setting come from.
 pub(super) enum AuthSource {
     /// The snapshot that the keys come from. Nothing suggests that it is wrong.
@@ -112,7 +139,7 @@ impl AuthSource {
         }
     }
 
-    pub(super) fn report(&self, target: Target<'_>, base: &Snapshot) {
+    pub(super) fn report(&self, reader: &Reader, target: Target<'_>, base: &Snapshot) {
         let base_time = precise(base.full.at);
         match self {
             AuthSource::Base => {}
@@ -128,7 +155,7 @@ impl AuthSource {
         }
         // The restore that printed the point has warned, and snapshots taken since then are skipped on purpose.
         if target.pins.is_none() {
-            warn_of_outdated_users(target, self.later_snapshot().unwrap_or(base));
+            warn_of_outdated_users(reader, target, self.later_snapshot().unwrap_or(base));
         }
     }
 }

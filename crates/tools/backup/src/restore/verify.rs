@@ -11,7 +11,8 @@ use super::states::missing_predecessor;
 use super::{revisions, warn};
 use crate::Error;
 use crate::past::{gaps, restorable_ranges_with_history};
-use crate::{Changes, Full, Life};
+use crate::sample::Sample;
+use crate::{Changes, Full, Life, record};
 
 /// Something that makes `verify` fail.
 #[derive(Debug, PartialEq, Eq)]
@@ -81,6 +82,15 @@ struct Contents {
 /// Verifies one timeline.
 pub fn verify(reader: &Reader, timeline: &Timeline) -> Result<Report, Error> {
     let contents = read_all(reader, &timeline.life);
+    let path = Sample::path(&timeline.life);
+    let sample = reader.runtime.block_on(reader.store.read_optional(&path))?;
+    let is_corrupt =
+        sample.is_some_and(|bytes| record::decode::<Sample>(&bytes) == Err(record::Error::Corrupt));
+    let judge = |timeline: &Timeline, contents: &Contents| {
+        let mut report = judge(timeline, contents);
+        report.problems.extend(is_corrupt.then(|| Problem::BadFile(format!("{path} is corrupt; delete it"))));
+        report
+    };
     let report = judge(timeline, &contents);
     if report.problems.is_empty() {
         return Ok(report);

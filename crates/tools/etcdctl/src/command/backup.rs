@@ -2,6 +2,7 @@
 
 pub(super) mod choices;
 pub(super) mod flags;
+mod mark;
 pub(super) mod restore;
 mod restore_keys;
 pub(super) mod s3;
@@ -73,7 +74,7 @@ and without --with-v3, the member may be running. Its database is then omitted, 
         Flag::text("wal-dir", "", "with --data-dir: the member's WAL directory"),
         Flag::new(Kind::Bool, "with-v3", "true", "with --data-dir: if given, fail rather than omit the database"),
     ],
-    children: &[&LIST, &restore::COMMAND, &status::COMMAND, &verify::COMMAND],
+    children: &[&LIST, &mark::COMMAND, &restore::COMMAND, &status::COMMAND, &verify::COMMAND],
     run: Some(run),
     ..Command::EMPTY
 };

@@ -9,6 +9,7 @@ mod owner;
 mod retention;
 mod startup;
 mod status;
+mod timelines;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -131,7 +131,7 @@ fn list_deletions(invocation: &Invocation, prefix: &[u8]) -> Outcome {
     let reader = Reader::new(existing(invocation)?, &std::env::temp_dir()).map_err(exit)?;
     let timelines = reader.timelines().map_err(exit)?;
     let candidates = target::filter(&timelines, timeline_flag(invocation)).map_err(exit)?;
-    let timeline = candidates.last().expect("there is a timeline");
+    let timeline = backup::restore::choice::current(&reader, candidates).map_err(exit)?;
     let found = Deletions::find(&reader, timeline, prefix);
     let (name, listed) = (&timeline.life.name, found.listed());
     let mut text = format!("Timeline {name} has {} {}.", counted(found.total, "deletion"), scope(prefix));

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use backup::encryption::Recipients;
 use backup::parts::{Part, PartStatus};
 use backup::past::{RestorableRange, shown};
-use backup::status::{CLOCK_SKEW_MS, RecoveryPoint, Status, Timeline, now};
+use backup::status::{CLOCK_SKEW_MS, RecoveryPoint, Status, Timeline, now, unchecked_age};
 use backup::{Error, duration};
 use cli::check::{self, Check};
 use cli::{Command, Exit, Flag, Invocation, Outcome, err, out};
@@ -106,15 +106,15 @@ fn run(invocation: &Invocation) -> Outcome {
         let status = read_once_started(&invocation).await;
         let now = now();
         if is_json && let Err(failure) = &status {
-            out(format!("{}\n", as_json(&Status::default(), failure.message.as_deref(), now)))?;
+            out(format!("{}\n", as_json(&Status::default(), failure.message.as_deref(), max_age, now)))?;
         }
         let status = status?;
         let verdict = verdict(&status, max_age, now);
         let failure = verdict.as_ref().err().map(Failure::to_string);
         if is_json {
-            out(format!("{}\n", as_json(&status, failure.as_deref(), now)))?;
+            out(format!("{}\n", as_json(&status, failure.as_deref(), max_age, now)))?;
         } else if !status.timelines.is_empty() {
-            out(as_text(&status, failure.as_deref(), now))?;
+            out(as_text(&status, failure.as_deref(), max_age, now))?;
         }
         verdict.map_err(Exit::error)
     })
@@ -200,7 +200,14 @@ fn is_encrypted(status: &Status) -> bool {
     status.timelines.iter().any(|timeline| timeline.life.encrypted)
 }
 
-fn as_text(status: &Status, failure: Option<&str>, now: i64) -> String {
+fn checks(status: &Status, failure: Option<&str>, max_age: Option<Duration>) -> Vec<Check> {
+    let mut checks = status.checks();
+    let point = status.recovery_point().filter(|_| max_age.is_none());
+    checks.extend(point.and_then(|(_, point)| unchecked_age(point.time_ms, "--max-age")));
+    with_failure(checks, failure)
+}
+
+fn as_text(status: &Status, failure: Option<&str>, max_age: Option<Duration>, now: i64) -> String {
     let newest = status.recovery_point().map_or("nothing".to_owned(), |(timeline, point)| {
         let age = duration::format(Duration::from_secs(age(point, now).as_secs()));
         format!(
@@ -222,6 +229,9 @@ fn as_text(status: &Status, failure: Option<&str>, now: i64) -> String {
     );
     for Timeline { life, ranges, .. } in &status.timelines {
         text += &format!("\nTimeline {}\n", life.name);
+        if status.marked.as_ref() == Some(&life.name) {
+            text += "  marked by the operator\n";
+        }
         if let Some(newest) = life.full.last() {
             text += &format!("  full snapshots: {}, the newest from {}\n", life.full.len(), shown(newest.at));
         } else {
@@ -232,14 +242,14 @@ fn as_text(status: &Status, failure: Option<&str>, now: i64) -> String {
                 &format!("  at least revisions {first} to {last}, {} to {}\n", shown(*since), shown(*until));
         }
     }
-    text += &parts_as_text(&status.parts, &with_failure(status.checks(), failure));
+    text += &parts_as_text(&status.parts, &checks(status, failure, max_age));
     for warning in &status.warnings {
         text += &format!("\nWarning: {warning}.\n");
     }
     text
 }
 
-fn as_json(status: &Status, failure: Option<&str>, now: i64) -> Value {
+fn as_json(status: &Status, failure: Option<&str>, max_age: Option<Duration>, now: i64) -> Value {
     let range = |range: &RestorableRange| {
         json!({
             "first_revision": range.first,
@@ -275,9 +285,11 @@ fn as_json(status: &Status, failure: Option<&str>, now: i64) -> Value {
         "encrypted": is_encrypted(status),
         "recipients": recipients(status),
         "timelines": status.timelines.iter().map(timeline).collect::<Value>(),
+        "marked": status.marked,
+        "candidates": status.candidates,
         "warnings": warnings.collect::<Value>(),
     });
-    add_parts(fields, &status.parts, &with_failure(status.checks(), failure))
+    add_parts(fields, &status.parts, &checks(status, failure, max_age))
 }
 
 #[cfg(test)]

@@ -4,9 +4,9 @@ use std::fmt::Write;
 
 use backup::Error;
 use backup::parts::PartStatus;
-use backup::restore::reader::{Reader, Timeline};
+use backup::restore::reader::Reader;
 use backup::restore::verify::{Report, verify};
-use backup::restore::{counted, revisions, target, warn};
+use backup::restore::{choice, counted, revisions, target, warn};
 use cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Outcome, err, out};
 
 use super::restore::timeline_flag;
@@ -50,8 +50,8 @@ fn run(invocation: &Invocation) -> Outcome {
         out(format!("repository\n  problem: {problem}\n"))?;
         problems += 1;
     }
-    target::warn_of_doubt(&reader, timelines);
-    let parts = timelines.last().map(Timeline::parts).unwrap_or_default();
+    target::warn_of_doubt(&reader, timelines).map_err(exit)?;
+    let parts = choice::current(&reader, timelines).map_err(exit)?.parts();
     parts.iter().filter_map(PartStatus::problem).for_each(|problem| warn(&problem));
     match (files, problems) {
         (0, _) => Err(exit(Error::NoBackup)),

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use backup::history::{Claim, History, Mark, Provenance, Repetition, Verdict, decide};
+use backup::history::{Extent, History, Provenance, Repeats, Repetition, Selected, repeats};
 use backup::restore::data_dir::{self, Options};
 use backup::restore::reader::{Reader, Timeline};
 use backup::restore::time::precise;
@@ -136,36 +136,58 @@ impl Backup {
         format!("{}{}", self.kind.name(), self.selector_flags())
     }
 
-    fn provenance(&self, histories: Vec<Mark>) -> serde_json::Value {
-        serde_json::to_value(Provenance { selectors: self.selectors(), histories })
+    fn provenance(&self, histories: Vec<Extent>, selected: Option<Selected>) -> serde_json::Value {
+        serde_json::to_value(Provenance { selectors: self.selectors(), histories, selected })
             .expect("it has only numbers and strings")
     }
 
+    fn has_relative_time(&self) -> bool {
+        self.invocation.is_given("time") && self.invocation.text("time").trim_end().ends_with("ago")
+    }
+
+    /// What the flags select now, if a relative time or a mark can make that differ from an earlier restore.
+    fn selected(
+        &self,
+        earlier: &Earlier<'_>,
+        reader: &Reader,
+        timelines: &[Timeline],
+    ) -> Result<Option<Selected>, Exit> {
+        let marked = reader.mark().map_err(exit)?;
+        let marked = marked.mark().and_then(|mark| backup::cluster_of(&mark.timeline));
+        let follows_mark =
+            self.selector_flags().is_empty() && marked.is_some_and(|id| !earlier.cluster_ids.contains(&id));
+        if !self.has_relative_time() && !follows_mark {
+            return Ok(None);
+        }
+        // A request that selects nothing has not selected what was restored.
+        let target = self.selection.target(reader, timelines).ok();
+        let is_own = target.is_some_and(|target| earlier.cluster_ids.contains(&target.timeline.life.cluster));
+        Ok((self.has_relative_time() || !is_own).then(|| Selected {
+            timeline: target.map(|target| target.timeline.life.name.clone()).unwrap_or_default(),
+            revision: target.map_or(i64::MAX, |target| target.revision()),
+        }))
+    }
+
     /// What the source has now.
-    fn histories(&self, earlier: &Earlier<'_>) -> Result<Vec<History>, Exit> {
-        Ok(match self.kind {
+    fn histories(&self, earlier: &Earlier<'_>) -> Result<(Vec<History>, Option<Selected>), Exit> {
+        let histories = match self.kind {
             Kind::Repository => {
                 let reader = Reader::new(existing(&self.invocation)?, &std::env::temp_dir()).map_err(exit)?;
                 let timelines = reader.timelines().map_err(exit)?;
                 // The retention may have deleted a timeline that was selected.
-                self.selection
-                    .candidates(&timelines)
-                    .unwrap_or_default()
-                    .iter()
-                    .map(Timeline::history)
-                    .collect()
+                let candidates = self.selection.candidates(&timelines).unwrap_or_default();
+                let selected = self.selected(earlier, &reader, &timelines)?;
+                return Ok((candidates.iter().map(Timeline::history).collect(), selected));
             }
+            // Even a snapshot of the restored cluster is other data than was restored.
             Kind::Snapshot => {
-                let db = SnapshotDb::open(&self.path)?;
-                // A database does not have the ID of its cluster.
-                let is_own = db.members()?.iter().any(|member| earlier.member_ids.contains(&member.id));
-                let cluster = if is_own { earlier.cluster_ids[0] } else { 0 };
-                vec![History::single(digest(&self.path)?, cluster, db.revision()?)]
+                vec![History::single(digest(&self.path)?, 0, SnapshotDb::open(&self.path)?.revision()?)]
             }
             Kind::Standby => {
                 Status::read(&self.path).map_err(Exit::error)?.position.iter().map(history_at).collect()
             }
-        })
+        };
+        Ok((histories, None))
     }
 
     /// The revision at which the new cluster starts, if `highest` is the highest one in the backup.
@@ -195,7 +217,8 @@ impl Backup {
         let keys = counted(SnapshotDb::open(&job.config.db_path())?.keys(b"")?.len(), "key");
         Ok(Restored {
             report: format!("Restored revision {revision} from {}; {keys}.", self.path.display()),
-            provenance: self.provenance(vec![History::single(digest(&self.path)?, 0, revision).mark()]),
+            provenance: self
+                .provenance(vec![History::single(digest(&self.path)?, 0, revision).extent()], None),
             peer_urls,
         })
     }
@@ -220,8 +243,13 @@ impl Backup {
             precise(restored.output.auth_time),
             precise(restored.output.lease_time)
         );
-        let marks = timelines.iter().map(|timeline| timeline.history().mark()).collect();
-        Ok(Restored { report, provenance: self.provenance(marks), peer_urls: restored.output.peer_urls })
+        let extents = timelines.iter().map(|timeline| timeline.history().extent()).collect();
+        let selected = Selected { timeline: target.timeline.life.name.clone(), revision: target.revision() };
+        Ok(Restored {
+            report,
+            provenance: self.provenance(extents, Some(selected)),
+            peer_urls: restored.output.peer_urls,
+        })
     }
 
     fn promote_options(&self) -> PromoteOptions {
@@ -265,9 +293,9 @@ impl Backup {
             precise(position.users_time_ms)
         );
         // The operator has chosen this standby over those timelines, so they make no repetition another restore.
-        let mut marks = Status::read(&self.path).map_err(Exit::error)?.later;
-        marks.insert(0, history_at(&position).mark());
-        Ok(Restored { report, provenance: self.provenance(marks), peer_urls: Vec::new() })
+        let mut extents = Status::read(&self.path).map_err(Exit::error)?.later;
+        extents.insert(0, history_at(&position).extent());
+        Ok(Restored { report, provenance: self.provenance(extents, None), peer_urls: Vec::new() })
     }
 }
 
@@ -297,8 +325,8 @@ impl Source for Backup {
     fn compare(&self, earlier: &Earlier<'_>) -> Check {
         const SUBJECT: &str = "the backup";
         let differs = || Check::failed(SUBJECT, "this command selects other data than was restored then");
-        let mut histories = match self.histories(earlier) {
-            Ok(histories) => histories,
+        let (mut histories, selected) = match self.histories(earlier) {
+            Ok(found) => found,
             Err(exit) if earlier.is_same_command => {
                 return Check::not_checked(SUBJECT, exit.message.unwrap_or_default());
             }
@@ -313,25 +341,26 @@ impl Source for Backup {
         histories.extend(later.iter().flatten().cloned());
         let provenance = earlier.provenance.and_then(|value| serde_json::from_value(value.clone()).ok());
         let is_given = |flag| self.invocation.is_given(flag);
-        let is_fixed_time = is_given("time") && !self.invocation.text("time").trim_end().ends_with("ago");
+        let is_fixed_time = is_given("time") && !self.has_relative_time();
         let request = Repetition {
             provenance: provenance.as_ref(),
             clusters: &earlier.cluster_ids,
             first_revision: earlier.first_revision,
             selectors: &self.selectors(),
             is_pinned: is_given("restore-point") || is_given("revision") || is_fixed_time,
+            selected: selected.as_ref(),
             is_same_command: earlier.is_same_command,
             is_unused_standby: Status::read(&self.path).is_ok_and(|status| status.phase != Phase::Promoted),
         };
-        match decide(&histories, Claim::Restored(request)).verdict {
-            Verdict::Live => match later {
+        match repeats(&histories, request) {
+            Repeats::Yes => match later {
                 Ok(_) => Check::passed(SUBJECT),
                 Err(cause) => {
                     Check::not_checked(SUBJECT, format!("the standby's repository was not read: {cause}"))
                 }
             },
-            Verdict::Unknown => Check::not_checked(SUBJECT, "the records of that restore do not show it"),
-            Verdict::Replaced | Verdict::Contested => differs(),
+            Repeats::Unknown => Check::not_checked(SUBJECT, "the records of that restore do not show it"),
+            Repeats::No => differs(),
         }
     }
 

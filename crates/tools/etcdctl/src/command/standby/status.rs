@@ -5,7 +5,7 @@ use std::time::Duration;
 use backup::duration;
 use backup::parts::PartStatus;
 use backup::past::shown;
-use backup::status::{is_future, now};
+use backup::status::{is_future, now, unchecked_age};
 use cli::check::Check;
 use cli::{Command, Exit, Flag, Invocation, Outcome, out};
 use serde_json::{Value, json};
@@ -37,7 +37,7 @@ fn run(invocation: &Invocation) -> Outcome {
         invocation.is_given("max-lag").then(|| positive_duration(invocation, "max-lag")).transpose()?;
     let status = Status::read(&super::dir(invocation)?).map_err(super::exit)?;
     let failure = failure(&status, max_lag);
-    let checks = checks(&status, failure.as_deref());
+    let checks = checks(&status, failure.as_deref(), max_lag);
     if is_json {
         out(format!("{}\n", add_parts(as_json(&status, failure.as_deref()), &status.parts, &checks)))?;
     } else {
@@ -50,11 +50,13 @@ fn age(time_ms: i64) -> Duration {
     Duration::from_millis(u64::try_from(now().saturating_sub(time_ms)).unwrap_or(0))
 }
 
-fn checks(status: &Status, failure: Option<&str>) -> Vec<Check> {
+fn checks(status: &Status, failure: Option<&str>, max_lag: Option<Duration>) -> Vec<Check> {
     let mut checks: Vec<Check> = status.parts.iter().map(PartStatus::check).collect();
     if status.phase == Phase::Stopped {
         checks.push(Check::not_checked("repository", "no follower is running"));
     }
+    let position = status.position.as_ref().filter(|_| max_lag.is_none());
+    checks.extend(position.and_then(|position| unchecked_age(position.time_ms, "--max-lag")));
     with_failure(checks, failure)
 }
 
