@@ -13,19 +13,21 @@ mod members;
 mod model;
 mod recovery;
 mod rotation;
+mod same_id;
 mod standbys;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use harness::Fabric;
+use harness::{Fabric, Killed};
 use tokio::runtime::Handle;
 
 use self::backups::Service;
 use self::hosts::Host;
 use self::model::{History, HistoryId, Repository};
 use self::rotation::Rotation;
+use self::same_id::OldDisk;
 use self::standbys::Standby;
 use crate::plan::Action::{self, *};
 use crate::plan::{MACHINES, Plan, Setting, Step, name};
@@ -39,7 +41,8 @@ const HOSTS_PER_SITE: usize = MACHINES / 2;
 const OWN_STEPS: &[Action] = &[
     Write, ChangeUser, ChangePassword, Backup, BackupOnce, BackupFull, BackupAhead, Prune, PauseBackup, KillBackup,
     NewRepository, Follow, FollowOnce, NewStandby, LoseHost, LoseSite, BootOld, StartEmpty, Leave, ChangeAddress, AddName,
-    Repeat, Renew, RotateStart, RotateApply, RotateFinish, RotateReopen,
+    Repeat, Renew, RotateStart, RotateApply, RotateFinish, RotateReopen, SecondBackup, KillSecondBackup, Mark,
+    RestoreSameId, BootSameId,
 ];
 const SHARED_STEPS: &[Action] = &[Compact, Restore, Promote, Join, Restart, Cut, Heal, Idle, Action::Check];
 const SETTINGS: &[Setting] = &[Setting::Sites, Setting::Auth, Setting::Quota];
@@ -73,6 +76,9 @@ struct Sites<'a> {
     /// Backups go to the last one.
     repositories: Vec<Repository>,
     service: Option<Service>,
+    /// A backup on another host, into the same repository.
+    second_service: Option<Killed>,
+    old_disk: Option<OldDisk>,
     standbys: [Option<Standby>; 2],
     rotation: Option<Rotation>,
     /// Certificates of the user root that a completed rotation has revoked.
@@ -98,6 +104,8 @@ pub(crate) fn run(job: &Job, plan: &Plan, fabric: &Fabric) -> Checked<String> {
         live: None,
         repositories: vec![Repository::new(0)],
         service: None,
+        second_service: None,
+        old_disk: None,
         standbys: [None, None],
         rotation: None,
         revoked: Vec::new(),
@@ -125,8 +133,9 @@ impl Sites<'_> {
         match step.action {
             Restore | Promote => return self.restore(step, host),
             BootOld => return self.boot_old(step),
-            StartEmpty => return self.start_empty(host),
+            StartEmpty => return self.start_empty(step, host),
             Follow | FollowOnce => return self.follow(step, site),
+            Mark => return self.mark(),
             NewStandby => return self.discard_standby(site),
             Action::Check => return self.check(),
             Idle => {
@@ -146,6 +155,13 @@ impl Sites<'_> {
             Prune => self.prune(live),
             PauseBackup => self.pause_backup(live, step.seed),
             KillBackup => self.kill_backup(),
+            SecondBackup => self.start_second_backup(live),
+            KillSecondBackup => {
+                self.second_service = None;
+                Ok(())
+            }
+            RestoreSameId => self.restore_same_id(live, step),
+            BootSameId => self.boot_same_id(live, step),
             NewRepository => self.new_repository(),
             LoseSite => self.lose_site(live, step.seed),
             Join => self.join(live, step, host),

@@ -89,8 +89,38 @@ impl Sites<'_> {
         self.await_backup()
     }
 
+    /// It claims nothing, but `backup status` speaks for it.
+    pub(super) fn start_second_backup(&mut self, live: HistoryId) -> Checked {
+        if self.service.is_some() && !self.is_backup_locked_out() {
+            let line = format!("exec {}", self.backup_command(live, "--flush-every 500ms")?);
+            self.second_service = Some(self.spawn(None, &line, "second-backup")?);
+        }
+        Ok(())
+    }
+
+    pub(super) fn stop_backups(&mut self) -> Checked {
+        self.second_service = None;
+        self.kill_backup()
+    }
+
+    /// The operator marks the right timeline, after which nothing may be in doubt.
+    pub(super) fn mark(&mut self) -> Checked {
+        let Some(meant) = self.repository().meant() else { return Ok(()) };
+        let timeline = self.right_timeline(self.repositories.len() - 1, meant)?;
+        let line = format!("etcdctl backup mark {} --timeline {timeline}", self.repository().path);
+        self.must(None, &line)?;
+        if self.repository().is_doubtful {
+            // A standby learns of the mark only at its next poll.
+            self.excuse_gaps();
+        }
+        self.repository().is_doubtful = self.repository().has_future_times;
+        self.forbid_repetitions();
+        self.check_backup_status()
+    }
+
     /// Gives a running service the current endpoints and certificates.
     pub(super) fn reconfigure_backup(&mut self, live: HistoryId) -> Checked {
+        self.second_service = None;
         if self.service.is_some() { self.start_backup(live) } else { Ok(()) }
     }
 
@@ -135,6 +165,7 @@ impl Sites<'_> {
         if !self.plan.has(Setting::Auth) {
             return Ok(());
         }
+        self.second_service = None;
         self.set_password(live, BACKUP_USER)?;
         if let Some(service) = &mut self.service {
             service.is_locked_out = true;
@@ -198,7 +229,7 @@ impl Sites<'_> {
     }
 
     /// The standbys of the current repository may lack changes from now on.
-    fn excuse_gaps(&mut self) {
+    pub(super) fn excuse_gaps(&mut self) {
         let current = self.repositories.len() - 1;
         for standby in self.standbys.iter_mut().flatten().filter(|standby| standby.repository == current) {
             standby.may_have_gap = true;
@@ -206,7 +237,7 @@ impl Sites<'_> {
     }
 
     pub(super) fn new_repository(&mut self) -> Checked {
-        self.kill_backup()?;
+        self.stop_backups()?;
         if self.repository().meant().is_some() {
             self.repositories.push(Repository::new(self.repositories.len()));
         }

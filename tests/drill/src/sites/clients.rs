@@ -127,6 +127,12 @@ impl Sites<'_> {
         Ok(())
     }
 
+    /// What an application writes into an empty cluster. These keys are the same in every history.
+    pub(super) fn write_defaults(&self, i: usize) -> Checked {
+        let put = |nth| pb::PutRequest { key: format!("default{nth}").into(), ..Default::default() };
+        (0..8).try_for_each(|nth| self.call(i, &put(nth)).map(drop))
+    }
+
     pub(super) fn outgrow_small_quota(&self, i: usize) -> Checked {
         let value = vec![b'x'; SMALL_QUOTA * 5 / 4].into();
         self.call(i, &pb::PutRequest { key: "ballast".into(), value, ..Default::default() }).map(drop)

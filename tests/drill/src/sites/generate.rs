@@ -18,7 +18,9 @@ const DATA: &[&[Action]] = &[
     &[ChangeUser, ChangeUser, ChangePassword, ChangePassword],
     &[BackupFull, BackupFull, PauseBackup, KillBackup, BackupOnce],
     &[BackupAhead, KillBackup, Write],
-    &[BootOld, BootOld, Prune],
+    &[BootOld, BootOld, Prune, Mark],
+    &[RestoreSameId, RestoreSameId, BootSameId, Mark],
+    &[SecondBackup, RestoreSameId, KillBackup, KillSecondBackup],
 ];
 const HOSTS: &[&[Action]] = &[
     &[Join, LoseHost, LoseHost, Leave, ChangeAddress],
@@ -157,7 +159,16 @@ impl Generator {
         }
         match action {
             Write => self.write(),
-            ChangeUser | BootOld => self.push(action, &[], seed),
+            ChangeUser | BootOld | BootSameId => self.push(action, &[], seed),
+            RestoreSameId => {
+                if self.routine.contains(&SecondBackup) {
+                    self.push(SecondBackup, &[], 0);
+                }
+                self.push(action, &[], seed);
+                if self.routine.contains(&BootSameId) && self.chance(0.6) {
+                    self.push(BootSameId, &[], seed / 2);
+                }
+            }
             PauseBackup => self.push(action, &[], 1001 + 1751 * seed),
             // Time passes before anybody notices.
             ChangePassword | KillBackup | BackupAhead => {
@@ -230,8 +241,9 @@ impl Generator {
         let loses_disks = self.chance(0.25);
         self.push(LoseSite, &[], loses_disks.into());
         let [own, other] = self.sites();
-        if self.chance(0.1) {
-            self.push(StartEmpty, &[own], 0);
+        if self.chance(0.2) {
+            let writes_defaults = self.chance(0.5);
+            self.push(StartEmpty, &[own], writes_defaults.into());
         }
         let is_promotion = self.follow.is_some() && self.chance(0.7);
         let first = if is_promotion || self.chance(0.4) { other } else { own };

@@ -43,12 +43,13 @@ impl Sites<'_> {
         let id = self.histories.len();
         self.histories.push(History::new(self.served(i)?.cluster_id, None, Vec::new(), Users::new()));
         self.enlist(i, id, &line);
-        self.write(id, 2)?;
         Ok(id)
     }
 
     pub(super) fn create_cluster(&mut self) -> Checked {
         let live = self.create_history(0, "")?;
+        self.write_defaults(0)?;
+        self.write(live, 2)?;
         self.live = Some(live);
         std::fs::copy("h0/private/ca.key", SAVED_CA)?;
         if self.plan.has(Setting::Quota) {
@@ -66,7 +67,7 @@ impl Sites<'_> {
         if self.repository().meant().is_none() {
             return Ok(());
         }
-        self.kill_backup()?;
+        self.stop_backups()?;
         for i in self.members(live) {
             self.hosts[i].process = None;
             if seed % 2 == 1 {
@@ -95,14 +96,19 @@ impl Sites<'_> {
         self.check_statuses()
     }
 
-    /// After the loss of a site, the operator forgets `--restore`, and the empty cluster is used and backed up.
-    pub(super) fn start_empty(&mut self, i: usize) -> Checked {
+    /// After the loss of a site, the operator forgets `--restore`, and the empty cluster is used and backed up. With an
+    /// odd seed, a backup sees it empty, and the application then writes its defaults again.
+    pub(super) fn start_empty(&mut self, step: &Step, i: usize) -> Checked {
         if self.live.is_some() {
             return Ok(());
         }
         self.wipe(i)?;
         let id = self.create_history(i, &format!("--ca-key {SAVED_CA} --store-ca-key"))?;
-        self.write(id, 12)?;
+        if step.seed % 2 == 1 {
+            self.run_backup(id, "", "")?;
+            self.write_defaults(i)?;
+        }
+        self.write(id, 14)?;
         self.compact(id)?;
         self.run_backup(id, "", "")?;
         self.repository().is_doubtful = true;
