@@ -329,6 +329,8 @@ fn disk_alarms_end_after_a_restart_with_space_even_if_a_member_stays_away() {
         let raised_at = link.call(pb::StatusRequest {}).await.expect("status").raft_applied_index;
         for disk in &place.disks {
             until("a raft snapshot covers the alarms", async || {
+                // The snapshot waits for the pending batch. This is still too little to end the alarm.
+                disk.leave(6);
                 let deleted = link.call(pb::DeleteRangeRequest { key: "x".into(), ..<_>::default() }).await;
                 let names = std::fs::read_dir(disk.path().join("member/snap")).expect("it exists").flatten();
                 let newest = names.filter_map(|it| wal::snap::index_of(it.file_name().to_str()?)).max();
