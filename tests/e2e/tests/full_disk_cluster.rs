@@ -308,7 +308,6 @@ fn disk_alarms_end_after_a_restart_with_space_even_if_a_member_stays_away() {
     };
     let runtime = runtime();
     let _inside = runtime.enter();
-    let link = place.link(0);
     runtime.block_on(async {
         // The next segment must be reserved before the disks fill.
         for disk in &place.disks {
@@ -318,14 +317,21 @@ fn disk_alarms_end_after_a_restart_with_space_even_if_a_member_stays_away() {
             disk.leave(3);
         }
         let mut written = 0;
-        while put(&link, written).await.is_ok() {
-            written += 1;
-        }
         until("all raise the alarm", async || {
-            let raised = alarms(&link).await;
-            if raised.len() == 3 { Ok(()) } else { Err(raised) }
+            // The first member that is full leaves raft, and returns once the others are full too.
+            for i in 0..3 {
+                let through = place.link(i);
+                while put(&through, written).await.is_ok() {
+                    written += 1;
+                }
+            }
+            match place.link(0).call(pb::AlarmRequest::default()).await {
+                Ok(response) if response.alarms.len() == 3 => Ok(()),
+                other => Err(other),
+            }
         })
         .await;
+        let link = place.link(0);
         let raised_at = link.call(pb::StatusRequest {}).await.expect("status").raft_applied_index;
         for disk in &place.disks {
             until("a raft snapshot covers the alarms", async || {
