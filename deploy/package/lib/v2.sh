@@ -1,5 +1,7 @@
+# shellcheck shell=sh
 # explain_v2_data COMMAND. Explains why a member that was just taken over does not start, if it has data of the v2 API.
 # COMMAND installs the former package again. etcdutl fails at once if the member is running.
+# shellcheck disable=SC2154 # system.sh sets root and state
 explain_v2_data() {
   remembered member || return 0
   { read -r data && read -r wal; } < "$state/member"
