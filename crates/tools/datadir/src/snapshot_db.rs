@@ -206,22 +206,18 @@ impl SnapshotDb {
         Ok(found)
     }
 
-    /// Loads the value of a key that [`SnapshotDb::keys`] returned.
-    ///
-    /// # Errors
-    /// The database is corrupt.
-    pub fn value(&self, stored: &StoredKey) -> Result<Bytes, Exit> {
-        Ok(self.key_value(stored)?.value)
-    }
-
-    /// Like [`SnapshotDb::value`], with the revisions and the version of the key.
+    /// Loads the value, revisions and version of a key that [`SnapshotDb::keys`] returned.
     ///
     /// # Errors
     /// The database is corrupt.
     pub fn key_value(&self, stored: &StoredKey) -> Result<KeyValue, Exit> {
-        let (view, record_key) = (self.db.reader().view(), stored.revision.key());
+        self.record_at(stored.revision)
+    }
+
+    pub(crate) fn record_at(&self, revision: Revision) -> Result<KeyValue, Exit> {
+        let (view, record_key) = (self.db.reader().view(), revision.key());
         let record = view.get(Bucket::Key.name(), &record_key).map_err(Exit::error)?;
-        let missing = || Exit::error(format!("the record of revision {} is missing", stored.revision.main));
+        let missing = || Exit::error(format!("the record of revision {} is missing", revision.main));
         Ok(crate::database::decode_record(&record_key, record.ok_or_else(missing)?)?.2)
     }
 

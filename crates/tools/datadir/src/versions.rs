@@ -108,9 +108,6 @@ impl SnapshotDb {
     /// # Errors
     /// The database is corrupt.
     pub fn value_at(&self, revision: Revision) -> Result<Bytes, Exit> {
-        let (view, record_key) = (self.db.reader().view(), revision.key());
-        let record = view.get(Bucket::Key.name(), &record_key).map_err(Exit::error)?;
-        let missing = || Exit::error(format!("the record of revision {} is missing", revision.main));
-        Ok(decode_record(&record_key, record.ok_or_else(missing)?)?.2.value)
+        Ok(self.record_at(revision)?.value)
     }
 }
