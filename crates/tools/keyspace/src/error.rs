@@ -54,8 +54,8 @@ impl fmt::Display for Error {
         match self {
             Error::Cluster(error) if error.is(ErrorCode::Compacted) => write!(
                 f,
-                "{error}. To read keys that no compaction can remove, run etcdctl snapshot save, and use \
-                 --snapshot with export, diff or ls"
+                "{error}. Only a snapshot or backup from before the compaction has that revision. To read the \
+                 current keys undisturbed by compactions, run etcdctl snapshot save, and use --snapshot without --rev"
             ),
             Error::Cluster(error) if is_too_large(error) => write!(f, "{error}. Increase --max-recv-bytes"),
             Error::Cluster(error) => write!(f, "{error}{}", advice(error, "read these keys")),

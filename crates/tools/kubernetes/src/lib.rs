@@ -33,6 +33,7 @@ pub enum Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Error::UnknownKind { kind, .. } if kind.is_empty() => f.write_str("the object has no kind"),
             Error::UnknownKind { api_version, kind } => {
                 write!(f, "{kind} of {api_version} is not known here")
             }

@@ -109,7 +109,8 @@ fn other_values_and_leases_are_never_replaced_silently() {
         write_export(&site, [("a", "file"), ("b", "file"), ("c", "file")]);
         let lease = site.run("etcdctl lease grant 600 | cut -d' ' -f2").ok().trim().to_owned();
         site.run(&format!("etcdctl put a live --lease {lease}")).ok();
-        site.fails("etcdctl import keys.json --yes", 1, "add --overwrite");
+        let plan = site.fails("etcdctl import keys.json --yes", 1, "add --overwrite");
+        assert!(plan.contains("still expires with its lease"), "{plan}");
         assert_eq!([value("a"), value("b")], ["live\n", "file\n"]);
 
         // A key that is to be written changes, and then one that was identical.

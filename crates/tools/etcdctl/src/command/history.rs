@@ -178,12 +178,12 @@ async fn list(
         end.number("compact_revision", versions.compact_revision().or(archive.compact_revision).unwrap_or(0));
         view.output.write(format!("\n],{}\n", &end.end()[1..]))?;
     }
-    if count == 0 {
-        return Err(Exit::error(format!("found no version of {}", quote(view.key))));
-    }
     if !view.is_json && !view.missing.is_empty() && archive.cluster_id.is_none() {
         view.output.flush()?;
         err("To search a repository of etcdctl backup as well, use --backup.\n");
+    }
+    if count == 0 {
+        return Err(Exit::error(format!("found no version of {}", quote(view.key))));
     }
     Ok(())
 }

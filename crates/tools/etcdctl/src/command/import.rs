@@ -17,7 +17,11 @@ use crate::global::{Session, block_on};
 use crate::print::Format;
 
 const STANDARD_INPUT: &str = "-";
-const WORDS: Words = Words { origin: "file", missing_lease: "is not in the cluster" };
+const WORDS: Words = Words {
+    origin: "file",
+    missing_lease: "is not in the cluster",
+    same_lease: ", still expires with its lease",
+};
 
 pub(super) static COMMAND: Command = Command {
     name: "import",
@@ -107,7 +111,7 @@ async fn import(invocation: &Invocation, cluster: Cluster<'_>, stored: &Stored, 
     if kept == 0 {
         return Ok(());
     }
-    let advice = "To write the file's values, add --overwrite";
+    let advice = "To discard the current values and write those of the file, add --overwrite";
     if invocation.switch("dry-run") {
         return out(format!("{advice}.\n"));
     }

@@ -22,7 +22,7 @@ use crate::command::data::{Remote, scope};
 use crate::global::{Session, block_on};
 use crate::print::Format;
 
-const WORDS: Words = Words { origin: "backup", missing_lease: "has expired" };
+const WORDS: Words = Words { origin: "backup", missing_lease: "has expired", same_lease: "" };
 
 /// Where the keys come from.
 struct Source {

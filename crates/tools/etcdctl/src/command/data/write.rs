@@ -21,6 +21,8 @@ pub(in crate::command) struct Words {
     pub(in crate::command) origin: &'static str,
     /// What is said of a lease that the cluster lacks.
     pub(in crate::command) missing_lease: &'static str,
+    /// What is said of an existing key that keeps its lease.
+    pub(in crate::command) same_lease: &'static str,
 }
 
 pub(in crate::command) fn existing_keys(invocation: &Invocation) -> ExistingKeys {
@@ -45,7 +47,7 @@ pub(in crate::command) fn print_plan(
     output.flush()
 }
 
-fn describe(difference: &Difference, Words { origin, missing_lease }: Words) -> String {
+fn describe(difference: &Difference, Words { origin, missing_lease, same_lease }: Words) -> String {
     let Difference { stored, live, .. } = difference;
     let size = quantity::bytes(stored.value_size);
     let state = match live {
@@ -54,7 +56,11 @@ fn describe(difference: &Difference, Words { origin, missing_lease }: Words) -> 
             "modified at revision {}; {} now, {size} in the {origin}{}",
             live.mod_revision,
             quantity::bytes(live.value_size),
-            if live.lease == stored.lease { "" } else { ", different lease" }
+            match live.lease {
+                lease if lease != stored.lease => ", different lease",
+                0 => "",
+                _ => same_lease,
+            }
         ),
     };
     let key = quote(&stored.key);
