@@ -222,6 +222,7 @@ mod tests {
     use rand::Rng;
 
     use super::*;
+    use crate::new_pages::Placement;
     use crate::tests::support::{check, dump, open, puts, revision_key, rng, small};
     use crate::{Db, Options};
 
@@ -243,7 +244,7 @@ mod tests {
     }
 
     /// Deletes every second record from leaves of one page, which is what Go writes. No commit changes two
-    /// neighbours, because it would join them.
+    /// neighbours, or merges sparse leaves, because that would join them.
     fn half_emptied(disk: &MemDisk, records: &[Record]) -> Db {
         let mut db = filled(disk, &Options { leaf_pages: 1, ..small() }, records);
         let mut deletes = [Batch::default(), Batch::default()];
@@ -262,7 +263,7 @@ mod tests {
         }
         drop(view);
         for batch in &deletes {
-            db.commit(batch).unwrap();
+            db.commit_with(Placement::Lowest, batch).unwrap();
         }
         db
     }

@@ -380,6 +380,10 @@ fn a_failure_keeps_the_previous_checkpoint_and_is_retried() {
 #[test]
 fn a_checkpoint_is_written_only_when_it_is_due_and_there_is_space() {
     let mut machine = Machine::with_checkpoint();
+    // The last leaf and its branches must be a small part of the file.
+    machine.put(0, 120, 500, 0);
+    machine.member.flush();
+    machine.write_checkpoint().unwrap();
     machine.put(0, 1, 10, 0);
     machine.member.flush();
     assert_eq!(machine.step().unwrap(), Step::Idle);

@@ -101,8 +101,10 @@ fn a_compaction_reports_the_page_and_finishes_without_a_hash() {
 #[test]
 fn commits_continue_around_a_corrupt_leaf_and_no_deleted_key_reappears() {
     let commit = |member: &mut Member| {
-        member.store.freeze_pending().unwrap().commit(&mut member.db, &mut || ()).unwrap();
-        member.store.committed(member.db.reader().view());
+        while let Some(batch) = member.store.freeze_pending() {
+            batch.commit(&mut member.db, &mut || ()).unwrap();
+            member.store.committed(member.db.reader().view());
+        }
     };
     let churn =
         |member: &mut Member, count| (0..count).for_each(|_| _ = member.put("churn", &"x".repeat(1000)));
