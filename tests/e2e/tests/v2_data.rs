@@ -194,3 +194,18 @@ fn a_running_member_warns_once_and_starts_again() {
         cluster.member_mut(1).start_again();
     }
 }
+
+/// After one start under `sudo`, upstream etcd could not open the marker, and did not start as the service's user.
+#[test]
+fn the_marker_belongs_to_the_owner_of_the_directory() {
+    const NOBODY: u32 = 65_534;
+    let scratch = tempfile::tempdir().unwrap();
+    let mut member = Member::start(&ours(), &scratch.path().join("member"), options(&[]));
+    member.stop();
+    let dir = member.data_dir().join("member");
+    if std::os::unix::fs::chown(&dir, Some(NOBODY), Some(NOBODY)).is_err() {
+        return harness::skip("changing the owner of a directory needs root");
+    }
+    member.start_again();
+    assert_eq!(std::os::unix::fs::MetadataExt::uid(&dir.join(".touch").metadata().unwrap()), NOBODY);
+}

@@ -338,6 +338,7 @@ fn open(opening: &Opening<'_>, start: Instant) -> Result<(Lanes, Supervisor, Aut
     if let Some(repaired) = &recovered.report.log_repaired {
         repair::say(repaired, logger);
     }
+    directory::give_marker_to_owner(&core.member_dir(), logger);
     checksums::log_opened(logger, &mut recovered.db);
     let supervisor = new_supervisor(opening, &recovered, start);
     defragment_at_start(config, logger, &core.db_path(), &mut recovered)?;

@@ -3,7 +3,7 @@
 
 use std::fs::{DirBuilder, File};
 use std::io::{Error, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, lchown};
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
@@ -66,6 +66,22 @@ fn touch(path: &Path, logger: &Logger) -> Result<(), String> {
         // A member must start on a full disk, so that the user can free space.
         Err(error) if !is_full(&error) => Err(format!("open {}: {}", probe.display(), os_words(&error))),
         _ => Ok(()),
+    }
+}
+
+/// Upstream etcd opens the marker for writing, so one that a start under `sudo` has left would prevent a rollback.
+pub(super) fn give_marker_to_owner(member_dir: &Path, logger: &Logger) {
+    let marker = member_dir.join(MARKER_NAME);
+    let given = member_dir.metadata().and_then(|dir| match marker.symlink_metadata() {
+        Ok(file) if file.uid() != dir.uid() && file.uid() == 0 => {
+            lchown(&marker, Some(dir.uid()), Some(dir.gid()))
+        }
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    });
+    if let Err(error) = given {
+        let fields = [("path", marker.display().to_string().into()), ("error", os_words(&error).into())];
+        logger.warn("failed to change the owner of a file; delete it before a rollback", &fields);
     }
 }
 
