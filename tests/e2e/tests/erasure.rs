@@ -5,7 +5,7 @@ use std::path::Path;
 
 use api::etcdserverpb as pb;
 use e2e::rpc::{Link, runtime};
-use harness::{Binaries, Member, Options, go_release, ours, run};
+use harness::{Binaries, Cluster, Member, Options, go_release, ours, run};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
@@ -150,4 +150,28 @@ fn a_defragmentation_waits_for_a_snapshot_without_blocking_requests() {
         assert!(size < 10_000_000, "the space of the snapshot is released too: {size}");
     });
     assert_erased(&member, scratch.path());
+}
+
+/// A follower that had not yet received the compaction reported success, and kept the values.
+#[test]
+fn a_follower_catches_up_before_it_erases() {
+    let scratch = tempfile::tempdir().expect("scratch is writable");
+    let cluster = Cluster::start(&[&ours(), &ours(), &ours()], scratch.path(), &["--election-timeout=3000"]);
+    let (leader, follower) = (cluster.member(cluster.leader()), cluster.member((cluster.leader() + 1) % 3));
+    let revision = overwrite_secrets(leader);
+    cluster.agree();
+    runtime().block_on(async {
+        let link = Link::new(&follower.client_url());
+        link.call(pb::HashRequest {}).await.expect("a hash");
+        follower.signal(libc::SIGSTOP);
+        let compaction = pb::CompactionRequest { revision, physical: true };
+        Link::new(&leader.client_url()).call(compaction).await.expect("a compaction");
+        // The request is sent first, so that the follower finds it together with the leader's entries.
+        let resume = async {
+            tokio::task::yield_now().await;
+            follower.signal(libc::SIGCONT);
+        };
+        tokio::join!(link.call(pb::DefragmentRequest {}), resume).0.expect("a defragmentation");
+    });
+    assert_eq!(secrets_in_database(follower), 0);
 }

@@ -358,7 +358,13 @@ impl Committer {
         }
         if let Some(requested) = &mut self.requested {
             let step = requested.defragmentation.step(&mut self.db)?;
-            requested.is_blocked = step == DefragmentationStep::Waiting;
+            let was_blocked =
+                std::mem::replace(&mut requested.is_blocked, step == DefragmentationStep::Waiting);
+            if requested.is_blocked && !was_blocked {
+                let message =
+                    "defragmentation is waiting for a compaction to finish, or for a snapshot to be sent";
+                self.shared.logger.info(message, &[]);
+            }
             return Ok(step);
         }
         let progress =

@@ -120,12 +120,12 @@ impl Handler<'_> {
         let _checked: pb::DefragmentRequest = api::wire::decode(Bytes::copy_from_slice(message))?;
         let (shared, to) = (self.services.shared.clone(), self.reply_to(call));
         self.calls.insert(call, Waiting::Worker);
-        let compact_revision = shared.published.load().store.view.compact_revision();
         tokio::task::spawn_local(async move {
             // Deletions and compactions must be in the file first, so that their space can be freed. If the
             // disk has no room for that, defragmentation may make some. The view is dropped, because it would
             // pin pages.
             let _or_too_long = tokio::time::timeout(COMPACTION_WAIT, compacted(&shared)).await;
+            let compact_revision = shared.published.load().store.view.compact_revision();
             drop(shared.commit_now().await);
             shared.logger.info("starting defragment", &[]);
             let answer = match shared.defragment(compact_revision).await {
@@ -191,8 +191,12 @@ fn hash_of(file: &bolt::View, shared: &Shared, state: &State) -> Result<Bytes, S
 }
 
 /// Waits until no compaction is under way. `etcdctl compact` returns when the old revisions can no longer be read, and
-/// they are removed afterwards.
+/// they are removed afterwards. It may have been sent to another member, so this one catches up first.
 async fn compacted(shared: &Shared) {
+    if shared.published.load().follows_leader() {
+        // A member without quorum must be able to release space too.
+        let _or_as_far_as_applied = shared.read_index().await;
+    }
     loop {
         let changed = shared.changed.notified();
         if !shared.published.load().store.compacting {
