@@ -91,7 +91,8 @@ fn the_repair_that_etcdutl_check_advises_must_succeed() {
     let broken = binaries_with("etcdutl", r#"[ "$1" != repair ] && exec "$real" "$@""#);
     let (code, text) = drill(&[plan, "--shrink=0", "--binaries", broken.path().to_str().unwrap()]).unwrap();
     assert_eq!(code, 1, "{text}");
-    assert!(text.contains("FAILED [advice]") && text.contains("--keep-identity"), "{text}");
+    // The member has served the changed value, so no repair is lossless.
+    assert!(text.contains("FAILED [advice]") && text.contains("--new-cluster"), "{text}");
 }
 
 /// A new member with a lower `--max-learners` rejected a learner while it replayed the history, and counted too few voters.
@@ -131,5 +132,5 @@ fn a_restore_that_lacks_saved_writes_is_caught() {
         return;
     };
     assert_eq!(code, 1, "{text}");
-    assert!(text.contains("FAILED [data]") && text.contains("of revision 4"), "{text}");
+    assert!(text.contains("FAILED [data]") && text.contains("lacks k1 of revision 10"), "{text}");
 }
