@@ -88,6 +88,16 @@ fn an_old_host_with_the_same_id_is_a_rival_until_the_operator_marks_a_timeline()
     }
 }
 
+#[test]
+fn a_mark_names_the_timelines_with_higher_revisions() {
+    let mut site = with_backup();
+    site.restore_beside_old_disk(BUMP);
+    site.save("put color restored");
+    let mark = |nth| site.log_of(&format!("backup mark bk --timeline={}", site.timeline(nth)));
+    assert!(mark(0).contains(&format!("Warning: timeline {} has reached", site.timeline(1))));
+    assert!(!mark(1).contains("Warning"));
+}
+
 /// `status --max-age` and `--list-deletions` looked at the abandoned timeline.
 #[test]
 fn a_restore_can_be_undone() {

@@ -2,7 +2,7 @@
 
 use backup::restore::counted;
 use backup::survey::set_mark;
-use cli::{Command, Flag, Invocation, Outcome, out};
+use cli::{Command, Flag, Invocation, Outcome, err, out};
 
 use super::restore::timeline_flag;
 use super::{existing_without_keys, exit, flags};
@@ -24,10 +24,18 @@ fn run(invocation: &Invocation) -> Outcome {
     let store = existing_without_keys(invocation)?;
     block_on(async {
         let (timelines, marked) = set_mark(&store, timeline_flag(invocation)).await.map_err(exit)?;
+        let revision = timelines[marked].latest_revision();
+        for other in timelines.iter().filter(|other| other.latest_revision() > revision) {
+            err(&format!(
+                "Warning: timeline {} has reached revision {}, and a restore no longer includes its writes. If the \
+                 clients use it, mark that one instead.\n",
+                other.life.name,
+                other.latest_revision()
+            ));
+        }
         out(format!(
-            "Marked timeline {} at revision {}. Restores and standbys prefer it to the {}, unless one of those grows.\n",
+            "Marked timeline {} at revision {revision}. Restores and standbys prefer it to the {}, unless one of those grows.\n",
             timelines[marked].life.name,
-            timelines[marked].latest_revision(),
             counted(timelines.len() - 1, "other timeline")
         ))
     })
