@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use cli::progress::{Busy, Progress};
 use datadir::snapshot_db::SnapshotDb;
-use futures_util::{StreamExt, stream};
+use futures_util::future::RemoteHandle;
+use futures_util::{FutureExt, StreamExt, stream};
 use snapcopy::Verifier;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -233,6 +234,15 @@ impl Reader {
         std::iter::from_fn(move || self.runtime.block_on(fetched.next()))
     }
 
+    /// Fetches a small file on the runtime's thread, until the handle is dropped. A future in `buffered` would not send
+    /// its request before the caller had worked through all the earlier responses.
+    fn prefetch(&self, path: String) -> RemoteHandle<Result<Fetched, Error>> {
+        let store = self.store.clone();
+        let (fetch, fetched) = async move { store.read_up_to(&path, SMALL_FILE_BYTES).await }.remote_handle();
+        self.runtime.spawn(fetch);
+        fetched
+    }
+
     /// Fetches change files concurrently and yields them in order. `activity` labels the progress line.
     pub(super) fn change_files<'a>(
         &'a self,
@@ -242,7 +252,7 @@ impl Reader {
     ) -> impl Iterator<Item = (&'a Changes, Result<Vec<Change>, BadFile>)> {
         let (store, path) = (&self.store, move |file: &Changes| life.path(&file.name()));
         let fetched = stream::iter(files)
-            .map(move |file| async move { (file, store.read_up_to(&path(file), SMALL_FILE_BYTES).await) })
+            .map(move |file| self.prefetch(path(file)).map(move |fetched| (file, fetched)))
             .buffered(SMALL_FILES_IN_FLIGHT)
             .map(move |(file, fetched)| async move {
                 match fetched {
