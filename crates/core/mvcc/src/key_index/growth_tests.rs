@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::block::MAX_KEYS;
 use super::*;
 
 /// The revisions of each key, each with whether it is a put.
@@ -108,6 +109,13 @@ fn check(view: &IndexView, revisions: std::ops::RangeInclusive<i64>, model: &Mod
             let (from, end) = (key(low), key(low + 1 + random.below(KEYS)));
             let counted = view.count(&from, &RangeEnd::Before(Bytes::from(end.clone())), at);
             assert_eq!(counted, model.count(&from, &end, at), "at {at}");
+            let mut visited = 0;
+            view.range(&from, &RangeEnd::Before(Bytes::from(end)), at, &mut |key, state| {
+                assert_eq!(Some(state.modified.main), model.modified(key, at), "at {at}");
+                visited += 1;
+                true
+            });
+            assert_eq!(visited, counted, "at {at}");
         }
     }
 }
@@ -156,5 +164,30 @@ fn counting_an_old_revision_looks_only_at_leaves_with_creations_or_deletions() {
         let budget = Budget::unlimited();
         assert_eq!(index.reading().within(&budget).count(&key(500), &RangeEnd::Unbounded, listed), 49_500);
         assert!(budget.spent() <= 4 * MAX_KEYS as u64, "{} keys", budget.spent());
+    }
+}
+
+/// A queue that is consumed from its head leaves deleted keys there until the next compaction.
+#[test]
+fn a_range_skips_leaves_whose_keys_were_all_deleted_before_its_revision() {
+    let (mut index, mut model) = (KeyIndex::new(), Model::default());
+    for number in 0..50_000 {
+        index.put(&key(number), Revision::new(2 + number, 0), ValueInfo::default());
+        model.0.insert(key(number), vec![(2 + number, true)]);
+    }
+    for number in 0..49_999 {
+        assert!(index.tombstone(&key(number), Revision::new(60_000 + number, 0)));
+        model.0.entry(key(number)).or_default().push((60_000 + number, false));
+    }
+    for index in [index, model.restore(1)] {
+        for (at, expected) in [(59_999, 0), (79_999, 20_000), (i64::MAX, 49_999)] {
+            let (budget, mut first) = (Budget::unlimited(), None);
+            index.reading().within(&budget).range(b"/", &RangeEnd::Unbounded, at, &mut |key, _| {
+                first = Some(key.to_vec());
+                false
+            });
+            assert_eq!(first, Some(key(expected)), "at {at}");
+            assert!(budget.spent() <= 2 * MAX_KEYS as u64, "{} keys at {at}", budget.spent());
+        }
     }
 }

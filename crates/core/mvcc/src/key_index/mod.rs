@@ -34,12 +34,11 @@ mod tests;
 
 use std::sync::Arc;
 
-use block::MAX_KEYS;
 pub use compact::CompactCursor;
 pub use range_end::RangeEnd;
 use reclaim::{Allocator, Token};
 pub use restore::{RestoreError, Restorer};
-use slab::{NEWEST, NONE, Record, Slab};
+use slab::{BATCH_KEYS, NEWEST, NONE, Record, Slab};
 use tree::{Newest, Tree};
 
 use crate::accounting::{Accounts, Census, Change, Ledger, LiveSize};
@@ -146,25 +145,23 @@ impl<'a> Reading<'a> {
             RangeEnd::Unbounded => None,
         };
         let (mut scratch, at) = (Vec::new(), self.bound(at));
-        self.tree.visit(key, end, &mut |block, range| {
+        self.tree.visit(key, end, at.main, &mut |block, range| {
             if !self.spend(range.len()) {
                 return false;
             }
             let prefix_len = block.prefix().len();
             scratch.clear();
             scratch.extend_from_slice(block.prefix());
-            // All heads are loaded first, because these loads do not wait for each other.
-            let mut heads = [NONE; MAX_KEYS];
-            for (head, slot) in heads.iter_mut().zip(&block.slots()[range.clone()]) {
-                *head = self.slab.head(*slot);
-            }
-            range.zip(heads).all(|(index, head)| match self.slab.visible(head, at) {
-                Some(state) => {
+            let batches = block.slots()[range.clone()].chunks(BATCH_KEYS);
+            batches.zip(range.step_by(BATCH_KEYS)).all(|(slots, first)| {
+                (first..).zip(self.slab.newest_of_each(slots, at)).all(|(index, record)| {
+                    let Some(state) = (record != NONE).then(|| self.slab.state(record)).flatten() else {
+                        return true;
+                    };
                     scratch.truncate(prefix_len);
                     scratch.extend_from_slice(block.suffix(index));
                     visit(&scratch, state)
-                }
-                None => true,
+                })
             })
         })
     }
@@ -321,7 +318,7 @@ impl KeyIndex {
         assert!(first > self.last, "revision {first} is not after {}", self.last);
         let KeyIndex { tree, records, last, ledger } = self;
         let (mut revision, mut scratch) = (first, Vec::new());
-        tree.visit(key, end, &mut |block, range| {
+        tree.visit(key, end, first.main, &mut |block, range| {
             for index in range {
                 let slot = block.slots()[index];
                 let previous = records.slab.head(slot);
@@ -437,7 +434,7 @@ impl IndexView {
             RangeEnd::Unbounded => None,
         };
         let (mut bytes, mut live, mut deleted) = (0, 0, 0);
-        self.tree.visit(key, end, &mut |block, range| {
+        self.tree.visit(key, end, self.last.main, &mut |block, range| {
             block.slots()[range].iter().all(|slot| {
                 match self.slab.visible_len(*slot, self.last) {
                     Some(len) if live < limit => (bytes, live) = (bytes + u64::from(len), live + 1),
@@ -454,7 +451,7 @@ impl IndexView {
         let mut size = LiveSize::default();
         let last_below_max = prefix.iter().rposition(|byte| *byte < u8::MAX);
         let end = last_below_max.map(|at| [&prefix[..at], &[prefix[at] + 1]].concat());
-        self.tree.visit(prefix, end.as_deref(), &mut |block, range| {
+        self.tree.visit(prefix, end.as_deref(), self.last.main, &mut |block, range| {
             for index in range {
                 if let Some(value_len) = self.slab.visible_len(block.slots()[index], self.last) {
                     size.keys += 1;

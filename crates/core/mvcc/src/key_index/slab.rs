@@ -25,6 +25,9 @@ pub(super) const NONE: u32 = 0;
 /// A revision that no record is after.
 pub(super) const NEWEST: Revision = Revision { main: i64::MAX, sub: i64::MAX };
 
+/// How many keys of a range are looked up together.
+pub(super) const BATCH_KEYS: usize = 16;
+
 /// log2 of how many chunks one middle table holds.
 const TABLE_BITS: u32 = 10;
 
@@ -42,6 +45,7 @@ impl<T: Default, const BITS: u32> Chunks<T, BITS> {
     }
 
     /// Element `index`, which must have been reserved.
+    #[inline]
     pub(super) fn get(&self, index: u32) -> &T {
         let chunk = index >> BITS;
         let table = self.tables[(chunk >> TABLE_BITS) as usize].get().expect("reserved before use");
@@ -232,6 +236,20 @@ impl Slab {
         if head != NONE && self.is_after(head, at) { self.boundary(head, at).1 } else { head }
     }
 
+    /// [`Slab::newest`] for up to [`BATCH_KEYS`] slots, followed by [`NONE`]. Each step is taken for all of them, so that
+    /// their cache misses overlap.
+    pub(super) fn newest_of_each(&self, slots: &[u32], at: Revision) -> [u32; BATCH_KEYS] {
+        let mut records = [NONE; BATCH_KEYS];
+        for (record, slot) in records.iter_mut().zip(slots) {
+            *record = self.head(*slot);
+        }
+        let is_after = |record: u32| record != NONE && self.is_after(record, at);
+        for record in records.iter_mut().filter(|record| is_after(**record)) {
+            *record = self.previous(*record);
+        }
+        records.map(|record| self.newest(record, at))
+    }
+
     /// What a reader at revision `at` sees of the chain from `head` on.
     pub(super) fn visible(&self, head: u32, at: Revision) -> Option<KeyState> {
         let record = self.newest(head, at);
@@ -245,8 +263,15 @@ impl Slab {
     }
 
     /// Whether a reader at revision `at` sees the key of `slot`.
+    #[inline]
     pub(super) fn is_live(&self, slot: u32, at: Revision) -> bool {
-        let record = self.newest(self.head(slot), at);
+        let head = self.head(slot);
+        let created = || self.records.get(head).created.load(Ordering::Relaxed).cast_signed();
+        // A key that was only updated since needs no search.
+        if head != NONE && !self.is_tombstone(head) && created() < at.main {
+            return true;
+        }
+        let record = self.newest(head, at);
         record != NONE && !self.is_tombstone(record)
     }
 

@@ -235,7 +235,7 @@ impl Node {
         }
     }
 
-    fn visit(&self, from: Option<&[u8]>, end: Option<&[u8]>, visit: &mut BlockVisitor<'_>) -> bool {
+    fn visit(&self, from: Option<&[u8]>, end: Option<&[u8]>, at: i64, visit: &mut BlockVisitor<'_>) -> bool {
         match self {
             Node::Leaf(block) => {
                 let range = range_in(block, from, end);
@@ -246,7 +246,7 @@ impl Node {
                 (first..=last).all(|index| {
                     let from = from.filter(|_| index == first);
                     let end = end.filter(|_| index == last);
-                    inner.kids[index].visit(from, end, visit)
+                    inner.live[index].at(at) == Some(0) || inner.kids[index].visit(from, end, at, visit)
                 })
             }
         }
@@ -433,9 +433,15 @@ impl Tree {
         }
     }
 
-    /// Visits the leaves of `[from, end)` in order.
-    pub(super) fn visit(&self, from: &[u8], end: Option<&[u8]>, visit: &mut BlockVisitor<'_>) -> bool {
-        self.root.visit(Some(from), end, visit)
+    /// Visits the leaves of `[from, end)` in order, except those that are known to have no live key at transaction `at`.
+    pub(super) fn visit(
+        &self,
+        from: &[u8],
+        end: Option<&[u8]>,
+        at: i64,
+        visit: &mut BlockVisitor<'_>,
+    ) -> bool {
+        self.root.visit(Some(from), end, at, visit)
     }
 
     /// The keys in `[from, end)` that are live at transaction `at`; `in_leaf` counts where the tree does not know.
