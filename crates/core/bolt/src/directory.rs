@@ -21,6 +21,8 @@ use crate::rebuild::LeafChanges;
 const CHUNK_MAX: usize = 512;
 /// A chunk below this is joined to its left neighbour when there is room.
 const CHUNK_MIN: usize = 128;
+/// The bits of a head that follow a revision, which has 17 bytes.
+const PADDING_BITS: u32 = 7 * 8;
 
 /// The first 24 bytes of a key, as big-endian numbers. That covers every key of etcd's `key` bucket, where all changes
 /// of one transaction share the first eight. Each comparison of equal heads reads a leaf, which may not be cached.
@@ -32,6 +34,13 @@ impl Head {
     #[inline]
     fn distance_to(self, other: Head) -> u64 {
         other.0 - self.0
+    }
+
+    /// The same for a head with equal first eight bytes. In the `key` bucket, it is the difference of the sub-revisions.
+    #[inline]
+    fn sub_distance_to(self, other: Head) -> u64 {
+        let rest = |head: Head| u128::from(head.1) << u64::BITS | u128::from(head.2);
+        u64::try_from((rest(other) - rest(self)) >> PADDING_BITS).unwrap_or(u64::MAX)
     }
 }
 
@@ -187,8 +196,12 @@ impl Directory {
         let place = places[index];
         let next = places.get(index + 1).map(|next| next.head).or_else(|| self.heads.get(chunk + 1).copied());
         // How far into the leaf the key is, if keys are spread evenly.
-        let (from, width) =
-            (place.head.distance_to(head), next.map_or(0, |next| place.head.distance_to(next)));
+        let (from, width) = match next {
+            Some(next) if next.0 == place.head.0 => {
+                (place.head.sub_distance_to(head), place.head.sub_distance_to(next))
+            }
+            _ => (place.head.distance_to(head), next.map_or(0, |next| place.head.distance_to(next))),
+        };
         Some(Target { page: place.page, is_tie: place.head == head, from, width })
     }
 
@@ -391,6 +404,18 @@ mod tests {
     }
 
     /// The place in the leaf is within it, and exact where keys are consecutive.
+    #[test]
+    fn a_position_within_a_transaction_follows_from_the_sub_revision() {
+        let key = |sub: u64| [&7_u64.to_be_bytes()[..], b"_", &sub.to_be_bytes()].concat();
+        let places: Vec<Place> =
+            (0..40).map(|leaf| Place { head: head(&key(leaf * 15)), page: 2 + leaf }).collect();
+        let directory = Directory::new(&places);
+        for sub in 0..39 * 15 {
+            let target = directory.guess(&key(sub)).unwrap();
+            assert_eq!((target.page, target.position(15)), (2 + sub / 15, sub as usize % 15));
+        }
+    }
+
     #[test]
     fn positions_are_within_the_leaf() {
         let places: Vec<Place> = (0..1000).map(|i| place(100 + i * 16, 2 + i)).collect();
