@@ -235,7 +235,9 @@ fn a_large_compaction_takes_no_more_space_than_upstream() {
 /// Small records shared the leaves of large ones, so their deletion copied the large values.
 #[test]
 fn values_of_two_sizes_take_no_more_space_and_writes_than_upstream() {
-    compare([20_000, 200_000].map(|bytes| Workload::mixed(150, LargeValues { bytes, share: 0.05 })));
+    compare(
+        [2500, 10_000, 20_000, 200_000].map(|bytes| Workload::mixed(150, LargeValues { bytes, share: 0.05 })),
+    );
 }
 
 #[test]

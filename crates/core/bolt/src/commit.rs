@@ -66,7 +66,16 @@ impl Db {
     /// The same; `built` is called between building the new pages and writing them, so that both can be
     /// measured.
     pub fn commit_watched(&mut self, batch: &Batch, built: &mut dyn FnMut()) -> Result<Committed> {
-        match self.commit_to(Placement::Dense, batch, built) {
+        self.commit_preferring(Placement::Dense, batch, built)
+    }
+
+    pub(crate) fn commit_preferring(
+        &mut self,
+        placement: Placement,
+        batch: &Batch,
+        built: &mut dyn FnMut(),
+    ) -> Result<Committed> {
+        match self.commit_to(placement, batch, built) {
             // On a full disk, any free page is better than none.
             Err(Error::NoSpace { .. }) if self.free.count() > 0 => {
                 self.commit_to(Placement::Lowest, batch, built)

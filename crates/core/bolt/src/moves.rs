@@ -282,8 +282,8 @@ impl Db {
             // Without free pages the first step makes the file a little longer. The next ones use what it has freed.
             let pages_max = free.clamp(JOINED_MIN, JOINED_MAX);
             let joined = joins.find(&self.state, self.options.leaf_pages, pages_max)?;
-            if joined.pages > 0 && self.stays_below(size_limit, Placement::Dense, &joined.batch)? {
-                match self.commit(&joined.batch) {
+            if joined.pages > 0 && self.stays_below(size_limit, Placement::Packed, &joined.batch)? {
+                match self.commit_preferring(Placement::Packed, &joined.batch, &mut || ()) {
                     Ok(_) => {
                         progress.moved_pages = joined.pages;
                         moves.moved += joined.pages;

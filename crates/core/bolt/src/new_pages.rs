@@ -28,6 +28,8 @@ pub(crate) enum Output {
 pub(crate) enum Placement {
     /// It uses them for leaves of at least two elements, and only if the file would otherwise grow.
     Dense,
+    /// The same, but records of different sizes share leaves more often, to save space.
+    Packed,
     /// It leaves them free.
     DenseOnly,
     /// It uses the lowest run that has space for one element, and rewrites as few leaves as possible.

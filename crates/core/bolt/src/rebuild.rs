@@ -295,10 +295,11 @@ impl<'n, 'a> Rebuild<'n, 'a> {
 
     /// Writes a leaf of the first of `elements`, which have `total` bytes, as the free pages allow. Returns its page too.
     fn write_one_leaf(&mut self, elements: &[Element<'a>], total: usize, flush: Flush) -> (Cut, u64) {
-        let cuts = self.shape.cuts(elements.iter().map(Element::size), total, flush);
-        let (best, placement) = (cuts.best(u64::MAX), self.new.placement);
+        let placement = self.new.placement;
+        let cuts = self.shape.cuts(elements.iter().map(Element::size), total, flush, placement);
+        let best = cuts.best(u64::MAX);
         let run = cuts.run_lengths(best, placement).find_map(|min| {
-            if best.is_long && placement == Placement::Dense {
+            if best.is_long && matches!(placement, Placement::Dense | Placement::Packed) {
                 self.new.tightest_run(min)
             } else {
                 self.new.next_run(min, best.pages)
@@ -388,8 +389,9 @@ impl<'n, 'a> Rebuild<'n, 'a> {
 
     /// Whether the open entries may be merged with this old page. If it cannot be read, the merge reports that.
     fn may_merge_with(&self, id: u64, height: usize) -> bool {
-        let is_too_long =
-            |leaf: Page<'_>| self.shape.is_too_long_to_merge(leaf.span() as usize, self.leaves.bytes);
+        let is_too_long = |leaf: Page<'_>| {
+            self.shape.is_too_long_to_merge(leaf.span() as usize, self.leaves.bytes, self.new.placement)
+        };
         height > 0 || !(self.must_keep(id, 0) || self.old.page(id).is_ok_and(is_too_long))
     }
 

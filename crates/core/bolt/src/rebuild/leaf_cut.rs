@@ -16,6 +16,8 @@ pub(super) const LONG_LEAF_COUNT_MAX: usize = 4;
 /// The most elements of a leaf with one that exceeds the usual length and one that is much smaller. With only one,
 /// alternating sizes would give each small element a page.
 const MIXED_LEAF_COUNT_MAX: usize = 2;
+/// The same if the larger one exceeds half a page. A defragmentation ignores this limit, because it costs space.
+const MEDIUM_MIXED_LEAF_COUNT_MAX: usize = 8;
 /// Sizes that differ by more than this factor count as much smaller and much larger.
 const MIXED_FACTOR: usize = 4;
 
@@ -82,12 +84,32 @@ impl LeafShape {
 
     /// Whether a leaf of so many pages is too long to be copied for a merge with elements of so many bytes, which saves
     /// a page at most.
-    pub(super) fn is_too_long_to_merge(self, pages: usize, bytes: usize) -> bool {
-        pages > self.usual_pages && (pages - 1) * self.page_size > MIXED_FACTOR * bytes
+    pub(super) fn is_too_long_to_merge(self, pages: usize, bytes: usize, placement: Placement) -> bool {
+        (placement == Placement::Dense || pages > self.usual_pages)
+            && (pages - 1) * self.page_size > MIXED_FACTOR * bytes
+    }
+
+    /// The most elements of a leaf that has elements of these sizes.
+    fn count_max(self, smallest: usize, largest: usize, placement: Placement) -> usize {
+        if largest <= MIXED_FACTOR * smallest {
+            COUNT_MAX
+        } else if largest > self.capacity() {
+            MIXED_LEAF_COUNT_MAX
+        } else if largest > self.page_size / 2 && placement == Placement::Dense {
+            MEDIUM_MIXED_LEAF_COUNT_MAX
+        } else {
+            COUNT_MAX
+        }
     }
 
     /// The leaves that can be made of the first of some elements, which have these `sizes` and `total` bytes.
-    pub(super) fn cuts(self, sizes: impl Iterator<Item = usize>, total: usize, flush: Flush) -> Cuts {
+    pub(super) fn cuts(
+        self,
+        sizes: impl Iterator<Item = usize>,
+        total: usize,
+        flush: Flush,
+        placement: Placement,
+    ) -> Cuts {
         // A full leaf beside a nearly empty one would split again with the next key that is inserted.
         let is_shared = flush == Flush::Close && total > self.capacity() && total <= 2 * self.capacity();
         let usual_pages = if is_shared { self.pages_for(total / 2) } else { self.usual_pages };
@@ -95,10 +117,9 @@ impl LeafShape {
         let mut cut = Cut { count: 0, bytes: 0, pages: 0, fill: 0, is_long: false };
         let mut capacity = 0;
         let (mut smallest, mut largest) = (usize::MAX, 0);
-        for size in sizes.take(COUNT_MAX) {
+        for size in sizes {
             (smallest, largest) = (smallest.min(size), largest.max(size));
-            let is_mixed = largest > self.capacity() && largest > MIXED_FACTOR * smallest;
-            if is_mixed && cut.count >= MIXED_LEAF_COUNT_MAX {
+            if cut.count >= self.count_max(smallest, largest, placement) {
                 break;
             }
             let bytes = cut.bytes + size;
@@ -153,7 +174,7 @@ impl Cuts {
         let dense = self.0.iter().position(|cut| cut.fill + DENSE_TOLERANCE >= best.fill);
         let dense = dense.expect("the best leaf is dense");
         let (first, shorter) = match placement {
-            Placement::Dense => (self.0[dense], &self.0[..dense]),
+            Placement::Dense | Placement::Packed => (self.0[dense], &self.0[..dense]),
             Placement::DenseOnly => (self.0[dense], &[][..]),
             Placement::Lowest => (self.0[0], &[][..]),
         };
@@ -172,7 +193,9 @@ mod tests {
     fn leaves(size: usize, mut count: usize, flush: Flush, pages_max: u64) -> Vec<usize> {
         let mut leaves = Vec::new();
         while count > 0 {
-            let cut = SHAPE.cuts(std::iter::repeat_n(size, count), size * count, flush).best(pages_max);
+            let cut = SHAPE
+                .cuts(std::iter::repeat_n(size, count), size * count, flush, Placement::Dense)
+                .best(pages_max);
             leaves.push(cut.count);
             count -= cut.count;
         }
@@ -195,8 +218,16 @@ mod tests {
     }
 
     #[test]
+    fn a_medium_element_has_few_small_ones_beside_it_until_a_defragmentation() {
+        let sizes = || std::iter::once(6000).chain(std::iter::repeat_n(250, 100));
+        let count =
+            |placement| SHAPE.cuts(sizes(), sizes().sum(), Flush::KeepTail, placement).best(u64::MAX).count;
+        assert_eq!([Placement::Dense, Placement::Packed].map(count), [8, 41]);
+    }
+
+    #[test]
     fn a_single_element_goes_into_a_short_run_only_as_a_last_resort() {
-        let cuts = SHAPE.cuts(std::iter::repeat_n(4285, 20), 20 * 4285, Flush::Close);
+        let cuts = SHAPE.cuts(std::iter::repeat_n(4285, 20), 20 * 4285, Flush::Close, Placement::Dense);
         let lengths = |placement| cuts.run_lengths(cuts.best(u64::MAX), placement).collect::<Vec<_>>();
         assert_eq!(lengths(Placement::Dense), [5, 4, 3]);
         assert_eq!(lengths(Placement::DenseOnly), [5]);
