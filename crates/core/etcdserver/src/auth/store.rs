@@ -48,6 +48,8 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 pub struct AuthState {
     enabled: bool,
     revision: u64,
+    /// See [`AuthState::last_revocation`].
+    last_revocation: u64,
     users: RedBlackTreeMapSync<Bytes, User>,
     roles: RedBlackTreeMapSync<Bytes, Role>,
     rights: RedBlackTreeMapSync<Bytes, Rights>,
@@ -64,6 +66,11 @@ impl AuthState {
     /// The auth revision.
     pub fn revision(&self) -> u64 {
         self.revision
+    }
+
+    /// An auth revision since which users have only gained access. It is not stored, so members may differ in it.
+    pub fn last_revocation(&self) -> u64 {
+        self.last_revocation
     }
 
     /// A user by name.
@@ -210,6 +217,7 @@ impl AuthStore {
             state.revision = 1;
             SideChange::put(Bucket::Auth, AUTH_REVISION, write_u64(1))
         });
+        state.last_revocation = state.revision;
         let bcrypt_cost = if BCRYPT_COSTS.contains(&bcrypt_cost) { bcrypt_cost } else { DEFAULT_BCRYPT_COST };
         Ok((AuthStore { state: Arc::new(state), bcrypt_cost }, first))
     }
@@ -220,6 +228,12 @@ impl AuthStore {
     }
 
     fn raise(state: &mut AuthState, side: &mut Vec<SideChange>) {
+        Self::raise_keeping_access(state, side);
+        state.last_revocation = state.revision;
+    }
+
+    /// For a change that takes no access from any user.
+    fn raise_keeping_access(state: &mut AuthState, side: &mut Vec<SideChange>) {
         state.revision += 1;
         if Fault::AuthRevisionLost.is_on() {
             return;
@@ -327,7 +341,7 @@ impl AuthStore {
         };
         let state = Arc::make_mut(&mut self.state);
         Self::put_user(state, user, side);
-        Self::raise(state, side);
+        Self::raise_keeping_access(state, side);
         Ok(())
     }
 
@@ -361,7 +375,7 @@ impl AuthStore {
         let user = User { password, ..user.clone() };
         let state = Arc::make_mut(&mut self.state);
         Self::put_user(state, user, side);
-        Self::raise(state, side);
+        Self::raise_keeping_access(state, side);
         Ok(())
     }
 
@@ -384,7 +398,7 @@ impl AuthStore {
         user.roles.sort();
         let state = Arc::make_mut(&mut self.state);
         Self::put_user(state, user, side);
-        Self::raise(state, side);
+        Self::raise_keeping_access(state, side);
         Ok(())
     }
 
@@ -420,7 +434,7 @@ impl AuthStore {
         let role = Role { name: Bytes::copy_from_slice(name.as_bytes()), key_permission: Vec::new() };
         let state = Arc::make_mut(&mut self.state);
         Self::put_role(state, role, side);
-        Self::raise(state, side);
+        Self::raise_keeping_access(state, side);
         Ok(())
     }
 
@@ -452,9 +466,10 @@ impl AuthStore {
         let new = check_grant(request.perm.as_ref())?;
         let mut role = self.state.role(&request.name).ok_or(ErrorCode::RoleNotFound)?.clone();
         let at = role.key_permission.partition_point(|held| held.key < new.key);
-        match role.key_permission.get_mut(at) {
+        let raise = match role.key_permission.get_mut(at) {
             Some(held) if held.key == new.key && held.range_end == new.range_end => {
                 held.perm_type = new.perm_type;
+                Self::raise
             }
             _ => {
                 role.key_permission.push(new.clone());
@@ -463,11 +478,12 @@ impl AuthStore {
                 } else {
                     mvcc::gosort::sort(&mut role.key_permission, |a, b| a.key < b.key);
                 }
+                Self::raise_keeping_access
             }
-        }
+        };
         let state = Arc::make_mut(&mut self.state);
         Self::put_role(state, role, side);
-        Self::raise(state, side);
+        raise(state, side);
         Ok(())
     }
 

@@ -26,7 +26,7 @@ const AUTH_ENABLED: &str = "etcdserver: authentication was enabled; log in and w
 #[derive(Default)]
 pub(super) struct Owners {
     by_stream: BTreeMap<u64, Owner>,
-    /// The auth revision of the last check; `None` if authentication was disabled.
+    /// The last revocation that has been checked; `None` if authentication was disabled.
     checked: Option<u64>,
 }
 
@@ -65,10 +65,11 @@ impl Owners {
 
     /// What has lost its permission since the last call, by stream.
     fn forbidden(&mut self, hub: &Hub, auth: &AuthState) -> Vec<(u64, Forbidden)> {
-        let current = auth.enabled().then(|| auth.revision());
-        let is_new = std::mem::replace(&mut self.checked, current) != current;
-        let Some(revision) = current.filter(|_| is_new) else { return Vec::new() };
-        let mut forbidden = Vec::new();
+        let current = auth.enabled().then(|| auth.last_revocation());
+        if std::mem::replace(&mut self.checked, current) == current || current.is_none() {
+            return Vec::new();
+        }
+        let (revision, mut forbidden) = (auth.revision(), Vec::new());
         for (stream, watchers) in hub.streams() {
             let owner = self.by_stream.entry(stream).or_default();
             let predates_auth = std::mem::take(&mut owner.predates_auth);
