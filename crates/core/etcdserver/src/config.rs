@@ -114,13 +114,13 @@ impl From<LeaderPriority> for u32 {
 pub struct Batching {
     /// The longest time between two batches. With 0, no proposal waits.
     pub interval_ns: u64,
-    /// How many proposals must have been pending at the same time.
+    /// How many proposals must have been pending at the same time; twice as many on a single member.
     pub concurrency: usize,
 }
 
 impl Default for Batching {
     fn default() -> Batching {
-        Batching { interval_ns: 0, concurrency: 16 }
+        Batching { interval_ns: 0, concurrency: 8 }
     }
 }
 

@@ -57,9 +57,15 @@ impl Batcher {
         if self.is_alone { self.settings.interval_ns / 2 } else { self.settings.interval_ns }
     }
 
+    /// A cluster's threshold is low enough for a steady 2,000 writes per second to reach it whenever a commit takes 4 ms.
+    /// At that rate a single member is cheap without waiting, and would have a higher median latency than upstream etcd.
+    fn concurrency_min(&self) -> usize {
+        if self.is_alone { 2 * self.settings.concurrency } else { self.settings.concurrency }
+    }
+
     /// Notes how many proposals are pending. Returns whether proposals may wait at present.
     pub(super) fn observe(&mut self, now_ns: u64, concurrency: usize) -> bool {
-        if self.settings.interval_ns > 0 && concurrency >= self.settings.concurrency {
+        if self.settings.interval_ns > 0 && concurrency >= self.concurrency_min() {
             self.active_until_ns = now_ns + EVIDENCE_NS;
             self.target = (concurrency / 2).clamp(2, BATCH_ENTRIES_MAX);
             self.futile = 0;
@@ -134,11 +140,44 @@ mod tests {
 
     #[test]
     fn sequential_writers_keep_their_rate_even_after_a_burst() {
-        for clients in [1, 2, 4, 8, 15, 16, 64, 500] {
+        for clients in [1, 2, 4, 7, 8, 15, 16, 64, 500] {
             let undelayed = 2_000 * clients as usize;
-            assert!(clients > 15 || sequential_writes(batcher(0), clients) == undelayed, "{clients}");
+            assert!(clients > 7 || sequential_writes(batcher(0), clients) == undelayed, "{clients}");
             assert!(sequential_writes(batcher(1_000), clients) >= undelayed / 100 * 98, "{clients}");
         }
+    }
+
+    /// The batches in each of 30 seconds, for 2,000 even arrivals per second. A commit takes 0.5 ms, except for the first,
+    /// which takes 4 ms, and for one of 2.5 ms in each second.
+    fn steady_batches(mut batcher: Batcher) -> [usize; 30] {
+        let (mut parked, mut appended, mut committed_ns, mut batches) = (0, 0, 0, [0; 30]);
+        for now_ns in (0..60_000).map(|arrival| arrival * 5 * STEP_NS) {
+            parked += 1;
+            appended = if now_ns < committed_ns { appended } else { 0 };
+            if !batcher.holds(now_ns, Pending { appended, parked, parked_bytes: 0 }) {
+                let count = &mut batches[(now_ns / SECOND) as usize];
+                let steps = if now_ns == 0 {
+                    40
+                } else if *count == 0 {
+                    25
+                } else {
+                    5
+                };
+                committed_ns = committed_ns.max(now_ns + steps * STEP_NS);
+                (appended, parked, *count) = (appended + parked, 0, *count + 1);
+            }
+        }
+        batches
+    }
+
+    /// Waiting used to begin only after a stall of 8 ms, and needed another one every ten seconds.
+    #[test]
+    fn ordinary_jitter_keeps_a_steady_load_batched_on_a_cluster_but_not_on_a_single_member() {
+        let batches = steady_batches(batcher(0));
+        assert!(batches.iter().all(|count| (490..510).contains(count)), "{batches:?}");
+        let mut alone = batcher(0);
+        alone.set_alone(true);
+        assert_eq!(steady_batches(alone), [2_000; 30]);
     }
 
     /// With syncs of 2 ms, waiting cost 64 clients a tenth of their throughput and saved nothing.
