@@ -81,7 +81,7 @@ impl Cluster<'_> {
     pub(crate) async fn page(self, mut request: RangeRequest) -> Result<RangeResponse, Error> {
         loop {
             match self.call(request.clone()).await {
-                Err(error) if error.code() == Code::ResourceExhausted && request.limit > 1 => {
+                Err(error) if is_too_large(&error) && request.limit > 1 => {
                     request.limit = (request.limit / 16).max(1);
                 }
                 result => return result,

@@ -9,14 +9,13 @@ use client::{Client, Watch, WatchOptions, page};
 use futures_util::future::{select_ok, try_join};
 use futures_util::{FutureExt, TryFutureExt};
 use tokio::time::{Instant, sleep};
+use usage::listeners::{self, Listeners};
 
 use super::stack::Stack;
 use super::{Change, Selection};
 use crate::Error;
 use crate::cluster::Cluster;
 
-/// Only Mainstay serves it. It needs no login.
-const MAINSTAY_PATH: &str = "/mainstay/listeners";
 /// An endpoint that is down must not delay the others for long.
 const ENDPOINT_PATIENCE: Duration = Duration::from_secs(2);
 const SPAN_FIRST: i64 = 1 << 10;
@@ -134,14 +133,14 @@ impl Replay {
 async fn mainstay_id(member: Cluster<'_>, endpoint: &str) -> Result<u64, ()> {
     let until = Instant::now() + member.timeout;
     let over_http1 = async {
-        let answer = page::get(endpoint, MAINSTAY_PATH, member.client.config().tls.as_ref(), until).await?;
+        let answer = page::get(endpoint, listeners::PATH, member.client.config().tls.as_ref(), until).await?;
         page::text(answer.response, until).await
     };
     let id = |text: Result<String, String>| {
-        let json: serde_json::Value = serde_json::from_str(&text.map_err(drop)?).map_err(drop)?;
-        json["member_id"].as_u64().ok_or(())
+        let listeners: Listeners = serde_json::from_str(&text.map_err(drop)?).map_err(drop)?;
+        Ok::<_, ()>(listeners.member_id)
     };
-    let over_http2 = page::get_over_http2(member.client, MAINSTAY_PATH, until);
+    let over_http2 = page::get_over_http2(member.client, listeners::PATH, until);
     Ok(select_ok([over_http1.map(id).boxed_local(), over_http2.map(id).boxed_local()]).await?.0)
 }
 
