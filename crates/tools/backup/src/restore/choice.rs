@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use bytes::Bytes;
+use cli::text::counted;
 use snapcopy::Sha256;
 
 use super::reader::Reader;
 use super::target::Target;
-use super::{counted, replay, warn};
+use super::{replay, warn};
 use crate::clock::precise;
 use crate::repository::mark::{self, Doubt};
 use crate::repository::past::restorable_ranges;

@@ -21,7 +21,6 @@ pub mod users;
 pub mod verify;
 
 use cli::err;
-pub use cli::text::counted;
 
 pub use crate::repository::timeline::revisions;
 

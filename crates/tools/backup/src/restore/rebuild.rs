@@ -1,5 +1,6 @@
 //! Turns the copy of a snapshot into the source's database at the target: its keys, compaction, leases and users.
 
+use cli::text::counted;
 use datadir::history::Replay;
 use datadir::leases::FALLBACK_TTL;
 use datadir::snapshot_db::SnapshotDb;
@@ -11,7 +12,7 @@ use super::replay::advance;
 use super::states::{self, LeaseSources, State};
 use super::target::Target;
 use super::users::{AuthPolicy, AuthSource};
-use super::{counted, warn};
+use super::warn;
 use crate::Error;
 use crate::clock::precise;
 use crate::repository::parts::{Part, PartStatus};

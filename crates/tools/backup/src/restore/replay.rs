@@ -5,12 +5,13 @@ use std::fs::File;
 
 use api::mvccpb::Event;
 use cli::err;
+use cli::text::counted;
 use datadir::history::Replay;
 use datadir::snapshot_db::SnapshotDb;
 
 use super::reader::{BadFile, Reader, Snapshot};
 use super::target::{Target, in_tail};
-use super::{counted, revisions, warn};
+use super::{revisions, warn};
 use crate::clock::precise;
 use crate::repository::changes::Change;
 use crate::repository::past::{RestorePlan, gaps, plan, restorable_ranges};

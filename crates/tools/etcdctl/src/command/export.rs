@@ -1,9 +1,8 @@
 //! `export`: prints keys as a document for `import`, or as YAML for `kubectl create`.
 
 use api::mvccpb::KeyValue;
-use backup::restore::counted;
 use cli::progress::Progress;
-use cli::text::shown_key;
+use cli::text::{counted, shown_key};
 use cli::{Command, Exit, Flag, Invocation, Outcome, err};
 use kubernetes::ManagedFields;
 

@@ -3,8 +3,8 @@
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
-use backup::restore::{counted, warn};
-use cli::text::typed_key;
+use backup::restore::warn;
+use cli::text::{counted, typed_key};
 use cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Outcome, out, path_of};
 use gotext::quote;
 use keyspace::cluster::Cluster;

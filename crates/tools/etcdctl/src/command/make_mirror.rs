@@ -11,8 +11,8 @@ use api::etcdserverpb::{
 };
 use api::mvccpb::event::EventType;
 use api::mvccpb::{Event, KeyValue};
-use backup::restore::counted;
 use cli::progress::Progress;
+use cli::text::counted;
 use cli::{Command, Exit, Flag, Invocation, Kind, Outcome, err, out};
 use client::{Client, Config, Context, Error, TlsSettings, Watch, WatchOptions};
 use keyspace::cluster::{Cluster, Consistency, TXN_BYTES, is_too_large};

@@ -5,7 +5,7 @@ use backup::clock::{now, shown};
 use backup::repository::policy::Retention;
 use backup::repository::status::Status;
 use backup::repository::survey::set_mark;
-use backup::restore::counted;
+use cli::text::counted;
 use cli::{Command, Flag, Invocation, Outcome, err, out};
 
 use super::restore::timeline_flag;

@@ -5,8 +5,9 @@ use std::fmt::Write;
 use backup::repository::parts::PartStatus;
 use backup::restore::reader::Reader;
 use backup::restore::verify::{Report, verify};
-use backup::restore::{choice, counted, revisions, warn};
+use backup::restore::{choice, revisions, warn};
 use backup::{Error, Timeline};
+use cli::text::counted;
 use cli::{Command, Exit, Flag, Invocation, Outcome, err, out};
 
 use super::restore::timeline_flag;

@@ -2,8 +2,8 @@
 //!
 //! Keys and values can hold any bytes, so they are always printed quoted and escaped.
 
-use backup::restore::counted;
 use cli::progress::Progress;
+use cli::text::counted;
 use cli::{Exit, Invocation, Outcome, out};
 use gotext::{quantity, quote};
 use keyspace::Error;

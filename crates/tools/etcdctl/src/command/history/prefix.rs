@@ -1,10 +1,10 @@
 //! Prints the changes under a prefix.
 
 use backup::clock::precise;
-use backup::restore::{counted, revisions};
+use backup::restore::revisions;
 use bytes::Bytes;
 use cli::json::{Writer, base64};
-use cli::text::shown_key;
+use cli::text::{counted, shown_key};
 use cli::{Exit, Outcome, err};
 use keyspace::changes::{Change, Gap, Item, Items, Repository, Row, Rows, Run, Time};
 use keyspace::diff::Pair;
