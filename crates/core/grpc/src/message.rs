@@ -119,8 +119,7 @@ pub(crate) fn bad_base64(value: &[u8]) -> Option<usize> {
     }
 }
 
-/// The default level, 6, takes up to twice as long for messages that are at most 5% shorter. Levels below 3 make
-/// repetitive messages far longer.
+/// The default level, 6, takes more than twice as long for text that is 5% shorter. Level 1 makes messages far longer.
 const GZIP_LEVEL: u32 = 3;
 
 pub(crate) fn gzip_encoder() -> flate2::write::GzEncoder<Vec<u8>> {
