@@ -8,6 +8,8 @@ pub(crate) mod intervals;
 pub(crate) mod names;
 pub mod perm;
 pub mod store;
+#[cfg(test)]
+mod tests;
 
 pub use perm::{Access, Caller, Need, ROOT};
 pub use store::{AuthState, AuthStore};
