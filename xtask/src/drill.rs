@@ -8,7 +8,7 @@ use crate::shell::{Cmd, Doing, Result, target_dir};
 use crate::test::OPTIMIZED_BINARIES;
 
 /// The commit that drills upgrade from.
-const PREVIOUS: &str = "a1f46d59";
+const PREVIOUS: &str = "e856a014";
 
 pub(crate) fn run(arguments: &[String]) -> Result<()> {
     let has = |flag: &str| arguments.iter().any(|argument| argument.split('=').next() == Some(flag));
