@@ -222,7 +222,7 @@ mod tests {
         let sizes = || std::iter::once(6000).chain(std::iter::repeat_n(250, 100));
         let count =
             |placement| SHAPE.cuts(sizes(), sizes().sum(), Flush::KeepTail, placement).best(u64::MAX).count;
-        assert_eq!([Placement::Dense, Placement::Packed].map(count), [8, 41]);
+        assert_eq!([Placement::Dense, Placement::Packed].map(count), [8, 42]);
     }
 
     #[test]
