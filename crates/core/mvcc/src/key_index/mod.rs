@@ -177,11 +177,10 @@ impl<'a> Reading<'a> {
         };
         // The counts hold for this snapshot's own revision, while heads may already be newer.
         let newest = self.bound(at);
-        let live = |slots: &[u32]| slots.iter().filter(|slot| self.slab.is_live(**slot, newest)).count();
         let count = self.tree.count(key, end, at, &|block, range| {
             // At the newest revision, these are only the two leaves at the ends.
             let is_paid = at >= self.last.main || self.spend(range.len());
-            is_paid.then(|| live(&block.slots()[range]))
+            is_paid.then(|| self.slab.count_live(&block.slots()[range], newest))
         });
         // The caller learns of an interruption from its budget.
         count.unwrap_or(0)

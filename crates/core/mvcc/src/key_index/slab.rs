@@ -259,19 +259,21 @@ impl Slab {
     /// The length of the value that a reader at revision `at` sees in `slot`.
     pub(super) fn visible_len(&self, slot: u32, at: Revision) -> Option<u32> {
         let record = self.newest(self.head(slot), at);
-        (record != NONE && !self.is_tombstone(record)).then(|| self.value_len(record))
+        self.is_put(record).then(|| self.value_len(record))
     }
 
     /// Whether a reader at revision `at` sees the key of `slot`.
-    #[inline]
     pub(super) fn is_live(&self, slot: u32, at: Revision) -> bool {
-        let head = self.head(slot);
-        let created = || self.records.get(head).created.load(Ordering::Relaxed).cast_signed();
-        // A key that was only updated since needs no search.
-        if head != NONE && !self.is_tombstone(head) && created() < at.main {
-            return true;
-        }
-        let record = self.newest(head, at);
+        self.is_put(self.newest(self.head(slot), at))
+    }
+
+    /// How many keys of these slots a reader at revision `at` sees.
+    pub(super) fn count_live(&self, slots: &[u32], at: Revision) -> usize {
+        let records = slots.chunks(BATCH_KEYS).map(|slots| self.newest_of_each(slots, at));
+        records.map(|records| records.into_iter().filter(|record| self.is_put(*record)).count()).sum()
+    }
+
+    fn is_put(&self, record: u32) -> bool {
         record != NONE && !self.is_tombstone(record)
     }
 

@@ -30,7 +30,8 @@ fn a_budget_stops_every_kind_of_scan_and_never_shortens_a_result() {
     let view = member.store.view();
     let limited = RangeQuery { limit: 1, revision: old, ..all() };
     for query in [
-        all(),
+        // It looks at every key, and finds none.
+        RangeQuery { revision: old - 1, ..all() },
         limited.clone(),
         RangeQuery { keys_only: true, revision: old, ..all() },
         RangeQuery { count_only: true, revision: old, ..all() },
