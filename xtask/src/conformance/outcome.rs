@@ -82,10 +82,17 @@ impl<'a> Started<'a> {
             // The suites' loggers write through `t.Log` too.
             && !(file.contains(' ') || file == "logger")
             && number.parse::<u32>().is_ok()
+            && !is_klog(message.trim())
         {
             self.message = message.trim();
         }
     }
+}
+
+/// Whether a message begins with the severity and date of Kubernetes' logger, such as `I0131`.
+fn is_klog(message: &str) -> bool {
+    let date = message.strip_prefix(['I', 'W', 'E']).and_then(|rest| rest.split_once(' '));
+    date.is_some_and(|(date, _)| date.len() == 4 && date.bytes().all(|it| it.is_ascii_digit()))
 }
 
 /// Returns the cases of `test`. `succeeded` is whether its process exited with 0.

@@ -32,6 +32,13 @@ fn subtests_have_their_own_verdicts_and_messages() {
 }
 
 #[test]
+fn the_log_of_an_api_server_does_not_replace_a_message() {
+    let log = "^=== RUN   T|    x_test.go:7: Expected 1 item|    etcd.go:9: I0131 10:00:00.000001] stopping|\
+               E0131 10:00:00.000002    12 watcher.go:3] closed|^--- FAIL: T (1s)|^FAIL";
+    assert_eq!(read(log, false), [Case::new("T", Fail, "Expected 1 item")]);
+}
+
+#[test]
 fn a_test_with_only_skipped_subtests_is_skipped() {
     let cases = read("^=== RUN   T|^=== RUN   T/a|^--- SKIP: T/a (0s)|^--- PASS: T (0s)|^PASS", true);
     assert_eq!(Verdict::of(&cases), Skip);
