@@ -1,12 +1,14 @@
-//! `cargo xtask conformance`: runs etcd's own test suites on Mainstay and on upstream etcd.
+//! `cargo xtask conformance`: runs the tests of etcd and of Kubernetes on Mainstay and on upstream etcd.
 //!
-//! `suites` builds and lists the tests, `sandbox` runs one, `outcome` reads its log, and `store` keeps the result.
+//! `suites` and `kubernetes` build the tests, `sandbox` runs one, `outcome` reads its log, and `store` keeps the result.
 //! `expected` decides whether the command fails, and `page` writes the report. See docs/internals/conformance.md.
 
 mod expected;
+mod kubernetes;
 mod options;
 mod outcome;
 mod page;
+mod project;
 pub(crate) mod sandbox;
 mod store;
 mod suites;
@@ -20,15 +22,15 @@ use crate::shell::{Cmd, Doing, Failure, Result, root, target_dir};
 use expected::Expected;
 use options::{Options, Side};
 use outcome::{Record, Tally, Verdict};
+use project::Project;
 use sandbox::Sandbox;
 use store::Store;
 use suites::{Suite, Suites, Test};
 
-/// The release that the suites and upstream's binaries come from.
+/// The release that etcd's suites and upstream's binaries come from.
 const UPSTREAM: &str = "3.7.5";
 /// The other member of tests with upgrades, downgrades and mixed clusters.
 const LAST_RELEASE: &str = "3.6.18";
-const PAGE: &str = "docs/reference/conformance.md";
 
 /// The results of one server.
 struct Results {
@@ -44,34 +46,42 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
     }
     let options = Options::parse(arguments)?;
     let expected = Expected::parse(&read(expected::FILE)?)?;
+    let projects = options.projects();
     if options.is_complete() {
         // A missing line should not be found only after hours.
-        page::replace_totals(&read("README.md")?, "")?;
+        let readme = read("README.md")?;
+        projects.iter().try_for_each(|project| page::replace_totals(*project, &readme, "").map(drop))?;
     }
     let sandbox = Sandbox::new()?;
-    let suites = Suites::build()?;
-    let all = suites.list()?;
-    expected.check_names(&all)?;
+    let (mut runners, mut all) = (Vec::new(), Vec::new());
+    for project in projects {
+        let runner =
+            Runner { options: &options, sandbox: &sandbox, project, suites: Suites::build(project)? };
+        let tests = runner.list()?;
+        expected.check_names(project, &tests)?;
+        all.extend(tests);
+        runners.push(runner);
+    }
     let tests = options.select(all)?;
     if options.list {
         tests.iter().for_each(|test| println!("{test}"));
         return Ok(());
     }
 
-    let runner = Runner { options: &options, sandbox, suites };
-    let run = |side| options.includes(side).then(|| runner.run_side(side, &tests)).transpose();
-    let (ours, upstream) = (run(Side::Mainstay)?, run(Side::Upstream)?);
-    let Some(ours) = ours else { return Ok(()) };
-    if let Some(upstream) = upstream.as_ref().filter(|_| options.is_complete()) {
-        let report = page::Report { ours: &ours, upstream, expected: &expected, retries: options.retries };
-        write(PAGE, &report.page())?;
-        write("README.md", &page::replace_totals(&read("README.md")?, &report.totals())?)?;
-        println!("wrote {PAGE} and the totals in README.md");
+    // Every store gets its copy of the binaries now, so that both projects test the same build.
+    let mut runs = Vec::new();
+    for runner in &runners {
+        let tests: Vec<_> = tests.iter().filter(|it| it.suite.project() == runner.project).cloned().collect();
+        if !tests.is_empty() {
+            let stores =
+                Stores { ours: runner.store(Side::Mainstay)?, upstream: runner.store(Side::Upstream)? };
+            runs.push((runner, stores, tests));
+        }
     }
-    for name in expected.passed(&ours.records) {
-        println!("{name} passed, although {} lists it", expected::FILE);
+    let mut unexpected = Vec::new();
+    for (runner, stores, tests) in runs {
+        unexpected.extend(runner.run(&stores, &tests, &expected)?);
     }
-    let unexpected = expected.unexpected(&ours.records, upstream.as_ref().map_or(&[], |it| &it.records));
     if unexpected.is_empty() {
         return Ok(());
     }
@@ -86,13 +96,53 @@ fn write(path: &str, text: &str) -> Result<()> {
     std::fs::write(root().join(path), text).doing(path)
 }
 
+/// The stores of the selected servers.
+struct Stores {
+    ours: Option<Store>,
+    upstream: Option<Store>,
+}
+
+/// Runs the tests of one project.
 struct Runner<'a> {
     options: &'a Options,
-    sandbox: Sandbox,
+    sandbox: &'a Sandbox,
+    project: Project,
     suites: Suites,
 }
 
 impl Runner<'_> {
+    fn list(&self) -> Result<Vec<Test>> {
+        let binaries = self.binaries(Side::Upstream)?;
+        let mut tests = Vec::new();
+        for suite in self.project.suites() {
+            tests.extend(self.sandbox.list(&self.suites, suite, &binaries)?);
+        }
+        Ok(tests)
+    }
+
+    /// Writes the page after a complete run. Returns the names of the unexpected results.
+    fn run(&self, stores: &Stores, tests: &[Test], expected: &Expected) -> Result<Vec<String>> {
+        let run = |side, store: Option<&Store>| store.map(|it| self.run_side(side, it, tests)).transpose();
+        let ours = run(Side::Mainstay, stores.ours.as_ref())?;
+        let upstream = run(Side::Upstream, stores.upstream.as_ref())?;
+        let Some(ours) = ours else { return Ok(Vec::new()) };
+        if let Some(upstream) = upstream.as_ref().filter(|_| self.options.is_complete()) {
+            let (project, retries) = (self.project, self.options.retries);
+            let report = page::Report { project, ours: &ours, upstream, expected, retries };
+            write(project.page(), &report.page())?;
+            write("README.md", &page::replace_totals(project, &read("README.md")?, &report.totals())?)?;
+            println!("wrote {} and the totals in README.md", project.page());
+        }
+        for name in expected.passed(&ours.records) {
+            println!("{name} passed, although {} lists it", expected::FILE);
+        }
+        Ok(expected.unexpected(&ours.records, upstream.as_ref().map_or(&[], |it| &it.records)))
+    }
+
+    fn store(&self, side: Side) -> Result<Option<Store>> {
+        self.options.includes(side).then(|| Store::open(self.project, &self.binaries(side)?)).transpose()
+    }
+
     fn binaries(&self, side: Side) -> Result<PathBuf> {
         match (side, &self.options.binaries) {
             (Side::Upstream, _) => peers::ensure(UPSTREAM).and_then(|()| peers::folder(UPSTREAM)),
@@ -105,10 +155,7 @@ impl Runner<'_> {
         }
     }
 
-    fn run_side(&self, side: Side, tests: &[Test]) -> Result<Results> {
-        peers::ensure(LAST_RELEASE)?;
-        let last_release = peers::folder(LAST_RELEASE)?.join("etcd");
-        let store = Store::open(&self.binaries(side)?, &last_release)?;
+    fn run_side(&self, side: Side, store: &Store, tests: &[Test]) -> Result<Results> {
         let version = version(&store.binaries())?;
         println!("{side}: {} tests, with results and logs in {}", tests.len(), store.dir().display());
         if self.options.fresh {
@@ -116,16 +163,15 @@ impl Runner<'_> {
         }
         // The robustness tests fail below a minimum of requests per second, so each runs alone.
         let (alone, parallel): (Vec<_>, Vec<_>) = tests.iter().partition(|it| it.suite == Suite::Robustness);
-        self.first_attempts(&store, &parallel, self.options.jobs)?;
-        self.first_attempts(&store, &alone, 1)?;
+        self.first_attempts(store, &parallel, self.options.jobs)?;
+        self.first_attempts(store, &alone, 1)?;
 
         let mut records = Vec::new();
         for test in tests {
-            let mut record =
-                Record { test: test.clone(), attempts: 1, cases: self.attempt(&store, test, 1)? };
+            let mut record = Record { test: test.clone(), attempts: 1, cases: self.attempt(store, test, 1)? };
             while record.may_retry(self.options.retries) {
                 record.attempts += 1;
-                record.cases = self.attempt(&store, test, record.attempts)?;
+                record.cases = self.attempt(store, test, record.attempts)?;
             }
             records.push(record);
         }

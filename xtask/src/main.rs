@@ -48,7 +48,7 @@ usage: cargo xtask VERB
   drill [ARGS]     run random procedures and faults on real binaries: --seed N, --seeds A..B, --replay SEQUENCE;
                    with --compare, check that clients do no worse than with upstream etcd
   conformance [ARGS]
-                   run etcd's own test suites on Mainstay and on upstream etcd, and write docs/reference/conformance.md;
+                   run the tests of etcd and of Kubernetes on Mainstay and on upstream etcd, and write their results pages;
                    needs Go and namespaces (see `cargo xtask conformance --help`)
   fuzz [ARGS]      fuzz the parsers of external input with AFL++: [--minutes N] [TARGET...] (default: an hour each)
   profile          record a profile of the release binaries for profile-guided optimization

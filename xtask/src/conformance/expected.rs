@@ -1,7 +1,8 @@
 //! The list of tests that Mainstay may fail, with the reasons.
 
 use super::outcome::{Record, Verdict, is_within};
-use super::suites::Test;
+use super::project::Project;
+use super::suites::{Suite, Test};
 use crate::shell::{Failure, Result};
 
 pub(super) const FILE: &str = "tests/conformance/expected.txt";
@@ -39,9 +40,10 @@ impl Expected {
         self.0.iter().flat_map(|entry| &entry.names)
     }
 
-    /// Rejects a name that is misspelled, or that covers more than one test.
-    pub(super) fn check_names(&self, tests: &[Test]) -> Result<()> {
-        match self.names().find(|name| !tests.iter().any(|test| is_within(name, &test.to_string()))) {
+    /// Rejects a name that is misspelled, or that covers more than one test. `tests` are all those of `project`.
+    pub(super) fn check_names(&self, project: Project, tests: &[Test]) -> Result<()> {
+        let mut names = self.names().filter(|name| Suite::of(name).is_none_or(|it| it.project() == project));
+        match names.find(|name| !tests.iter().any(|test| is_within(name, &test.to_string()))) {
             Some(name) => Err(Failure::new(format!("{FILE}: there is no test {name}"))),
             None => Ok(()),
         }
@@ -98,9 +100,12 @@ mod tests {
         assert!(Expected::parse("e2e/A\n").is_err());
         assert!(Expected::parse("  Reason.\n").is_err());
         let tests = ["e2e/A", "e2e/B", "common/C"].map(test);
-        assert!(Expected::parse(LIST).unwrap().check_names(&tests).is_ok());
-        assert!(Expected::parse(LIST).unwrap().check_names(&tests[1..]).is_err());
-        assert!(Expected::parse("e2e\n  All.\n").unwrap().check_names(&tests).is_err());
+        let check = |list, tests| Expected::parse(list).unwrap().check_names(Project::Etcd, tests);
+        assert!(check(LIST, &tests).is_ok());
+        assert!(check(LIST, &tests[1..]).is_err());
+        assert!(check("e2e\n  All.\n", &tests).is_err());
+        assert!(check("storage-etcd3/A\n  Of the other project.\n", &tests).is_ok());
+        assert!(check("storage/A\n  Of no project.\n", &tests).is_err());
         Expected::parse(&super::super::read(FILE).unwrap()).unwrap();
     }
 

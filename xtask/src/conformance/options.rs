@@ -3,16 +3,20 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use super::suites::Test;
+use super::project::Project;
+use super::suites::{Suite, Test};
 use crate::shell::{Doing, Failure, Result};
 
 pub(super) const USAGE: &str = "\
 usage: cargo xtask conformance [OPTIONS] [NAME...]
 
-Runs etcd's own test suites on Mainstay and on upstream etcd. Without NAME and --side, it also writes
-docs/reference/conformance.md and the totals in README.md. Results are kept, so a second call resumes the run.
+Runs etcd's own test suites, and Kubernetes' storage and integration tests, on Mainstay and on upstream etcd.
+Without NAME and --side, it also writes each project's totals in README.md and its page:
+docs/reference/conformance.md for etcd, and docs/reference/kubernetes-tests.md for Kubernetes.
+Results are kept, so a second call resumes the run.
 
-  NAME             a suite (common, e2e, robustness), a test (e2e/TestGateway), or a part of test names (Downgrade)
+  NAME             a suite (e2e, storage-cacher), a test (e2e/TestGateway), or a part of test names (Downgrade)
+  --project NAME   build and run only the tests of `etcd` or only those of `kubernetes`
   --binaries DIR   test etcd, etcdctl and etcdutl in DIR instead of a release build of this tree
   --side SIDE      run only `mainstay` or only `upstream`
   -j, --jobs N     run N tests at a time (default: 2)
@@ -43,6 +47,7 @@ pub(super) struct Options {
     pub(super) retries: u32,
     pub(super) fresh: bool,
     pub(super) list: bool,
+    project: Option<Project>,
     side: Option<Side>,
     names: Vec<String>,
 }
@@ -62,6 +67,12 @@ impl Options {
                 "--retries" => options.retries = value()?.parse().doing(argument)?,
                 "--fresh" => options.fresh = true,
                 "--list" => options.list = true,
+                "--project" => {
+                    let name = value()?;
+                    let project = Project::ALL.into_iter().find(|it| it.name() == name);
+                    let unknown = || Failure::new("--project must be `etcd` or `kubernetes`");
+                    options.project = Some(project.ok_or_else(unknown)?);
+                }
                 "--side" => match value()?.as_str() {
                     "mainstay" => options.side = Some(Side::Mainstay),
                     "upstream" => options.side = Some(Side::Upstream),
@@ -80,7 +91,18 @@ impl Options {
         self.side.is_none_or(|only| only == side)
     }
 
-    /// Whether every test runs on both servers.
+    /// The projects that can have a selected test. A build takes long, so the others are left out.
+    pub(super) fn projects(&self) -> Vec<Project> {
+        if let Some(project) = self.project {
+            return vec![project];
+        }
+        let may_match = |name: &str, project| Suite::of(name).is_none_or(|suite| suite.project() == project);
+        let is_needed =
+            |project: &Project| self.names.is_empty() || self.names.iter().any(|it| may_match(it, *project));
+        Project::ALL.into_iter().filter(is_needed).collect()
+    }
+
+    /// Whether every test of the selected projects runs on both servers.
     pub(super) fn is_complete(&self) -> bool {
         self.side.is_none() && self.names.is_empty() && !self.list
     }
@@ -113,16 +135,31 @@ mod tests {
     }
 
     #[test]
-    fn only_a_run_of_everything_is_complete() {
+    fn only_a_run_of_entire_projects_is_complete() {
         assert!(parse("--binaries dir -j 4 --fresh").unwrap().is_complete());
+        assert!(parse("--project kubernetes").unwrap().is_complete());
         for line in ["e2e", "--side mainstay", "--side upstream", "--list"] {
             assert!(!parse(line).unwrap().is_complete(), "{line}");
         }
     }
 
     #[test]
+    fn a_project_is_built_only_if_a_name_can_match_its_tests() {
+        let projects = |line| parse(line).unwrap().projects();
+        for line in ["", "Watch", "e2e storage-etcd3"] {
+            assert_eq!(projects(line), Project::ALL, "{line}");
+        }
+        for line in ["--project etcd Watch", "e2e/TestGateway common"] {
+            assert_eq!(projects(line), [Project::Etcd], "{line}");
+        }
+        for line in ["--project kubernetes", "integration-etcd"] {
+            assert_eq!(projects(line), [Project::Kubernetes], "{line}");
+        }
+    }
+
+    #[test]
     fn invalid_options_are_rejected() {
-        for line in ["-j 0", "-j", "--retries many", "--side both", "--quick"] {
+        for line in ["-j 0", "-j", "--retries many", "--side both", "--project both", "--quick"] {
             assert!(parse(line).is_err(), "{line}");
         }
     }

@@ -8,8 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use super::kubernetes;
 use super::outcome::{self, Case};
-use super::suites::{EXPLORATORY, Suites, Test};
+use super::project::Project;
+use super::suites::{EXPLORATORY, Suite, Suites, Test};
 use crate::shell::{Cmd, Doing, Failure, Result, root};
 
 /// The longest test takes about four minutes on an idle machine.
@@ -57,6 +59,45 @@ impl Sandbox {
         command
     }
 
+    /// Puts the files that `suite` expects into `scratch`. The caller appends the program to the returned command.
+    fn prepare(&self, suites: &Suites, suite: Suite, binaries: &Path, scratch: &Path) -> Result<Command> {
+        let temp = scratch.join("t");
+        std::fs::create_dir(&temp).doing(temp.display())?;
+        let mut command;
+        if let Suite::Kubernetes(package) = suite {
+            command = self.command(&kubernetes::lay_out(package, &suites.fixtures(), scratch)?);
+            kubernetes::set_environment(command.arg("--default-route"), binaries, scratch)?;
+        } else {
+            // The tests find their files relative to their directory in etcd's repository.
+            let dir = scratch.join("tests").join(suite.name());
+            std::fs::create_dir_all(&dir)
+                .and_then(|()| symlink(suites.fixtures(), scratch.join("tests/fixtures")))
+                .and_then(|()| symlink(root().join(CONFIG), scratch.join("etcd.conf.yml.sample")))
+                .doing(scratch.display())?;
+            command = self.command(&dir);
+        }
+        // Go's own timeout prints the stacks. This one is for a process that hangs outside a test.
+        command.args(["timeout", "--foreground", "--signal=KILL", &format!("{}m", LIMIT_MINUTES + 1)]);
+        command.env("TMPDIR", &temp);
+        Ok(command)
+    }
+
+    /// Even to list their tests, Kubernetes' integration suites connect to port 2379, or else start an `etcd`.
+    pub(super) fn list(&self, suites: &Suites, suite: Suite, binaries: &Path) -> Result<Vec<Test>> {
+        let scratch = Scratch::new()?;
+        let mut command = self.prepare(suites, suite, binaries, &scratch.0)?;
+        let output = command.arg(suites.binary(suite)).arg("-test.list=.").output().doing("unshare")?;
+        if !output.status.success() {
+            let error = String::from_utf8_lossy(&output.stderr);
+            return Err(Failure::new(format!(
+                "cannot list the suite {}: {}",
+                suite.name(),
+                error.trim_end()
+            )));
+        }
+        suite.tests(&String::from_utf8_lossy(&output.stdout))
+    }
+
     /// Leaves the log, and the reports of a robustness test, in `evidence`.
     pub(super) fn run(
         &self,
@@ -65,25 +106,17 @@ impl Sandbox {
         binaries: &Path,
         evidence: &Path,
     ) -> Result<Vec<Case>> {
-        // The tests find their files relative to their directory in etcd's repository.
         let scratch = Scratch::new()?;
-        let (dir, temp) = (scratch.0.join("tests").join(test.suite.name()), scratch.0.join("t"));
-        std::fs::create_dir_all(&dir)
-            .and_then(|()| std::fs::create_dir(&temp))
-            .and_then(|()| symlink(suites.fixtures(), scratch.0.join("tests/fixtures")))
-            .and_then(|()| symlink(root().join(CONFIG), scratch.0.join("etcd.conf.yml.sample")))
-            .doing(scratch.0.display())?;
-
-        let mut command = self.command(&dir);
-        // Go's own timeout prints the stacks. This one is for a process that hangs outside a test.
-        command.args(["timeout", "--foreground", "--signal=KILL", &format!("{}m", LIMIT_MINUTES + 1)]);
+        let mut command = self.prepare(suites, test.suite, binaries, &scratch.0)?;
         if test.name.starts_with(EXPLORATORY) {
             command.arg(&self.xtask).arg(WITHOUT_FAILPOINTS);
         }
-        command.arg(suites.binary(test.suite)).arg("-bin-dir").arg(binaries);
+        command.arg(suites.binary(test.suite));
+        if test.suite.project() == Project::Etcd {
+            command.arg("-bin-dir").arg(binaries).env("RESULTS_DIR", evidence);
+        }
         command.arg(format!("-test.run=^{}$", test.name.replace('/', "$/^")));
         command.args(["-test.v=test2json", &format!("-test.timeout={LIMIT_MINUTES}m")]);
-        command.env("TMPDIR", &temp).env("RESULTS_DIR", evidence);
 
         let path = evidence.join("log");
         let log = File::create(&path).doing(path.display())?;

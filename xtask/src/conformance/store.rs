@@ -1,33 +1,43 @@
-//! Keeps the result of every attempt in `target/conformance/HASH`, so that a run can resume.
+//! Keeps the result of every attempt in `target/conformance/PROJECT-RELEASE-HASH`, so that a run can resume.
 //!
-//! The hash covers the binaries, the suites' release and the files that configure a test. A result appears by
+//! The hash covers the binaries and the files that configure a test. A result appears by
 //! a rename, so an interrupted attempt leaves none.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use super::outcome::{Case, Verdict};
+use super::project::Project;
 use super::suites::Test;
-use super::{UPSTREAM, sandbox};
+use super::{LAST_RELEASE, kubernetes, sandbox};
 use crate::dist::PROGRAMS;
+use crate::peers;
 use crate::shell::{Cmd, Doing, Failure, Result, root, target_dir};
 
 pub(super) struct Store(PathBuf);
 
 impl Store {
     /// Copies the binaries, so that a build during the run cannot replace them.
-    pub(super) fn open(binaries: &Path, last_release: &Path) -> Result<Store> {
+    pub(super) fn open(project: Project, binaries: &Path) -> Result<Store> {
         let mut programs: Vec<_> = PROGRAMS.iter().map(|name| (*name, binaries.join(name))).collect();
-        programs.push(("etcd-last-release", last_release.to_owned()));
+        let configuration: &[&str] = match project {
+            Project::Etcd => {
+                peers::ensure(LAST_RELEASE)?;
+                programs.push(("etcd-last-release", peers::folder(LAST_RELEASE)?.join("etcd")));
+                &[sandbox::SCRIPT, sandbox::CONFIG]
+            }
+            Project::Kubernetes => &[sandbox::SCRIPT, kubernetes::TEST_SERVER, kubernetes::EMBED],
+        };
         if let Some((_, path)) = programs.iter().find(|(_, path)| !path.is_file()) {
             return Err(Failure::new(format!("{} is missing", path.display())));
         }
         let sums = Cmd::new("bash")
             .args(["-o", "pipefail", "-c", r#"cat "$@" | sha256sum"#, "bash"])
             .args(programs.iter().map(|(_, path)| path))
-            .args([sandbox::SCRIPT, sandbox::CONFIG].map(|path| root().join(path)))
+            .args(configuration.iter().map(|path| root().join(path)))
             .output()?;
-        let store = Store(target_dir().join(format!("conformance/{UPSTREAM}-{sums:.16}")));
+        let name = format!("{}-{}-{sums:.16}", project.name(), project.release());
+        let store = Store(target_dir().join("conformance").join(name));
         if !store.binaries().exists() {
             let partial = store.0.join("bin.partial");
             std::fs::create_dir_all(&partial).doing(partial.display())?;

@@ -1,9 +1,11 @@
-//! Builds etcd's test suites from their Go module, and lists their tests.
+//! Names the suites and their tests, caches their builds, and builds etcd's suites from their Go module.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
 use super::UPSTREAM;
+use super::kubernetes::{self, Package};
+use super::project::Project;
 use crate::peers;
 use crate::shell::{Cmd, Doing, Failure, Result};
 
@@ -22,17 +24,40 @@ pub(super) enum Suite {
     Common,
     E2e,
     Robustness,
+    Kubernetes(&'static Package),
 }
 
 impl Suite {
-    pub(super) const ALL: [Suite; 3] = [Suite::Common, Suite::E2e, Suite::Robustness];
+    /// The suite of a full name, such as `e2e` or `e2e/TestGateway`.
+    pub(super) fn of(name: &str) -> Option<Suite> {
+        let suite = name.split_once('/').map_or(name, |(suite, _)| suite);
+        Project::ALL.into_iter().flat_map(Project::suites).find(|it| it.name() == suite)
+    }
+
+    pub(super) fn project(self) -> Project {
+        match self {
+            Suite::Common | Suite::E2e | Suite::Robustness => Project::Etcd,
+            Suite::Kubernetes(_) => Project::Kubernetes,
+        }
+    }
 
     pub(super) fn name(self) -> &'static str {
         match self {
             Suite::Common => "common",
             Suite::E2e => "e2e",
             Suite::Robustness => "robustness",
+            Suite::Kubernetes(package) => package.suite,
         }
+    }
+
+    /// The tests in the output of `-test.list`.
+    pub(super) fn tests(self, listed: &str) -> Result<Vec<Test>> {
+        let names = listed.lines().filter(|it| it.starts_with("Test")).flat_map(scenarios);
+        let tests: Vec<_> = names.map(|name| Test { suite: self, name }).collect();
+        if tests.is_empty() {
+            return Err(Failure::new(format!("the suite {} lists no tests", self.name())));
+        }
+        Ok(tests)
     }
 }
 
@@ -49,36 +74,25 @@ impl fmt::Display for Test {
     }
 }
 
-/// The directory with a test binary for each suite, and with the certificates that they use.
+/// The directory with a test binary for each suite of a project, and with the files that they read.
 pub(super) struct Suites(PathBuf);
 
 impl Suites {
     /// Builds them unless they are cached. As with the peers, a directory with the final name is complete.
-    pub(super) fn build() -> Result<Suites> {
-        let dir = peers::folder(&format!("suites-{UPSTREAM}"))?;
+    pub(super) fn build(project: Project) -> Result<Suites> {
+        let name = match project {
+            Project::Etcd => format!("suites-{UPSTREAM}"),
+            Project::Kubernetes => kubernetes::build_name()?,
+        };
+        let dir = peers::folder(&name)?;
         if dir.exists() {
             return Ok(Suites(dir));
         }
-        peers::need_go().doing("building etcd's test suites needs Go 1.26 or newer")?;
-        eprintln!("building the test suites of etcd {UPSTREAM}; this happens once and takes a few minutes");
-        let partial = peers::folder(&format!("suites-{UPSTREAM}.partial-{}", std::process::id()))?;
-        std::fs::create_dir_all(&partial).doing(partial.display())?;
-        std::fs::write(partial.join("go.mod"), "module suites\n\ngo 1.26\n").doing("go.mod")?;
-        let go = || {
-            Cmd::new("go").dir(&partial).env("GOFLAGS", "-mod=mod -buildvcs=false").env("CGO_ENABLED", "0")
-        };
-        let package = |suite: Suite| format!("{MODULE}/{}", suite.name());
-        go().args(["get", "-t"])
-            .args(Suite::ALL.map(|it| format!("{}@v{UPSTREAM}", package(it))))
-            .output()?;
-        for suite in Suite::ALL {
-            // The tag makes `common` start binaries instead of embedding upstream's server.
-            let tags = if suite == Suite::Common { "-tags=e2e" } else { "-tags=" };
-            go().args(["test", "-c", "-vet=off", tags, "-o", suite.name(), &package(suite)]).output()?;
+        let partial = peers::folder(&format!("{name}.partial-{}", std::process::id()))?;
+        match project {
+            Project::Etcd => build_etcd(&partial)?,
+            Project::Kubernetes => kubernetes::build(&partial)?,
         }
-        let source = go().args(["list", "-m", "-f", "{{.Dir}}", MODULE]).output()?;
-        let fixtures = Path::new(source.trim_end()).join("fixtures");
-        Cmd::new("cp").args(["-R", "--no-preserve=mode"]).args([&fixtures, &partial]).output()?;
         std::fs::rename(&partial, &dir).doing(dir.display())?;
         Ok(Suites(dir))
     }
@@ -90,21 +104,27 @@ impl Suites {
     pub(super) fn fixtures(&self) -> PathBuf {
         self.0.join("fixtures")
     }
+}
 
-    pub(super) fn list(&self) -> Result<Vec<Test>> {
-        let mut tests = Vec::new();
-        for suite in Suite::ALL {
-            let listed =
-                Cmd::new(self.binary(suite)).args(["-test.list=."]).dir(&self.fixtures()).output()?;
-            let names: Vec<_> =
-                listed.lines().filter(|it| it.starts_with("Test")).flat_map(scenarios).collect();
-            if names.is_empty() {
-                return Err(Failure::new(format!("the suite {} lists no tests", suite.name())));
-            }
-            tests.extend(names.into_iter().map(|name| Test { suite, name }));
-        }
-        Ok(tests)
+fn build_etcd(dir: &Path) -> Result<()> {
+    peers::need_go().doing("building etcd's test suites needs Go 1.26 or newer")?;
+    eprintln!("building the test suites of etcd {UPSTREAM}; this happens once and takes a few minutes");
+    std::fs::create_dir_all(dir).doing(dir.display())?;
+    std::fs::write(dir.join("go.mod"), "module suites\n\ngo 1.26\n").doing("go.mod")?;
+    let go = || Cmd::new("go").dir(dir).env("GOFLAGS", "-mod=mod -buildvcs=false").env("CGO_ENABLED", "0");
+    let package = |suite: Suite| format!("{MODULE}/{}", suite.name());
+    let suites = Project::Etcd.suites();
+    go().args(["get", "-t"])
+        .args(suites.iter().map(|it| format!("{}@v{UPSTREAM}", package(*it))))
+        .output()?;
+    for suite in suites {
+        // The tag makes `common` start binaries instead of embedding upstream's server.
+        let tags = if suite == Suite::Common { "-tags=e2e" } else { "-tags=" };
+        go().args(["test", "-c", "-vet=off", tags, "-o", suite.name(), &package(suite)]).output()?;
     }
+    let source = go().args(["list", "-m", "-f", "{{.Dir}}", MODULE]).output()?;
+    let fixtures = Path::new(source.trim_end()).join("fixtures");
+    Cmd::new("cp").args(["-R", "--no-preserve=mode"]).args([&fixtures, dir]).output().map(drop)
 }
 
 fn scenarios(function: &str) -> Vec<String> {
@@ -115,5 +135,28 @@ fn scenarios(function: &str) -> Vec<String> {
             .collect(),
         REGRESSION => REGRESSIONS.iter().map(|issue| format!("{function}/Issue{issue}")).collect(),
         _ => vec![function.to_owned()],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_suite_is_found_by_its_own_name() {
+        for project in Project::ALL {
+            for suite in project.suites() {
+                assert_eq!(Suite::of(&format!("{}/TestA/x", suite.name())), Some(suite));
+                assert_eq!(Suite::of(suite.name()).map(Suite::project), Some(project));
+            }
+        }
+        assert_eq!(Suite::of("storage"), None);
+    }
+
+    #[test]
+    fn a_list_has_only_tests_and_at_least_one() {
+        let tests = Suite::E2e.tests("TestA\nBenchmarkB\nFuzzC\n").unwrap();
+        assert_eq!(tests, [Test { suite: Suite::E2e, name: "TestA".to_owned() }]);
+        assert!(Suite::E2e.tests("BenchmarkB\n").is_err());
     }
 }

@@ -5,7 +5,7 @@ use super::*;
 
 pub(in super::super) fn test(name: &str) -> Test {
     let (suite, name) = name.split_once('/').unwrap();
-    Test { suite: Suite::ALL.into_iter().find(|it| it.name() == suite).unwrap(), name: name.to_owned() }
+    Test { suite: Suite::of(suite).unwrap(), name: name.to_owned() }
 }
 
 /// Each case is the suffix of its name, its verdict and its message.
