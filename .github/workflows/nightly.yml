@@ -106,6 +106,11 @@ jobs:
 
   # Upstream's side runs too, to show whether a failure is due to the runner, and which cases only Mainstay skips.
   conformance:
+    # Each project has a job and a time limit of its own.
+    strategy:
+      fail-fast: false
+      matrix:
+        project: [etcd, kubernetes]
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     steps:
@@ -117,15 +122,15 @@ jobs:
       - run: rustup default 1.95
       - uses: Swatinem/rust-cache@v2
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-      - run: cargo xtask conformance --fresh --jobs 3
+      - run: cargo xtask conformance --project ${{ matrix.project }} --fresh --jobs 3
       - if: ${{ !cancelled() }}
-        run: git diff -- README.md docs/reference/conformance.md
+        run: git diff -- README.md docs/reference
       - if: failure()
         run: tar -czf conformance-logs.tar.gz --exclude=bin -C target conformance
       - uses: actions/upload-artifact@v4
         if: failure()
         with:
-          name: conformance-logs
+          name: conformance-logs-${{ matrix.project }}
           path: conformance-logs.tar.gz
 
   # The project's own node needs cgroup v1, which these runners lack, so the tests of kubeadm and its API server do not run here.
