@@ -61,9 +61,13 @@ impl Row {
         self.ratio(0).min(self.ratio(1))
     }
 
+    fn is_disturbed(&self) -> bool {
+        self.sizes.iter().any(|series| series.disturbed)
+    }
+
     fn cells(&self) -> [String; 7] {
         let [small, large] = [0, 1].map(|size| self.medians(size, |cost| cost.cpu_ms));
-        let mark = if self.sizes.iter().any(|series| series.disturbed) { " †" } else { "" };
+        let mark = if self.is_disturbed() { " †" } else { "" };
         [
             format!("`{}`{mark}", self.name),
             both(small, 0),
@@ -118,6 +122,11 @@ pub(super) fn report(text: &mut String, options: &Options, mut rows: Vec<Row>) {
     let [small, large] =
         [0, 1].map(|size| figure(median(&rows.iter().map(|row| row.ratio(size)).collect::<Vec<_>>()), 1));
     let count = rows.len();
+    // The table leaves out most rows, and their daggers with them.
+    let daggers = match rows.iter().filter(|row| row.is_disturbed()).count() {
+        0 => String::new(),
+        disturbed => format!(" A dagger applies to {disturbed} of the {count} rows."),
+    };
     rows.sort_by(|one, other| one.lowest_ratio().total_cmp(&other.lowest_ratio()));
     if !options.wants_details() {
         rows.truncate(WORST_ROWS);
@@ -127,9 +136,9 @@ pub(super) fn report(text: &mut String, options: &Options, mut rows: Vec<Row>) {
          `bench/breadth` gives both servers {count} fixed jobs, such as sorted ranges, locks, WebSocket and peer TLS, \
          and checks the responses. Each has a small size, and a large one with ten times as much. This run uses seed \
          {SEED}, on which the code is not tuned. Upstream etcd runs the `audit` and `limits` rows without those features.\n\n\
-         The median ratio of CPU time is {small} at the small size, and {large} at the large size. The table has the {} \
-         rows with the lowest ratio at either size. *CPU* covers the whole job. *Growth* is the CPU time at the large \
-         size divided by that at the small one; above 10, the cost grows faster than the job.",
+         The median ratio of CPU time is {small} at the small size, and {large} at the large size.{daggers} The table has \
+         the {} rows with the lowest ratio at either size. *CPU* covers the whole job. *Growth* is the CPU time at the \
+         large size divided by that at the small one; above 10, the cost grows faster than the job.",
         rows.len()
     );
     let columns =
@@ -172,6 +181,7 @@ mod tests {
             text.contains(" 13 fixed jobs") && text.contains("is 7.0 at the small size, and 12.0 at"),
             "{text}"
         );
+        assert!(text.contains("A dagger applies to 1 of the 13 rows."), "{text}");
         let lines = table(&text);
         assert_eq!(
             lines[0],
