@@ -301,14 +301,21 @@ impl<'a> Source<'a> {
                 let mut values = Vec::with_capacity(items.len());
                 for (at, item) in items.iter().enumerate() {
                     let record = self.record(item.state.modified, None)?;
-                    values.push((decode(record, item.state.modified)?.value, at));
+                    values.push((abbreviated(decode(record, item.state.modified)?.value), at));
                 }
-                gosort::sort(&mut values, |a, b| a.0.cmp(b.0) == comes_first);
+                gosort::sort(&mut values, |a, b| a.0.cmp(&b.0) == comes_first);
                 *items = values.into_iter().map(|(_, at)| items[at]).collect();
             }
         }
         Ok(())
     }
+}
+
+/// Sorts like `value`. Most comparisons are decided by the number, and need not read the value from its page.
+fn abbreviated(value: &[u8]) -> (u64, &[u8]) {
+    let (mut first, len) = ([0; 8], value.len().min(8));
+    first[..len].copy_from_slice(&value[..len]);
+    (u64::from_be_bytes(first), value)
 }
 
 /// Results that wait to be sorted.
@@ -426,4 +433,18 @@ pub(crate) fn decode(record: &[u8], revision: Revision) -> Result<KeyValue<'_>> 
     KeyValue::decode(record).map_err(|_| {
         Error::Corrupt(format!("the record of revision {revision} is not a valid key-value pair"))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn abbreviated_values_sort_like_the_values() {
+        let values: [&[u8]; 9] =
+            [b"", b"\0", b"a", b"a\0", b"a\x01", b"a\0\0\0\0\0\0\0\0", b"12345678", b"123456789", b"\xff"];
+        for (a, b) in values.iter().flat_map(|a| values.map(|b| (*a, b))) {
+            assert_eq!(abbreviated(a).cmp(&abbreviated(b)), a.cmp(b), "{a:?} and {b:?}");
+        }
+    }
 }
