@@ -191,3 +191,24 @@ fn a_range_skips_leaves_whose_keys_were_all_deleted_before_its_revision() {
         }
     }
 }
+
+#[test]
+fn the_first_versions_have_no_jumps_and_any_version_is_still_found_in_few_steps() {
+    // 0 never deletes the key. With the others, its version never gets high.
+    for deletion_period in [0, 2, 15] {
+        let mut index = KeyIndex::new();
+        for main in 1..=10_000_i64 {
+            let revision = Revision::new(main, 0);
+            if main.checked_rem(deletion_period) == Some(0) {
+                assert!(index.tombstone(b"key", revision));
+            } else {
+                index.put(b"key", revision, ValueInfo::default());
+            }
+            let has_jump = index.records.slab.rank(index.records.slab.head(1)) > 0;
+            assert_eq!(has_jump, main >= if deletion_period == 0 { 16 } else { deletion_period }, "{main}");
+        }
+        let view = index.reader();
+        let most = (1..10_000).map(|at| steps(&view, b"key", at)).max();
+        assert!(most <= Some(45), "{most:?} steps with a period of {deletion_period}");
+    }
+}

@@ -1,6 +1,6 @@
 //! Shortcuts along a version chain, with which finding a version takes logarithmic time.
 //!
-//! Besides its link, a record has one jump to an older record of its key. The lengths form a skew-binary number, as in
+//! Besides its link, a record can have one jump to an older record of its key. The lengths form a skew-binary number, as in
 //! E. W. Myers, "An applicative random-access stack" (1983): a jump of rank r passes 2^r - 1 records.
 //!
 //! Compaction does not update jumps, so a target may have been freed or used again. Revisions show that:
@@ -9,38 +9,49 @@
 //! - a freed record keeps its revision until then, and a reader jumps only to records after the last compaction. A view
 //!   knows of every compaction that began before it was made, and later ones free nothing while it lives.
 
-use super::slab::{NONE, Slab};
+use super::slab::{NONE, Record, Slab};
 use crate::Revision;
 
-/// Four billion records do not need more, but a rank can outlive the records that its jump has passed.
-const RANK_MAX: u8 = 63;
+/// The most that a record can store. Such a jump passes two billion records.
+const RANK_MAX: u8 = 31;
+/// Setting a jump reads old records, which misses the CPU cache. Most keys never have enough versions to need one.
+const FIRST_VERSION_WITH_JUMP: i64 = 16;
 
 /// The shortcut of a record.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Jump {
-    /// 0 for the first record of a key, which has no jump.
+    /// 0 for a record without a jump.
     pub(super) rank: u8,
+    /// Whether the target's jump has the same rank, so that the next record joins the two. Otherwise it need not read them.
+    pub(super) is_paired: bool,
     /// [`NONE`] if a compaction has removed it.
     pub(super) target: u32,
 }
 
 impl Jump {
-    /// The jump of a new record that follows `previous`. Only the writer may call this.
-    pub(super) fn after(slab: &Slab, previous: u32) -> Jump {
+    const ABSENT: Jump = Jump { rank: 0, is_paired: false, target: NONE };
+
+    /// The jump of a new record. Only the writer may call this.
+    pub(super) fn of(slab: &Slab, record: &Record) -> Jump {
+        let previous = record.previous;
         if previous == NONE {
-            return Jump { rank: 0, target: NONE };
+            return Jump::ABSENT;
+        }
+        let rank = slab.rank(previous);
+        // A deletion resets the version, so jumps also begin with the first one.
+        if rank == 0 && (2..FIRST_VERSION_WITH_JUMP).contains(&record.version) {
+            return Jump::ABSENT;
         }
         let target_of = |record: u32| {
             let target = slab.jump_target(record);
             (target != NONE && slab.revision(target) < slab.revision(record)).then_some(target)
         };
-        let rank = slab.rank(previous);
-        match target_of(previous) {
-            Some(middle) if slab.rank(middle) == rank && rank < RANK_MAX => {
-                Jump { rank: rank + 1, target: target_of(middle).unwrap_or(NONE) }
-            }
-            _ => Jump { rank: 1, target: previous },
-        }
+        let Some(middle) = slab.is_paired(previous).then(|| target_of(previous)).flatten() else {
+            return Jump { rank: 1, is_paired: rank == 1, target: previous };
+        };
+        let (rank, target) = (rank + 1, target_of(middle));
+        let is_paired = rank < RANK_MAX && target.is_some_and(|target| slab.rank(target) == rank);
+        Jump { rank, is_paired, target: target.unwrap_or(NONE) }
     }
 }
 

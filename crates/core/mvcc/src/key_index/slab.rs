@@ -98,14 +98,16 @@ struct Cell {
 }
 
 const FLAG_BITS: u32 = 9;
-/// The upper six of the flag bits are the [`Jump::rank`].
-const RANK_SHIFT: u32 = 3;
+/// The upper five of the flag bits are the [`Jump::rank`].
+const RANK_SHIFT: u32 = 4;
 /// The record is a tombstone.
 const TOMBSTONE: u64 = 1;
 /// Everything behind this record was given up by a compaction; only the writer looks at it.
 const CUT: u64 = 2;
 /// The record has a lease, and its entry in `value_lens` is the number of its cell in `leases`.
 const LEASED: u64 = 4;
+/// See [`Jump::is_paired`].
+const PAIRED: u64 = 8;
 /// Largest version a record can hold.
 pub(super) const MAX_VERSION: i64 = i64::MAX >> FLAG_BITS;
 
@@ -134,7 +136,7 @@ pub(super) struct Slab {
     records: Chunks<Cell, 12>,
     /// Apart from the cells, because reads do not need them.
     value_lens: Chunks<AtomicU32, 12>,
-    /// The [`Jump::target`] of each record with a rank. Keys that are written once need none.
+    /// The [`Jump::target`] of each record with a rank. Keys with few versions need none.
     jumps: Chunks<AtomicU32, 12>,
     heads: Chunks<AtomicU32, 14>,
     pub(super) leases: LeaseCells,
@@ -155,6 +157,7 @@ impl Slab {
     }
 
     /// The newest record of a slot.
+    #[inline]
     pub(super) fn head(&self, slot: u32) -> u32 {
         self.heads.get(slot).load(Ordering::Acquire)
     }
@@ -163,10 +166,12 @@ impl Slab {
         self.compacted.load(Ordering::Relaxed)
     }
 
+    #[inline]
     pub(super) fn main(&self, record: u32) -> i64 {
         self.records.get(record).main.load(Ordering::Relaxed) as i64
     }
 
+    #[inline]
     pub(super) fn revision(&self, record: u32) -> Revision {
         let cell = self.records.get(record);
         let sub = cell.link.load(Ordering::Relaxed) >> 32;
@@ -185,9 +190,14 @@ impl Slab {
         self.records.get(record).link.load(Ordering::Relaxed) as u32
     }
 
+    #[inline]
     pub(super) fn rank(&self, record: u32) -> u8 {
         let flags = self.records.get(record).version.load(Ordering::Relaxed) & ((1 << FLAG_BITS) - 1);
         (flags >> RANK_SHIFT) as u8
+    }
+
+    pub(super) fn is_paired(&self, record: u32) -> bool {
+        self.records.get(record).version.load(Ordering::Relaxed) & PAIRED != 0
     }
 
     /// Where the record's jump leads. That record may have been used again: see `jump.rs`.
@@ -209,6 +219,7 @@ impl Slab {
     }
 
     /// The key as of this record; `None` for a tombstone.
+    #[inline]
     pub(super) fn state(&self, record: u32) -> Option<KeyState> {
         let cell = self.records.get(record);
         let version = cell.version.load(Ordering::Relaxed);
@@ -226,6 +237,7 @@ impl Slab {
     }
 
     /// Whether a record was written after `at`.
+    #[inline]
     pub(super) fn is_after(&self, record: u32, at: Revision) -> bool {
         let main = self.main(record);
         main > at.main || (main == at.main && self.revision(record) > at)
@@ -244,10 +256,11 @@ impl Slab {
             *record = self.head(*slot);
         }
         let is_after = |record: u32| record != NONE && self.is_after(record, at);
+        let mut has_stepped = false;
         for record in records.iter_mut().filter(|record| is_after(**record)) {
-            *record = self.previous(*record);
+            (*record, has_stepped) = (self.previous(*record), true);
         }
-        records.map(|record| self.newest(record, at))
+        if has_stepped { records.map(|record| self.newest(record, at)) } else { records }
     }
 
     /// What a reader at revision `at` sees of the chain from `head` on.
@@ -298,7 +311,7 @@ impl Slab {
         let sub = u32::try_from(record.revision.sub).expect("changes of one transaction are limited");
         assert!((0..=MAX_VERSION).contains(&record.version), "versions count puts");
         // This comes first, because the record that is used again may be one that the jump would lead through.
-        let jump = Jump::after(self, record.previous);
+        let jump = Jump::of(self, record);
         if jump.rank > 0 {
             self.jumps.get_or_add(id).store(jump.target, Ordering::Relaxed);
         }
@@ -307,6 +320,7 @@ impl Slab {
         cell.created.store(record.created as u64, Ordering::Relaxed);
         let flags = if record.tombstone { TOMBSTONE } else { 0 }
             | lease.map_or(0, |_| LEASED)
+            | if jump.is_paired { PAIRED } else { 0 }
             | u64::from(jump.rank) << RANK_SHIFT;
         cell.version.store((record.version as u64) << FLAG_BITS | flags, Ordering::Relaxed);
         cell.link.store(u64::from(sub) << 32 | u64::from(record.previous), Ordering::Relaxed);
