@@ -403,7 +403,6 @@ mod tests {
         assert_eq!((share(5, 10, 100), share(0, 1, 7), share(u64::MAX / 2, u64::MAX, 1_000)), (50, 0, 499));
     }
 
-    /// The place in the leaf is within it, and exact where keys are consecutive.
     #[test]
     fn a_position_within_a_transaction_follows_from_the_sub_revision() {
         let key = |sub: u64| [&7_u64.to_be_bytes()[..], b"_", &sub.to_be_bytes()].concat();
@@ -416,6 +415,7 @@ mod tests {
         }
     }
 
+    /// The place in the leaf is within it, and exact where keys are consecutive.
     #[test]
     fn positions_are_within_the_leaf() {
         let places: Vec<Place> = (0..1000).map(|i| place(100 + i * 16, 2 + i)).collect();
