@@ -223,6 +223,7 @@ pub(super) fn large_store(text: &mut String, options: &Options, series: &Series<
          - The new member is a learner, timed from its start until it serves the data, during {JOIN_RATE} puts per \
          second.\n\
          - The restart lasts from SIGTERM to the first linearizable read.\n\
+         - Only Mainstay's `snapshot status` also verifies the file's SHA-256 checksum, which takes most of its time.\n\
          - The compaction deletes half of the records, without other load.",
         grouped(options.large_keys),
         grouped(VALUE_BYTES),
