@@ -16,7 +16,8 @@ pub(super) const LONG_LEAF_COUNT_MAX: usize = 4;
 /// The most elements of a leaf with one that exceeds the usual length and one that is much smaller. With only one,
 /// alternating sizes would give each small element a page.
 const MIXED_LEAF_COUNT_MAX: usize = 2;
-/// The same if the larger one exceeds half a page. A defragmentation ignores this limit, because it costs space.
+/// The same if the larger one exceeds half a page. A defragmentation ignores this limit, because it costs space. So does
+/// a leaf of one page, because a shorter one would be no cheaper to copy.
 const MEDIUM_MIXED_LEAF_COUNT_MAX: usize = 8;
 /// Sizes that differ by more than this factor count as much smaller and much larger.
 const MIXED_FACTOR: usize = 4;
@@ -89,13 +90,14 @@ impl LeafShape {
             && (pages - 1) * self.page_size > MIXED_FACTOR * bytes
     }
 
-    /// The most elements of a leaf that has elements of these sizes.
-    fn count_max(self, smallest: usize, largest: usize, placement: Placement) -> usize {
+    /// The most elements of a leaf that has so many `bytes`, in elements of these sizes.
+    fn count_max(self, bytes: usize, smallest: usize, largest: usize, placement: Placement) -> usize {
+        let has_medium = largest > self.page_size / 2 && HEADER + bytes > self.page_size;
         if largest <= MIXED_FACTOR * smallest {
             COUNT_MAX
         } else if largest > self.capacity() {
             MIXED_LEAF_COUNT_MAX
-        } else if largest > self.page_size / 2 && placement == Placement::Dense {
+        } else if has_medium && placement == Placement::Dense {
             MEDIUM_MIXED_LEAF_COUNT_MAX
         } else {
             COUNT_MAX
@@ -119,10 +121,10 @@ impl LeafShape {
         let (mut smallest, mut largest) = (usize::MAX, 0);
         for size in sizes {
             (smallest, largest) = (smallest.min(size), largest.max(size));
-            if cut.count >= self.count_max(smallest, largest, placement) {
+            let bytes = cut.bytes + size;
+            if cut.count >= self.count_max(bytes, smallest, largest, placement) {
                 break;
             }
-            let bytes = cut.bytes + size;
             if bytes > capacity {
                 let pages = self.pages_for(bytes);
                 if cut.count > 0 {
