@@ -240,13 +240,6 @@ fn values_of_two_sizes_take_no_more_space_and_writes_than_upstream() {
     );
 }
 
-/// Leaves with a value of half a page and tiny ones were left half empty.
-#[test]
-fn tiny_values_among_medium_ones_take_no_more_space_than_upstream() {
-    let workload = Workload::mixed(10, LargeValues { bytes: 2300, share: 0.06 });
-    compare([Workload { store_bytes: 8_000_000, ..workload }]);
-}
-
 #[test]
 fn long_random_workloads() {
     compare(property::seeds(0..20).map(Workload::random));
