@@ -169,6 +169,7 @@ impl Report<'_> {
                chooses among killed members, network faults, member replacements and downgrades. The LazyFS scenarios do not run.\n\
              - `TestEtcdExampleConfig` gets a configuration file from this repository, because etcd's sample is in no Go module.\n\
              - etcd's `integration` suite embeds the Go server, so it cannot test other binaries.\n\n\
+             [Results of Kubernetes' tests](kubernetes-tests.md) has the results of Kubernetes' storage and integration tests.\n\
              [Running the tests of etcd and Kubernetes](../internals/conformance.md) explains how to repeat the run.\n",
             self.retries,
             retried(self.ours),
