@@ -37,8 +37,9 @@ pub(crate) fn groups() -> Vec<Group> {
 }
 
 async fn leases_pass_through(t: &Target, _: &Front) -> Outcome {
-    t.ok(grant(600, 60)).await?;
-    same("renewed", t.renew(600).await?, 60)?;
+    // Upstream's proxy may respond only at its next renewal, after a third of the TTL. That must be within the time limit.
+    t.ok(grant(600, 30)).await?;
+    same("renewed", t.renew(600).await?, 30)?;
     same("renewed none", t.renew(12_345).await?, -1)?;
     let mut stream = t.open::<LeaseKeepAliveRequest>();
     stream.renew(600).await?;
