@@ -44,9 +44,8 @@ impl Handler<'_> {
 
     pub(super) fn lease_time_to_live(&mut self, call: u32, message: &[u8]) -> Result<(), Status> {
         let request: pb::LeaseTimeToLiveRequest = api::wire::decode(Bytes::copy_from_slice(message))?;
-        // One state for both, or a change of users or roles in between would make a valid token look outdated.
         let state = self.state();
-        let identity = self.services.shared.auth.identify(&state.store.auth, &self.who)?;
+        let identity = self.identity_in(&state, &self.who)?;
         let caller = authn::caller(identity.as_deref());
         let was_current = identity.is_some() && caller.revision >= state.store.auth.revision();
         if request.keys {

@@ -45,12 +45,16 @@ impl Drop for Task {
 impl Handler<'_> {
     /// Who makes the current call; `None` for nobody, and while auth is off.
     pub(super) fn identity(&self) -> Result<Option<Arc<Identity>>, Status> {
-        self.identity_of(&self.who)
+        self.identity_in(&self.services.shared.published.load(), &self.who)
     }
 
-    pub(super) fn identity_of(&self, who: &Credentials) -> Result<Option<Arc<Identity>>, Status> {
-        let shared = &self.services.shared;
-        Ok(shared.auth.identify(&shared.published.load().store.auth, who)?)
+    /// Check the result against the same `state`. After a change of users or roles, it would look outdated in a later one.
+    pub(super) fn identity_in(
+        &self,
+        state: &State,
+        who: &Credentials,
+    ) -> Result<Option<Arc<Identity>>, Status> {
+        Ok(self.services.shared.auth.identify(&state.store.auth, who)?)
     }
 
     /// Refuses a caller who may not make the current call, as far as that depends on the caller alone.
@@ -83,7 +87,7 @@ impl Handler<'_> {
         if !state.store.auth.enabled() {
             return Ok(());
         }
-        let identity = self.identity_of(who)?.ok_or(ErrorCode::UserEmpty)?;
+        let identity = self.identity_in(&state, who)?.ok_or(ErrorCode::UserEmpty)?;
         let caller = authn::caller(Some(&identity));
         Ok(state.store.auth.check_lease(caller, Access::Write, lease, &state.store.leases)?)
     }
