@@ -1,7 +1,8 @@
 //! Where a leaf ends. Every leaf leaves a part of its last page unused, so the choice decides the size of the file.
 //!
 //! bbolt keeps two to four elements in a leaf however large they are (`splitTwo` and `rebalance` in its `node.go`). The
-//! rules here waste no more than that under lasting updates, which `tests/e2e/tests/store_size.rs` checks.
+//! rules here waste no more than that under lasting updates, which `tests/e2e/tests/store_size.rs` checks. The exception
+//! is values above 16 KiB that alternate with small ones: see `docs/internals/differences.md`.
 //!
 //! Every deletion copies the rest of its leaf. So, as in bbolt, a large element has few small ones beside it.
 
