@@ -19,8 +19,9 @@ pub(crate) fn cut_off_member() {
         fixture.resolve_with(&lag, 0, |_| fabric.heal());
         fixture.assert_resolved(&leaderless);
 
-        // With this timeout the member goes on believing in its leader.
-        fixture.restart(2, &["--election-timeout=50000"]);
+        // With this timeout the member goes on believing in its leader. The tick advance would use up most of it, unless
+        // a heartbeat happened to arrive between the advance and the cut.
+        fixture.restart(2, &["--election-timeout=50000", "--initial-election-tick-advance=false"]);
         cut();
         let read = fixture.finding("read").about("m2");
         fixture.resolve_with(&read, 0, |_| fabric.heal());
