@@ -316,13 +316,18 @@ fn disk_alarms_end_after_a_restart_with_space_even_if_a_member_stays_away() {
             until("a segment is prepared", async || is_prepared().then_some(()).ok_or(())).await;
             disk.leave(3);
         }
+        // About 6 MB fill the disks, but members accept writes until the alarm is raised. All of those must fit later, so
+        // only the first 9 MB are large values.
         let mut written = 0;
         until("all raise the alarm", async || {
             // The first member that is full leaves raft, and returns once the others are full too.
             for i in 0..3 {
                 let through = place.link(i);
-                while put(&through, written).await.is_ok() {
+                while written < 90 && put(&through, written).await.is_ok() {
                     written += 1;
+                }
+                while through.call(pb::PutRequest { key: "small".into(), ..<_>::default() }).await.is_ok() {
+                    tokio::time::sleep(PAUSE).await;
                 }
             }
             match place.link(0).call(pb::AlarmRequest::default()).await {
