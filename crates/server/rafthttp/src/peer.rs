@@ -304,6 +304,11 @@ impl Peer {
         self.pipeline.lock().pop()
     }
 
+    /// Takes over the messages that wait for the remote that this new peer replaces.
+    pub(crate) fn take_posts_of(&self, remote: &Peer) {
+        std::mem::swap(&mut *self.pipeline.lock(), &mut *remote.pipeline.lock());
+    }
+
     /// Lets a new connection carry a stream. Returns whether it has replaced another one; `None` if this peer
     /// is stopped.
     pub(crate) fn attach(&self, kind: Kind, carrier: u64) -> Option<bool> {

@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::convert::Infallible;
 use std::io::{Read, Write};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Barrier};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -264,6 +264,31 @@ fn messages_on_their_way_to_a_remote_arrive_even_if_it_becomes_a_peer() {
     indexes.sort_unstable();
     assert_eq!(indexes, [1, 2, 3, 4]);
     one.transport.stop();
+    two.transport.stop();
+}
+
+/// Regression test: a remote's idle workers, woken by both a message and the stop, chose one of them at random.
+#[test]
+fn messages_that_wait_for_a_remote_arrive_if_it_becomes_a_peer() {
+    let two = Node::new(2);
+    for index in 1..=20 {
+        let one = Node::new(1);
+        assert!(one.transport.add_remote(2, vec![two.url.clone()]));
+        // Blocks the thread that runs the workers, from the first wait to the second.
+        let pause = Arc::new(Barrier::new(2));
+        let paused = pause.clone();
+        one.transport.spawn(async move {
+            paused.wait();
+            paused.wait();
+        });
+        pause.wait();
+        one.transport.send(vec![one.message(&two, MessageType::MsgAppResp, index)]);
+        one.transport.inner().route_all();
+        one.knows(&two);
+        pause.wait();
+        assert_eq!(two.messages(1)[0].index(), index);
+        one.transport.stop();
+    }
     two.transport.stop();
 }
 

@@ -73,7 +73,8 @@ pub struct Inner {
     removed: RwLock<BTreeSet<u64>>,
     pub(super) drive: Drive,
     outgoing: Mutex<Outgoing>,
-    /// Held while a batch is given to the peers, so that batches keep their order if two threads do so.
+    /// Held while a batch is given to the peers, so that batches keep their order if two threads do so. Also held
+    /// while a peer replaces a remote.
     routing: Mutex<()>,
     /// Notified when there are messages to send, or when it is another thread's turn to run the connections.
     pub(super) outgoing_ready: Notify,
@@ -218,11 +219,15 @@ impl Transport {
         let peer = Arc::new(Peer::new(id, &urls, false, inner.counts.of(id)));
         inner.logger.info("starting remote peer", &[("remote-peer-id", peer.field())]);
         inner.logger.info("started HTTP pipelining with remote peer", &inner.both(&peer));
+        // A message that is routed meanwhile could find neither of the two, or the remote after its workers have exited.
+        let routing = inner.routing.lock();
         inner.peers.write().insert(id, peer.clone());
         let remote = inner.remotes.write().remove(&id);
         if let Some(remote) = remote {
+            peer.take_posts_of(&remote);
             remote.stop(inner);
         }
+        drop(routing);
         for kind in Kind::BOTH {
             inner.logger.info("started stream writer with remote peer", &inner.both(&peer));
             self.runtime.spawn(stream::read(inner.clone(), peer.clone(), kind));
