@@ -92,7 +92,7 @@ impl Handler<'_> {
         {
             let state = self.state();
             let header = (state.store.ids, state.store.view.revision());
-            let checked = self.may_renew(lease, who);
+            let checked = self.may_renew(&state, lease, who);
             if checked.is_ok() {
                 let reply_to = self.reply_to(call);
                 self.services.turn.renewals.push(Renewal { reply_to, lease });

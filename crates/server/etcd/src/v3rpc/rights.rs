@@ -82,12 +82,11 @@ impl Handler<'_> {
     }
 
     /// Checks that the caller may renew a lease, which takes write permission for all its keys.
-    pub(super) fn may_renew(&self, lease: i64, who: &Credentials) -> Result<(), Status> {
-        let state = self.services.shared.published.load();
+    pub(super) fn may_renew(&self, state: &State, lease: i64, who: &Credentials) -> Result<(), Status> {
         if !state.store.auth.enabled() {
             return Ok(());
         }
-        let identity = self.identity_in(&state, who)?.ok_or(ErrorCode::UserEmpty)?;
+        let identity = self.identity_in(state, who)?.ok_or(ErrorCode::UserEmpty)?;
         let caller = authn::caller(Some(&identity));
         Ok(state.store.auth.check_lease(caller, Access::Write, lease, &state.store.leases)?)
     }
