@@ -197,10 +197,11 @@ class Client {
     }
 
     static void maintenance(io.etcd.jetcd.Client client, String endpoint) throws Exception {
-        var status = done(client.getMaintenanceClient().statusMember(endpoint));
-        check(status.getVersion().startsWith("3.7.") && status.getLeader() != 0, status);
         check(done(client.getClusterClient().listMember()).getMembers().size() == 1, "members");
         check(done(client.getMaintenanceClient().listAlarms()).getAlarms().isEmpty(), "alarms");
+        // This opens a connection, and the token may expire meanwhile. The calls above would not log in again.
+        var status = done(client.getMaintenanceClient().statusMember(endpoint));
+        check(status.getVersion().startsWith("3.7.") && status.getLeader() != 0, status);
     }
 
     static void users(io.etcd.jetcd.Client client, String endpoint) throws Exception {
@@ -217,6 +218,8 @@ class Client {
             }
             check(cause.getMessage().endsWith("authentication failed, invalid user ID or password"), error);
         }
+        // The token may have expired while the connections were opened. A KV call logs in again, but an auth call does not.
+        done(client.getKVClient().get(bytes("a")));
         var auth = client.getAuthClient();
         done(auth.roleAdd(bytes("readers")));
         done(auth.roleGrantPermission(bytes("readers"), bytes("k"), bytes("l"), Permission.Type.READ));
