@@ -61,8 +61,9 @@ pub(super) const IN_PROCESS: &[&str] = &["unit", "e2e/faults"];
 pub(super) const NEEDS_RELEASE: &[&str] =
     &["e2e/packages", "e2e/setup_hosts", "e2e/setup_life", "e2e/tarball"];
 
-/// Some unit tests have short timeouts, so nothing runs beside them, except for those of [`CLOCKLESS`].
-pub(super) const EXCLUSIVE: &[&str] = &["unit"];
+/// Some unit tests have short timeouts, so nothing runs beside them, except for those of [`CLOCKLESS`]. The client
+/// scripts have tokens and leases of three seconds, and two Java processes already occupy two CPUs.
+pub(super) const EXCLUSIVE: &[&str] = &["unit", "e2e/clients"];
 pub(super) const CLOCKLESS: &[&str] = &["bolt/unit", "etcdserver/unit"];
 
 /// Suites that mostly wait for timeouts. One of them runs beside the others, and two in place of any other.
