@@ -16,6 +16,8 @@ use harness::{
 use prost::Message;
 use tokio::sync::mpsc;
 
+use crate::memory::process_status;
+
 /// Go's server first, if it is available.
 fn servers() -> impl Iterator<Item = Binaries> {
     go_release("3.7").into_iter().chain([ours()])
@@ -255,9 +257,11 @@ fn on_a_small_machine(scratch: &Path, megabytes: u64) -> Binaries {
     Binaries { etcd: script, ..ours }
 }
 
+const SMALL_MACHINE_MIB: u64 = 256;
+
 /// A member on a small machine, with so many keys of a megabyte. `None` if mount namespaces are not permitted.
 fn small_member(scratch: &Path, keys: usize) -> Option<Member> {
-    let small = on_a_small_machine(scratch, 256);
+    let small = on_a_small_machine(scratch, SMALL_MACHINE_MIB);
     if run(&small.etcd, &["--version"]).code != 0 {
         harness::skip("mount namespaces are not permitted");
         return None;
@@ -273,23 +277,17 @@ fn small_member(scratch: &Path, keys: usize) -> Option<Member> {
     Some(member)
 }
 
-/// The most memory that the server takes up in the next three seconds.
-fn most_memory(member: &Member) -> u64 {
+/// Checks for three seconds that a [`small_member`] stays below the level Full of `docs/reference/limits.md`. Up to that
+/// level, it serves the first read of each connection.
+fn assert_memory_is_not_full(member: &Member) {
+    const FULL_MIB: u64 = SMALL_MACHINE_MIB * 15 / 16;
     let mut most = 0;
     for _ in 0..30 {
         std::thread::sleep(Duration::from_millis(100));
-        most = most.max(memory(member));
+        most = most.max(process_status(member, "RssAnon:") >> 10);
     }
-    most
-}
-
-/// Memory of the server, in bytes.
-fn memory(member: &Member) -> u64 {
-    let status =
-        std::fs::read_to_string(format!("/proc/{}/status", member.pid())).expect("the process is there");
-    let line = status.lines().find(|line| line.starts_with("VmRSS:")).expect("Linux says so");
-    let kilobytes: u64 = line.split_whitespace().nth(1).and_then(|n| n.parse().ok()).expect("a number");
-    kilobytes << 10
+    println!("the member has used up to {most} MiB");
+    assert!(most < FULL_MIB, "{most} MiB");
 }
 
 /// Answers of the JSON gateway must count against its memory limit until they are sent. Otherwise each client
@@ -304,11 +302,8 @@ fn clients_of_the_gateway_that_do_not_read_share_their_memory() {
     let scratch = scratch();
     let Some(member) = small_member(scratch.path(), KEYS) else { return };
     let all = r#"{"key":"AA==","range_end":"AA=="}"#;
-    let before = memory(&member);
     let silent: Vec<TcpStream> = (0..CLIENTS).map(|_| post(&member, "/v3/kv/range", all)).collect();
-    let more = most_memory(&member).saturating_sub(before) >> 20;
-    println!("{CLIENTS} answers of {} MiB that nobody reads take up {more} MiB", KEYS * 4 / 3);
-    assert!(more < 200, "{more} MiB");
+    assert_memory_is_not_full(&member);
     // They lose their connections after half a minute. Each list that had to wait used to put that off.
     let (mut asking, since) = (Vec::new(), Instant::now());
     while !member.log().contains("closing a connection whose client is not reading its responses") {
@@ -335,12 +330,9 @@ fn clients_that_stream_lists_and_do_not_read_share_their_memory() {
     let headers = request_headers("/etcdserverpb.KV/RangeStream");
     let mut call = frame(kind::HEADERS, flag::END_HEADERS, 1, &headers);
     call.extend(frame(kind::DATA, flag::END_STREAM, 1, &message(&list.encode_to_vec())));
-    let before = memory(&member);
     let mut silent: Vec<Raw> = (0..CLIENTS).map(|_| Raw::open(&member.endpoint())).collect();
     assert!(silent.iter_mut().all(|raw| raw.send(&call)));
-    let more = most_memory(&member).saturating_sub(before) >> 20;
-    println!("{CLIENTS} streams of 10 MiB that nobody reads take up {more} MiB");
-    assert!(more < 200, "{more} MiB");
+    assert_memory_is_not_full(&member);
 }
 
 /// While one client took its time for a long list, nobody else on its thread got any list.
