@@ -299,11 +299,12 @@ impl Salvage {
     fn take_snapshot(&mut self, record: walpb::Snapshot) {
         let (index, term) = (record.index(), record.term());
         self.is_restored |= index > 0 && term == 1;
-        let is_local = match self.entries.range(index..).next() {
+        let matches_log = match self.entries.range(index..).next() {
             Some((&found, entry)) => found > index || entry.term == term,
-            None => false,
+            // A leader never replaces its own entries, so the snapshot contains all earlier ones of its term.
+            None => self.entries.last_key_value().is_some_and(|(_, last)| last.term == term),
         };
-        if index > self.hard_state.commit() && index <= u64::MAX / 2 && !is_local {
+        if index > self.hard_state.commit() && index <= u64::MAX / 2 && !matches_log {
             self.received = Some(index);
         }
         self.snapshots.push(record);
@@ -528,5 +529,24 @@ mod tests {
             put_entry(encoder, out, (4, 3), b"new");
         }));
         assert_eq!(salvage.entries(..).map(|entry| entry.index).collect::<Vec<_>>(), [1, 4]);
+    }
+
+    /// Regression test: if a snapshot's own entry was unreadable, the last entry before the gap was discarded too.
+    #[test]
+    fn a_snapshot_of_the_same_term_replaces_no_entry() {
+        let mut lost = 0..0;
+        let mut bytes = segment(|encoder, out| {
+            (1..=2).for_each(|index| put_entry(encoder, out, (index, 2), &value(index)));
+            lost.start = out.len();
+            put_entry(encoder, out, (3, 2), &value(3));
+            lost.end = out.len();
+            put_entry(encoder, out, (4, 2), &value(4));
+            let snapshot = walpb::Snapshot { index: Some(4), term: Some(2), conf_state: None };
+            encoder.put(Kind::Snapshot, &snapshot.encode_to_vec(), out);
+            put_entry(encoder, out, (5, 2), &value(5));
+            put_state(encoder, out, 2, 5);
+        });
+        bytes[lost].fill(0);
+        assert_eq!(read(&bytes).entries(..).map(|entry| entry.index).collect::<Vec<_>>(), [1, 2, 5]);
     }
 }
