@@ -67,9 +67,33 @@ fn a_member_that_no_longer_leads_stops_sending_its_database() {
     two.transport.stop();
 }
 
-/// Where these tests receive databases.
-fn place(disk: &Arc<dyn disk::Disk>, applied: u64) -> snapshot::Place {
-    snapshot::Place { disk: disk.clone(), dir: "/snap".into(), log: "/wal".into(), applied, length: None }
+const SNAP_DIR: &str = "/snap";
+
+fn disk_with_snap_dir() -> (Arc<dyn disk::Disk>, PathBuf) {
+    let disk: Arc<dyn disk::Disk> = Arc::new(disk::mem::MemDisk::new());
+    let dir = PathBuf::from(SNAP_DIR);
+    disk.create_dir_all(&dir, 0o700).unwrap();
+    (disk, dir)
+}
+
+/// Gives `node` a snapshot request whose body consists of `pieces`.
+fn deliver(
+    node: &Node,
+    disk: &Arc<dyn disk::Disk>,
+    applied: u64,
+    pieces: Vec<Result<Bytes, std::io::Error>>,
+) -> Result<(), snapshot::Refusal> {
+    let (tell, written) = mpsc::channel(pieces.len() + 1);
+    pieces.into_iter().for_each(|piece| tell.try_send(piece).unwrap());
+    drop(tell);
+    let place = snapshot::Place {
+        disk: disk.clone(),
+        dir: SNAP_DIR.into(),
+        log: "/wal".into(),
+        applied,
+        length: None,
+    };
+    node.runtime.block_on(snapshot::receive(node.transport.inner(), place, Body::new(Written(written))))
 }
 
 /// A leader was replaced while it sent its database, and raft did not take it. The file stayed, and the databases of
@@ -77,9 +101,7 @@ fn place(disk: &Arc<dyn disk::Disk>, applied: u64) -> snapshot::Place {
 #[test]
 fn a_database_that_raft_did_not_take_makes_room_for_the_next() {
     let one = Node::new(1);
-    let disk: Arc<dyn disk::Disk> = Arc::new(disk::mem::MemDisk::new());
-    let dir = PathBuf::from("/snap");
-    disk.create_dir_all(&dir, 0o700).unwrap();
+    let (disk, dir) = disk_with_snap_dir();
     // An earlier process has left two databases. The log names the snapshot of one of them.
     let options = wal::Options { segment_bytes: 4096, sync: true };
     let mut log = wal::Wal::create_with(&disk, &PathBuf::from("/wal"), b"", options).unwrap();
@@ -90,11 +112,7 @@ fn a_database_that_raft_did_not_take_makes_room_for_the_next() {
     }
     let there_after = |index: u64, applied: u64| {
         let bytes = snapshot_body(&snapshot_message(index), b"pages");
-        let (tell, written) = mpsc::channel(1);
-        tell.try_send(Ok(bytes)).unwrap();
-        drop(tell);
-        let (place, body) = (place(&disk, applied), Body::new(Written(written)));
-        one.runtime.block_on(snapshot::receive(one.transport.inner(), place, body)).unwrap();
+        deliver(&one, &disk, applied, vec![Ok(bytes)]).unwrap();
         wal::snap::received_dbs(&*disk, &dir).unwrap()
     };
     assert_eq!(there_after(5, 0), [3, 5]);
@@ -110,19 +128,14 @@ fn a_database_that_raft_did_not_take_makes_room_for_the_next() {
 #[test]
 fn received_snapshots_wait_in_limited_number() {
     let one = Node::new(1);
-    let disk: Arc<dyn disk::Disk> = Arc::new(disk::mem::MemDisk::new());
-    let dir = PathBuf::from("/snap");
-    disk.create_dir_all(&dir, 0o700).unwrap();
+    let (disk, _) = disk_with_snap_dir();
     let send = |index: u64, applied: u64, is_whole: bool| {
         let bytes = snapshot_body(&snapshot_message(index), b"pages");
-        let (tell, written) = mpsc::channel(2);
-        tell.try_send(Ok(bytes)).unwrap();
+        let mut pieces = vec![Ok(bytes)];
         if !is_whole {
-            tell.try_send(Err(std::io::ErrorKind::ConnectionReset.into())).unwrap();
+            pieces.push(Err(std::io::ErrorKind::ConnectionReset.into()));
         }
-        drop(tell);
-        let place = place(&disk, applied);
-        one.runtime.block_on(snapshot::receive(one.transport.inner(), place, Body::new(Written(written))))
+        deliver(&one, &disk, applied, pieces)
     };
     for index in 1..=20 {
         send(index, 0, false).unwrap_err();
@@ -167,9 +180,7 @@ fn snapshot_body(message: &Message, pages: &[u8]) -> Bytes {
 #[test]
 fn a_database_that_is_not_that_of_its_snapshot_is_refused() {
     let one = Node::new(1);
-    let disk: Arc<dyn disk::Disk> = Arc::new(disk::mem::MemDisk::new());
-    let dir = PathBuf::from("/snap");
-    disk.create_dir_all(&dir, 0o700).unwrap();
+    let (disk, dir) = disk_with_snap_dir();
     let mut database = bolt::Db::open(&disk, &PathBuf::from("/db"), bolt::Options::default()).unwrap();
     let mut batch = bolt::Batch::default();
     let meta = batch.bucket(b"meta");
@@ -181,11 +192,7 @@ fn a_database_that_is_not_that_of_its_snapshot_is_refused() {
     assert_eq!(database.reader().view().read_chunk(0, &mut pages).unwrap(), pages.len());
     let send = |index: u64| {
         let bytes = snapshot_body(&snapshot_message(index), &pages);
-        let (tell, written) = mpsc::channel(1);
-        tell.try_send(Ok(bytes)).unwrap();
-        drop(tell);
-        let place = place(&disk, 0);
-        one.runtime.block_on(snapshot::receive(one.transport.inner(), place, Body::new(Written(written))))
+        deliver(&one, &disk, 0, vec![Ok(bytes)])
     };
     for (index, why) in [
         (5, "failed to save KV snapshot (the database is at index 8, but its snapshot is at index 5)\n"),
@@ -202,18 +209,10 @@ fn a_database_that_is_not_that_of_its_snapshot_is_refused() {
 #[test]
 fn a_snapshot_counts_only_when_it_came_in_full() {
     let one = Node::new(1);
-    let disk: Arc<dyn disk::Disk> = Arc::new(disk::mem::MemDisk::new());
-    let dir = PathBuf::from("/snap");
-    disk.create_dir_all(&dir, 0o700).unwrap();
+    let (disk, dir) = disk_with_snap_dir();
     let message = snapshot_message(0x9e);
     let bytes = snapshot_body(&message, &[b'd'; 1000]);
-    let send = |pieces: Vec<Result<Bytes, std::io::Error>>| {
-        let (tell, written) = mpsc::channel(pieces.len() + 1);
-        pieces.into_iter().for_each(|piece| tell.try_send(piece).unwrap());
-        drop(tell);
-        let place = place(&disk, 0);
-        one.runtime.block_on(snapshot::receive(one.transport.inner(), place, Body::new(Written(written))))
-    };
+    let send = |pieces| deliver(&one, &disk, 0, pieces);
     let cut = || Err(std::io::ErrorKind::ConnectionReset.into());
     for at in [0, 3, 8, 20, bytes.len() - 1000, bytes.len() - 1, bytes.len()] {
         let refused = send(vec![Ok(bytes.slice(..at)), cut()]).unwrap_err();
