@@ -15,6 +15,10 @@ use harness::{Binaries, Cluster, Member, Options, PATIENCE, Process, go_release,
 /// The lease outlasts the test, as that of `elect` does.
 const LOCK: [&str; 2] = ["lock", "--ttl=60"];
 
+/// For tools whose member is killed. Until the first renewal of a lease is answered, a client keeps its session only for
+/// the dial timeout and one second, whatever the TTL is. The default of 3 s in total is too short for a restart.
+const LONG_DIAL_TIMEOUT: &str = "--dial-timeout=60s";
+
 /// Our `etcdctl`, and Go's if it is available.
 fn tools() -> Vec<(&'static str, Binaries)> {
     let go = go_release("3.7.5").map(|go| ("go", go));
@@ -47,7 +51,7 @@ fn a_wait_for_a_lock_survives_the_loss_of_the_leader() {
             let queue = format!("{name}-{}", command[0]);
             let holder = format!("{queue}/0");
             cluster.retry(&["put", &holder, "x"]);
-            let mut words = vec![reachable.as_str()];
+            let mut words = vec![reachable.as_str(), LONG_DIAL_TIMEOUT];
             words.extend(command);
             words.push(&queue);
             words.extend((command[0] == "elect").then_some("me"));
@@ -169,17 +173,24 @@ fn a_waiter_that_fails_leaves_the_queue() {
             waiting.push((queue, queued, waiter));
         }
     }
-    as_root(&member, "role revoke-permission some --prefix q/");
+    // This replaces the permission in one step, so that a waiter can delete its key whenever it fails.
     as_root(&member, "role grant-permission some --prefix write q/");
     for (queue, queued, _waiter) in &waiting {
         as_root(&member, &format!("del {queue}/0"));
         until_lines(0, || as_root(&member, queued));
     }
+    let leases = as_root(&member, "lease list");
+    assert!(
+        leases.starts_with(&format!("found {} leases", waiting.len())),
+        "a key expired instead: {leases}"
+    );
 }
 
 /// A member forgets the tokens of its users when it ends. Streams must begin again with a new token.
 #[test]
 fn watches_and_locks_of_users_outlive_a_restart() {
+    // Two thirds of it remain for the restart and for the backoff of a client that reconnects.
+    const TTL: Duration = Duration::from_secs(30);
     let scratch = tempfile::tempdir().expect("scratch is writable");
     let mut member = with_users(scratch.path());
     let endpoint = format!("--endpoints={}", member.endpoint());
@@ -189,21 +200,24 @@ fn watches_and_locks_of_users_outlive_a_restart() {
         .map(|(name, tool)| {
             let queue = format!("q/{name}");
             let start = |words: &[&str]| {
-                Running::start(&tool.etcdctl, &[&[endpoint.as_str(), "--user=some:pw"], words].concat())
+                let flags = [endpoint.as_str(), "--user=some:pw", LONG_DIAL_TIMEOUT];
+                Running::start(&tool.etcdctl, &[&flags, words].concat())
             };
             // What was written before shows that the watch has begun.
             let watch = start(&["watch", "q/watched", "--rev=1"]);
             assert_eq!([watch.line(), watch.line(), watch.line()], ["PUT", "q/watched", "first"]);
-            let lock = start(&["lock", "--ttl=8", &queue]);
+            let lock = start(&["lock", &format!("--ttl={}", TTL.as_secs()), &queue]);
             assert!(lock.line().starts_with(&queue));
             (queue, watch, lock)
         })
         .collect();
     member.kill();
+    // The clients' first attempts to reconnect fail, as they do on a busy machine.
+    sleep(Duration::from_secs(3));
     member.start_again();
     as_root(&member, "put q/watched x");
     // Longer than a lock lasts without being renewed.
-    sleep(Duration::from_secs(12));
+    sleep(TTL + Duration::from_secs(4));
     for (queue, watch, _lock) in &running {
         assert_eq!([watch.line(), watch.line(), watch.line()], ["PUT", "q/watched", "x"]);
         assert_ne!(as_root(&member, &format!("get {queue}/ --prefix")), "", "{queue} was lost");
