@@ -15,8 +15,8 @@ use harness::{Binaries, Cluster, Member, Options, PATIENCE, Process, go_release,
 /// The lease outlasts the test, as that of `elect` does.
 const LOCK: [&str; 2] = ["lock", "--ttl=60"];
 
-/// For tools whose member is killed. Until the first renewal of a lease is answered, a client keeps its session only for
-/// the dial timeout and one second, whatever the TTL is. The default of 3 s in total is too short for a restart.
+/// For tools whose member is killed. Until the first renewal of a lease is answered, upstream's client keeps its session
+/// only for the dial timeout and one second, whatever the TTL is. The default of 3 s is too short for a restart.
 const LONG_DIAL_TIMEOUT: &str = "--dial-timeout=60s";
 
 /// Our `etcdctl`, and Go's if it is available.

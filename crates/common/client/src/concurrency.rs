@@ -52,7 +52,8 @@ impl Session {
         };
         let granted = client.call(LeaseGrantRequest { ttl: ttl_seconds, id: 0 }, Context::none()).await?;
         let (report, gone) = watch::channel(false);
-        let mut keepalive = KeepAlive::new(client, granted.id);
+        let granted_ttl = Duration::from_secs(granted.ttl.try_into().unwrap_or_default());
+        let mut keepalive = KeepAlive::expiring_in(client, granted.id, granted_ttl);
         let renewals = tokio::spawn(async move {
             while let Ok(Some(_)) = keepalive.next().await {}
             report.send_replace(true);

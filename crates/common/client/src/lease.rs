@@ -18,7 +18,7 @@ use crate::watch::Outgoing;
 
 /// How long to wait before a broken stream is reopened.
 const RETRY_WAIT: Duration = Duration::from_millis(500);
-/// The assumed time to live until the first answer contains the real one.
+/// The shortest time to live that is assumed until the first answer contains the real one.
 const FIRST_TTL: Duration = Duration::from_secs(5);
 /// The shortest wait for an answer before the renewal is sent again on another stream.
 const PATIENCE_MIN: Duration = Duration::from_secs(1);
@@ -43,11 +43,20 @@ pub struct KeepAlive {
 
 impl KeepAlive {
     /// Prepares the renewals of a lease. The first call of [`KeepAlive::next`] renews it at once.
+    ///
+    /// As in upstream's `NewLease`, the first renewal may take a second longer than the dial timeout.
     #[must_use]
     pub fn new(client: &Client, id: i64) -> KeepAlive {
+        let assumed_ttl = FIRST_TTL.max(client.config().dial_timeout + Duration::from_secs(1));
+        KeepAlive::expiring_in(client, id, assumed_ttl)
+    }
+
+    /// Like [`KeepAlive::new`], for a lease whose remaining time is known.
+    pub(crate) fn expiring_in(client: &Client, id: i64, ttl: Duration) -> KeepAlive {
         // A member without a leader would take the renewals and let the lease expire. This way it ends the
         // stream, and the next one goes to another member.
-        KeepAlive::with(client, id, Context::none().with_leader())
+        let renewals = KeepAlive::with(client, id, Context::none().with_leader());
+        KeepAlive { expires_at: Instant::now() + ttl, ..renewals }
     }
 
     fn with(client: &Client, id: i64, context: Context) -> KeepAlive {
@@ -162,13 +171,22 @@ fn may_pass(error: &Error, can_log_in: bool) -> bool {
 #[cfg(test)]
 mod tests {
     use api::Status;
+    use api::etcdserverpb::LeaseGrantResponse;
     use prost::Message;
     use tokio::io::AsyncWriteExt;
     use tokio::net::TcpListener;
 
     use super::*;
     use crate::client::Config;
+    use crate::concurrency::Session;
     use crate::connection::tests::{HEADERS, accept, frame, next as next_frame};
+
+    /// The frames that begin a response on a stream, with one short message.
+    fn response(stream: u32, message: &impl Message) -> Vec<u8> {
+        let encoded = message.encode_to_vec();
+        let data = [&[0, 0, 0, 0, encoded.len() as u8][..], &encoded[..]].concat();
+        [frame(HEADERS, 4, stream, &[0x88]), frame(0, 0, stream, &data)].concat()
+    }
 
     /// A lock was lost while its owner worked: the renewals ended when a member had lost its leadership, when a proxy
     /// stopped, and when a token was over. The next stream would have gone on with them.
@@ -180,6 +198,44 @@ mod tests {
         assert_eq!(passes(&ErrorCode::AuthOldRevision.into()), [true; 2]);
         assert_eq!(passes(&ErrorCode::InvalidAuthToken.into()), [true, false]);
         assert_eq!(passes(&ErrorCode::PermissionDenied.into()), [false; 2]);
+    }
+
+    /// `lease keep-alive` gave up after 5 s without a leader, although a longer dial timeout makes upstream's wait.
+    #[tokio::test]
+    async fn the_first_renewal_may_take_as_long_as_a_dial() {
+        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoints = vec![silent.local_addr().unwrap().to_string()];
+        let config = Config { endpoints, dial_timeout: FIRST_TTL, ..Config::default() };
+        let client = Client::connect(config).await.unwrap();
+        let started = Instant::now();
+        assert_eq!(KeepAlive::new(&client, 7).next().await, Ok(None));
+        assert!(started.elapsed() >= FIRST_TTL + Duration::from_secs(1), "{:?}", started.elapsed());
+    }
+
+    /// Until its first renewal, a session lasted 5 s whatever its lease did. A lock with a long TTL was given up during
+    /// a restart, and one with a short TTL was not reported as lost when it expired.
+    #[tokio::test]
+    async fn a_session_that_was_never_renewed_lasts_as_long_as_its_lease() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoints = vec![listener.local_addr().unwrap().to_string()];
+        let config = Config { endpoints, dial_timeout: Duration::from_secs(3600), ..Config::default() };
+        let client = Client::connect(config).await.unwrap();
+        let grant = async {
+            let mut server = accept(&listener, &[]).await;
+            next_frame(&mut server, HEADERS).await;
+            let granted = LeaseGrantResponse { id: 7, ttl: 7, ..Default::default() };
+            server.write_all(&response(1, &granted)).await.unwrap();
+            // An HPACK literal in trailers that end the stream.
+            server.write_all(&frame(HEADERS, 5, 1, b"\0\x0bgrpc-status\x010")).await.unwrap();
+            server
+        };
+        let started = Instant::now();
+        let (session, _server) = tokio::join!(Session::start(&client, 1), grant);
+        let session = session.unwrap();
+        tokio::time::timeout(Duration::from_secs(120), session.expired())
+            .await
+            .expect("it ends with the lease");
+        assert!(started.elapsed() >= Duration::from_secs(7), "{:?}", started.elapsed());
     }
 
     /// A renewal waited for its answer until the lease was over. Locks were lost when a firewall had dropped the
@@ -195,10 +251,8 @@ mod tests {
             let mut server = accept(&listener, &[]).await;
             next_frame(&mut server, HEADERS).await;
             next_frame(&mut server, HEADERS).await;
-            let renewed = LeaseKeepAliveResponse { id: 7, ttl: 10, header: None }.encode_to_vec();
-            let message = [&[0, 0, 0, 0, renewed.len() as u8][..], &renewed[..]].concat();
-            let second = [frame(HEADERS, 4, 3, &[0x88]), frame(0, 0, 3, &message)].concat();
-            server.write_all(&second).await.unwrap();
+            let renewed = LeaseKeepAliveResponse { id: 7, ttl: 10, header: None };
+            server.write_all(&response(3, &renewed)).await.unwrap();
             server
         };
         let (renewed, _server) = tokio::join!(renewals.next(), answer);
