@@ -606,7 +606,7 @@ mod tests {
 
     use super::*;
     use crate::client::Config;
-    use crate::connection::tests::{HEADERS, RST_STREAM, accept, frame, next};
+    use crate::connection::tests::{HEADERS, RST_STREAM, accept, field, frame, next};
     use crate::watch::Outgoing;
 
     /// A client, and its server in the hands of the test.
@@ -620,9 +620,6 @@ mod tests {
 
     /// An answer that is only an error.
     fn refusal(call: u32, error: ErrorCode) -> Vec<u8> {
-        let field = |name: &str, value: &str| {
-            [&[0, name.len() as u8][..], name.as_bytes(), &[value.len() as u8], value.as_bytes()].concat()
-        };
         let code = field("grpc-status", &error.code().to_string());
         frame(HEADERS, 5, call, &[vec![0x88], code, field("grpc-message", error.message())].concat())
     }

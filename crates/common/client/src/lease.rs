@@ -179,7 +179,7 @@ mod tests {
     use super::*;
     use crate::client::Config;
     use crate::concurrency::Session;
-    use crate::connection::tests::{HEADERS, accept, frame, next as next_frame};
+    use crate::connection::tests::{HEADERS, accept, field, frame, next as next_frame};
 
     /// The frames that begin a response on a stream, with one short message.
     fn response(stream: u32, message: &impl Message) -> Vec<u8> {
@@ -225,8 +225,7 @@ mod tests {
             next_frame(&mut server, HEADERS).await;
             let granted = LeaseGrantResponse { id: 7, ttl: 7, ..Default::default() };
             server.write_all(&response(1, &granted)).await.unwrap();
-            // An HPACK literal in trailers that end the stream.
-            server.write_all(&frame(HEADERS, 5, 1, b"\0\x0bgrpc-status\x010")).await.unwrap();
+            server.write_all(&frame(HEADERS, 5, 1, &field("grpc-status", "0"))).await.unwrap();
             server
         };
         let started = Instant::now();

@@ -24,6 +24,11 @@ pub(crate) fn frame(kind: u8, flags: u8, call: u32, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
+/// A short header field, as an HPACK literal.
+pub(crate) fn field(name: &str, value: &str) -> Vec<u8> {
+    [&[0, name.len() as u8][..], name.as_bytes(), &[value.len() as u8], value.as_bytes()].concat()
+}
+
 /// Accepts a connection as a server with these settings, and leaves its other end to the test.
 pub(crate) async fn accept(listener: &TcpListener, settings: &[u8]) -> TcpStream {
     let (mut server, _) = listener.accept().await.unwrap();
