@@ -1,4 +1,5 @@
-# Runs docs/fix/disaster-recovery.md as printed, twice in a row. The application keeps its first certificate throughout.
+# Runs docs/fix/restore-setup.md and the promotion in docs/operate/standby.md, twice in a row. The application keeps its first
+# certificate throughout.
 . "$(dirname "$0")/lib.sh"
 
 app() { on "$1" ". app/client.env; ETCDCTL_ENDPOINTS=https://10.0.0.$1:2379 etcdctl --command-timeout 20s ${*:2}"; }
@@ -31,7 +32,8 @@ follow_and_lose_all_hosts() {
   wipe
 }
 
-join_others() { for n in 2 3; do on $n "etcdctl setup join cluster.join --address 10.0.0.$n $*" < key | tee output; done; }
+join_host() { on "$1" "etcdctl setup join cluster.join --address 10.0.0.$1 ${*:2}" < key | tee output; }
+join_others() { for n in 2 3; do join_host $n "$@"; done; }
 
 check_restored() {
   check grep 'The cluster has 3 voters and tolerates 1 failure' output
@@ -45,8 +47,11 @@ for n in 1 2 3; do on $n 'ln -s /run/dist/mainstay-etcd_*.deb .'; done
 for n in 1 2 3; do on $n 'systemctl set-environment ETCD_AUTOPILOT_PROMOTE_AFTER=1s'; done
 run_page deploy/production.md
 share app
-run_page fix/disaster-recovery.md
-run_page fix/disaster-recovery.md
+run_page fix/restore-setup.md
+run_page operate/standby.md
+# The old hosts have now been restored before, so their command needs the flag that its error advises.
+run_page fix/restore-setup.md 's/--restore .backups --move-existing-data/& --restore-again/'
+run_page operate/standby.md
 
 # The other two hosts are cut off during a restore, and come back with quorum. Then one of them loses its data.
 back_up_and_damage

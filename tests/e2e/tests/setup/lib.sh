@@ -38,6 +38,7 @@ share() {
   grep '^AGE-SECRET-KEY' output | tee "$1.key" > key || true
 }
 
+# run_page PAGE [SED_SCRIPT]
 # Runs the blocks of a page that follow `<!-- hosts: N... -->` on those hosts, and its `<!-- hosts-test: COMMAND -->` here.
 run_page() {
   local line hosts='' block n
@@ -55,5 +56,5 @@ run_page() {
         ;;
       *) block+=$line$'\n' ;;
     esac
-  done 3< "$repository/docs/$1"
+  done 3<<< "$(sed "${2:-}" "$repository/docs/$1")"
 }

@@ -249,7 +249,7 @@ rotate_without_host_5() {
 # client_works CERTIFICATES HOST
 client_works() { curl -fsS --noproxy '*' --cacert app/ca.crt --cert "$1/client.crt" --key "$1/client.key" "https://${address[$2]}:2379/version"; }
 
-restoration() { manual "$1" fix/disaster-recovery.md 'Restore onto the old hosts' "${@:2}"; }
+restoration() { manual "$1" fix/restore-setup.md 'Restore onto the old hosts' "${@:2}"; }
 
 # Writes continue after the backup has stopped, so the clients have seen keys that the restore takes away.
 restore() {
@@ -259,7 +259,7 @@ restore() {
   on 4 'systemctl stop etcd-backup'
   passed 'stopped the backup'
   for n in go kubernetes; do before_restore[$n]=$(wc -l < $n/acknowledged); done
-  manual_says fix/disaster-recovery.md 'kube-apiserver needs no restart'
+  manual_says fix/restore-setup.md 'kube-apiserver needs no restart'
   on 4 "tar c -C $REPOSITORY ." | on 2 'mkdir /backups; tar x -C /backups'
   for n in "${members[@]}"; do restoration "$n" 1; done
   restoration 2 2 10.0.0.1=10.0.0.2
