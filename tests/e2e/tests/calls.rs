@@ -277,7 +277,7 @@ fn small_member(scratch: &Path, keys: usize) -> Option<Member> {
     Some(member)
 }
 
-/// Checks for three seconds that a [`small_member`] stays below the level Full of `docs/reference/limits.md`. Up to that
+/// Checks for three seconds that a [`small_member`] stays below the level Full of `docs/internals/memory.md`. Up to that
 /// level, it serves the first read of each connection.
 fn assert_memory_is_not_full(member: &Member) {
     const FULL_MIB: u64 = SMALL_MACHINE_MIB * 15 / 16;

@@ -1,4 +1,4 @@
-//! The thresholds of memory pressure. `docs/reference/limits.md` has their effects in one table.
+//! The thresholds of memory pressure. `docs/internals/memory.md` has their effects in one table.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn the_manual_lists_every_level_with_its_threshold() {
-        let (manual, budget) = (include_str!("../../../../docs/reference/limits.md"), Budget::new(1 << 30));
+        let (manual, budget) = (include_str!("../../../../docs/internals/memory.md"), Budget::new(1 << 30));
         let levels = [Level::Tight, Level::Scarce, Level::Critical, Level::Full];
         let rows = levels.map(|level| (format!("{level:?}"), budget.threshold(level)));
         let pressures =
