@@ -30,6 +30,8 @@ pub enum Rejection {
     LeaseExpired,
     /// It exceeds the request size limit of the server or the client.
     TooLarge,
+    /// An undo restored it after a later deletion, and has taken that write back.
+    Deleted,
 }
 
 impl fmt::Display for Rejection {
@@ -38,7 +40,47 @@ impl fmt::Display for Rejection {
             Rejection::Modified => "it was modified after the comparison",
             Rejection::LeaseExpired => "its lease has expired",
             Rejection::TooLarge => "it exceeds --max-request-bytes of the server or of etcdctl",
+            Rejection::Deleted => "another client created and deleted it during the undo",
         })
+    }
+}
+
+/// Is called for each key that is rejected.
+pub type OnRejection = fn(&[u8], Rejection);
+
+/// What was written.
+#[derive(Default)]
+pub struct Applied {
+    /// The number of keys that the cluster lacked.
+    pub created: usize,
+    /// The number of keys that were replaced.
+    pub overwritten: usize,
+    /// The number of keys that were deleted.
+    pub deleted: usize,
+    /// Those of the transactions, as far as they were confirmed.
+    pub revisions: Revisions,
+    /// The number of keys whose lease expired after the comparison.
+    pub expired: usize,
+    /// The number of keys that were rejected for another reason.
+    pub rejected: usize,
+    /// The error that stopped the work early.
+    pub failure: Option<Error>,
+}
+
+/// Writes the keys that a plan marks for it.
+pub async fn apply(cluster: Cluster<'_>, stored: &Stored, plan: &Plan, on_rejection: OnRejection) -> Applied {
+    let mut writer = Writer::new(cluster, stored, plan);
+    loop {
+        let next = writer.next_rejection().await;
+        writer.progress.clear();
+        let Ok(Some((write, rejection))) = next else {
+            return Applied { failure: next.err(), ..writer.applied };
+        };
+        on_rejection(&write.stored.key, rejection);
+        match rejection {
+            Rejection::LeaseExpired => writer.applied.expired += 1,
+            _ => writer.applied.rejected += 1,
+        }
     }
 }
 
@@ -55,8 +97,7 @@ enum Setback {
     TooManyOps,
 }
 
-/// Writes the keys that a plan marks for it.
-pub struct Writer<'a> {
+struct Writer<'a> {
     cluster: Cluster<'a>,
     stored: &'a Stored,
     writes: Box<dyn Iterator<Item = Result<Difference, Error>> + 'a>,
@@ -68,19 +109,11 @@ pub struct Writer<'a> {
     /// The length of the next batch.
     window: usize,
     progress: Progress,
-    /// The number of keys that the cluster lacked.
-    pub created: usize,
-    /// The number of keys that were replaced.
-    pub overwritten: usize,
-    /// The number of keys that were deleted.
-    pub deleted: usize,
-    /// Those of its transactions, as far as they were confirmed.
-    pub revisions: Revisions,
+    applied: Applied,
 }
 
 impl<'a> Writer<'a> {
-    /// Writes nothing yet.
-    pub fn new(cluster: Cluster<'a>, stored: &'a Stored, plan: &'a Plan) -> Writer<'a> {
+    fn new(cluster: Cluster<'a>, stored: &'a Stored, plan: &'a Plan) -> Writer<'a> {
         let writes = plan.differences().filter(|next| next.as_ref().map_or(true, Difference::is_write));
         let mut progress = Progress::counting("writing", "keys");
         progress.of(plan.writes() as u64);
@@ -94,21 +127,12 @@ impl<'a> Writer<'a> {
             bytes_max: TXN_BYTES,
             window: TXN_OPS,
             progress,
-            created: 0,
-            overwritten: 0,
-            deleted: 0,
-            revisions: Revisions::default(),
+            applied: Applied::default(),
         }
     }
 
     /// Writes up to the next key that is rejected, and returns that. `None` when all keys are done.
-    pub async fn next_rejection(&mut self) -> Result<Option<(Difference, Rejection)>, Error> {
-        let result = self.write().await;
-        self.progress.clear();
-        result
-    }
-
-    async fn write(&mut self) -> Result<Option<(Difference, Rejection)>, Error> {
+    async fn next_rejection(&mut self) -> Result<Option<(Difference, Rejection)>, Error> {
         loop {
             // The batches that are still in flight may take effect, so they are counted even after an error.
             let (mut failed, mut outcome) = (Vec::new(), Ok(None));
@@ -168,11 +192,11 @@ impl<'a> Writer<'a> {
     fn count(&mut self, batch: Batch) -> Option<Batch> {
         let Ok(TxnResponse { succeeded: true, header, .. }) = batch.response else { return Some(batch) };
         let count = |action| batch.writes.iter().filter(|write| write.action() == action).count();
-        self.created += count(Action::Create);
-        self.overwritten += count(Action::Overwrite);
-        self.deleted += count(Action::Delete);
+        self.applied.created += count(Action::Create);
+        self.applied.overwritten += count(Action::Overwrite);
+        self.applied.deleted += count(Action::Delete);
         let revision = header.unwrap_or_default().revision;
-        self.revisions.insert(revision..=revision);
+        self.applied.revisions.insert(revision..=revision);
         self.progress.add(batch.writes.len() as u64);
         None
     }

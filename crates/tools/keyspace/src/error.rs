@@ -7,6 +7,7 @@ use cli::Exit;
 
 use crate::cluster::is_too_large;
 use crate::export;
+use crate::revisions::Revisions;
 use crate::undo::Obstacle;
 
 /// An error of this crate.
@@ -39,6 +40,8 @@ pub enum Error {
     },
     /// An undo is not possible.
     Undo(Obstacle),
+    /// An undo has restored keys, but these revisions were compacted before it had searched them for later deletions.
+    Unchecked(Revisions),
 }
 
 impl From<client::Error> for Error {
@@ -98,6 +101,11 @@ impl fmt::Display for Error {
                 )
             }
             Error::Undo(obstacle) => write!(f, "nothing was changed: {obstacle}"),
+            Error::Unchecked(revisions) => write!(
+                f,
+                "the keys were written, but the cluster compacted revisions {revisions} before the undo had checked \
+                 them. If another client created and deleted a restored key in them, delete that key again"
+            ),
             Error::Diverged(revision) => write!(
                 f,
                 "the backup and the cluster differ at revision {revision}, so they have different histories. \

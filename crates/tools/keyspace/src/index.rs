@@ -29,6 +29,9 @@ pub struct Entry {
     /// For an undo, the `mod_revision` that the range has left, or 0 after a deletion. `None` if a later change is known.
     #[prost(int64, optional, tag = "7")]
     pub(crate) guard: Option<i64>,
+    /// For an undo, whether the key was deleted after its first change, in a revision that is not undone.
+    #[prost(bool, tag = "8")]
+    pub is_deleted_later: bool,
     /// The lease ID, or 0.
     #[prost(int64, tag = "5")]
     pub lease: i64,

@@ -197,7 +197,8 @@ fn compare(
         return Ok(Some(Difference { stored: entry, live: None, action: action.into() }));
     };
     let is_lease_equal = rules.leases == Leases::Retained || kv.lease == entry.lease;
-    if !entry.is_tombstone && is_lease_equal && kv.value == stored.value(&entry)? {
+    // A key that is back after a later deletion is listed, because an interrupted undo may have restored it wrongly.
+    if !entry.is_tombstone && !entry.is_deleted_later && is_lease_equal && kv.value == stored.value(&entry)? {
         return Ok(None);
     }
     if rules.leases == Leases::Retained && entry.lease == 0 {

@@ -97,6 +97,7 @@ impl Stored {
                 offset: record.revision.sub.cast_unsigned(),
                 is_tombstone: record.is_tombstone,
                 guard: None,
+                is_deleted_later: false,
                 lease: kv.lease,
                 value_size: kv.value.len() as u64,
             })

@@ -1,16 +1,20 @@
 //! `undo`, against a model and on the incident for which it exists.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::ops::RangeInclusive;
 use std::process::Stdio;
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
 
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::{
     DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp,
     TxnRequest,
 };
-use harness::{Killed, ours};
+use harness::{Killed, Output, PATIENCE, ours};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
@@ -45,11 +49,65 @@ fn transact(site: &Site, requests: impl IntoIterator<Item = Request>) {
     site.store.call(TxnRequest { success, ..TxnRequest::default() });
 }
 
+fn key_name(key: u8) -> String {
+    format!("/m/{}/{key}", key % 3)
+}
+
+fn create_and_delete(site: &Site, key: &str) {
+    site.store.put([(key, "later")]);
+    site.store.call(DeleteRangeRequest { key: key.to_owned().into(), ..Default::default() });
+}
+
+/// Forwards what a client sends. A guarded write under `/m/` waits for the test, which may also drop it.
+fn forward(mut client: &TcpStream, mut server: &TcpStream, held: &mpsc::Sender<mpsc::Sender<bool>>) {
+    let mut buffer = vec![0; 1 << 16];
+    while let Ok(len @ 1..) = client.read(&mut buffer) {
+        // The target `MOD` and the key of a comparison, as protobuf.
+        let is_write = buffer[..len].windows(7).any(|it| matches!(it, [0x10, 2, 0x1a, _, b'/', b'm', b'/']));
+        let (verdict, awaited) = mpsc::channel();
+        let may_pass = !is_write || (held.send(verdict).is_ok() && awaited.recv() == Ok(true));
+        if !may_pass || server.write_all(&buffer[..len]).is_err() {
+            break;
+        }
+    }
+    drop(server.shutdown(Shutdown::Both));
+}
+
+/// Runs an undo, whose process ID is in the file `pid`. `before_write` is called with the number of each of its writes,
+/// from 0, and returns whether the member receives that.
+fn run_with_races(site: &Site, undo: &str, mut before_write: impl FnMut(usize) -> bool) -> Output {
+    let (listener, member) = (TcpListener::bind("127.0.0.1:0").unwrap(), site.member.endpoint());
+    let mut command = site.command(&format!("echo $$ > pid; exec {undo}"));
+    command.env("ETCDCTL_ENDPOINTS", listener.local_addr().unwrap().to_string());
+    let (held, writes) = mpsc::channel();
+    thread::spawn(move || {
+        for client in listener.incoming() {
+            let (client, server, held) = (client.unwrap(), harness::connect(&member), held.clone());
+            let (mut from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
+            thread::spawn(move || io::copy(&mut from, &mut to).and_then(|_| to.shutdown(Shutdown::Both)));
+            thread::spawn(move || forward(&client, &server, &held));
+        }
+    });
+    let (running, mut count) = (thread::spawn(move || harness::output(&mut command, PATIENCE)), 0);
+    while !running.is_finished() {
+        if let Ok(verdict) = writes.recv_timeout(Duration::from_millis(10)) {
+            verdict.send(before_write(count)).unwrap();
+            count += 1;
+        }
+    }
+    let (output, text) = (running.join().unwrap(), |bytes| String::from_utf8(bytes).unwrap());
+    Output {
+        code: output.status.code().unwrap_or(-1),
+        stdout: text(output.stdout),
+        stderr: text(output.stderr),
+    }
+}
+
 /// Few keys and values, so that keys return, and so do their states.
 fn write_randomly(site: &Site, random: &mut SmallRng, leases: &[i64]) {
     let keys: BTreeSet<u8> = (0..random.random_range(1..=3)).map(|_| random.random_range(0..12)).collect();
     let request = |key: u8| {
-        let key = format!("/m/{}/{key}", key % 3).into();
+        let key = key_name(key).into();
         if random.random_bool(0.35) {
             return Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() });
         }
@@ -69,6 +127,9 @@ fn model(states: &[State], ranges: &[RangeInclusive<i64>]) -> (State, bool) {
         let changes: Vec<usize> = changes.skip_while(|at| !is_undone(at)).collect();
         let Some(before) = changes.first().map(|first| states[first - 1].get(key)) else { continue };
         if content(before) == content(expected.get(key)) {
+            // A key that is back after a later deletion may have been restored by an interrupted undo.
+            let is_later_deletion = |at: &usize| !is_undone(at) && !states[*at].contains_key(key);
+            is_complete &= before.is_none() || !changes.iter().any(is_later_deletion);
             continue;
         }
         if !changes.iter().all(is_undone) || before.is_some_and(|version| version.lease > LASTING_LEASE) {
@@ -118,8 +179,19 @@ fn an_undo_agrees_with_a_model_and_can_be_repeated_and_undone() {
                 ranges.iter().map(|it| format!("--rev {}-{} ", it.start(), it.end())).collect::<Vec<_>>();
             let command = format!("etcdctl undo /m/ --prefix {} {source} --yes", list.concat());
 
-            states.extend((states.len() as i64 + 1..=site.store.revision()).map(|at| state(&site, at)));
-            let ((expected, is_complete), output) = (model(&states, &ranges), site.run(&command));
+            // The model sees every write of another client, including those after the undo has planned.
+            let mut last = site.store.revision();
+            let output = run_with_races(&site, &command, |write| {
+                if write == 0 {
+                    let present = state(&site, 0);
+                    let absent = (0..12).map(key_name).filter(|key| !present.contains_key(key.as_bytes()));
+                    absent.filter(|_| random.random_bool(0.5)).for_each(|key| create_and_delete(&site, &key));
+                    last = site.store.revision();
+                }
+                true
+            });
+            states.extend((states.len() as i64 + 1..=last).map(|at| state(&site, at)));
+            let (expected, is_complete) = model(&states, &ranges);
             assert_eq!(output.code, i32::from(!is_complete), "seed {seed}: {command}: {output:?}");
             assert_same_content(&state(&site, 0), &expected, &command);
 
@@ -235,6 +307,73 @@ fn a_key_that_is_written_and_deleted_during_the_prompt_stays_deleted() {
     assert_eq!(running.0.wait().unwrap().code(), Some(1));
     assert!(lines.any(|line| line.contains("keep       \"/m/a\"")));
     assert!(site.store.keys_at(0).into_keys().eq([b"/m/b"]));
+}
+
+const RESTORE_BOTH: &str = "etcdctl undo --prefix /m/ --rev 3 --yes";
+
+/// Revision 3 deletes `/m/a` and `/m/b`.
+fn with_two_deleted_keys(server: &harness::Binaries) -> Site {
+    let site = Site::start(server, &[]);
+    site.store.put([("/m/a", "old"), ("/m/b", "old")]);
+    site.run("etcdctl del --prefix /m/").ok();
+    site
+}
+
+/// The guard "the key does not exist" held again, so the key was restored, with exit code 0.
+#[test]
+fn a_key_that_is_written_and_deleted_during_the_undo_stays_deleted() {
+    for server in servers() {
+        let site = with_two_deleted_keys(&server);
+        let output = run_with_races(&site, RESTORE_BOTH, |write| {
+            if write == 0 {
+                create_and_delete(&site, "/m/a");
+            }
+            true
+        });
+        assert!(output.code == 1 && output.stdout.contains("skipped    \"/m/a\" (another"), "{output:?}");
+        assert!(output.stdout.contains("1 restored") && output.stdout.contains("--rev=6-7"), "{output:?}");
+        site.fails(RESTORE_BOTH, 1, "1 key changed again");
+        assert!(site.store.keys_at(0).into_keys().eq([b"/m/b"]));
+    }
+}
+
+#[test]
+fn a_put_wins_against_the_repeated_deletion_of_an_undo() {
+    let site = with_two_deleted_keys(&ours());
+    let output = run_with_races(&site, RESTORE_BOTH, |write| {
+        match write {
+            0 => create_and_delete(&site, "/m/a"),
+            _ => _ = site.store.put([("/m/a", "latest")]),
+        }
+        true
+    });
+    assert_eq!(output.code, 1, "{output:?}");
+    assert_eq!(site.store.keys_at(0)[&b"/m/a"[..]], b"latest");
+}
+
+#[test]
+fn a_deletion_that_a_killed_undo_has_overwritten_is_listed_by_the_next() {
+    let site = with_two_deleted_keys(&ours());
+    run_with_races(&site, RESTORE_BOTH, |write| {
+        match write {
+            0 => create_and_delete(&site, "/m/a"),
+            _ => drop(site.run("kill -9 $(cat pid)").ok()),
+        }
+        write == 0
+    });
+    let listed = site.fails(RESTORE_BOTH, 1, "1 key changed again");
+    assert!(listed.contains("\"/m/a\" (deleted later, and written again at revision 6 "), "{listed}");
+}
+
+#[test]
+fn a_compaction_during_an_undo_is_no_success() {
+    let site = with_two_deleted_keys(&ours());
+    let output = run_with_races(&site, RESTORE_BOTH, |_| {
+        create_and_delete(&site, "/m/a");
+        site.run("etcdctl compaction 5").ok();
+        true
+    });
+    assert!(output.code == 1 && output.stderr.contains("compacted revisions 4-5 before"), "{output:?}");
 }
 
 #[test]

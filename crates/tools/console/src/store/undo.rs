@@ -1,6 +1,6 @@
 //! Plans an undo, and carries it out, with the code of `etcdctl undo`.
 
-use keyspace::apply::Writer;
+use keyspace::apply::Applied;
 use keyspace::changes::Executor;
 use keyspace::cluster::{Cluster, Consistency};
 use keyspace::plan::{Action, Difference};
@@ -30,13 +30,6 @@ pub(crate) struct Report {
     pub(crate) applied: Option<Applied>,
 }
 
-pub(crate) struct Applied {
-    pub(crate) written: usize,
-    pub(crate) revisions: Revisions,
-    /// The error that stopped the writes early.
-    pub(crate) failure: Option<keyspace::Error>,
-}
-
 /// Applying plans again. That can only leave out keys of the review, because the revisions are in the past.
 pub(crate) async fn run(
     store: &Store,
@@ -61,24 +54,10 @@ pub(crate) async fn run(
             unwritten_total: plan.count(Action::Keep) + plan.count(Action::SkipMissingLease),
             changes_objects,
             quota_warning,
-            applied: (may_write && step == Step::Apply).then(|| executor.block_on(apply(cluster, &undo))),
+            // The rejected keys are listed by the next review.
+            applied: (may_write && step == Step::Apply)
+                .then(|| undo.apply(executor, cluster, &prefix, |_, _| {})),
         })
     };
     store.blocking(work).await
-}
-
-async fn apply(cluster: Cluster<'_>, undo: &Undo) -> Applied {
-    let mut writer = Writer::new(cluster, &undo.states, &undo.plan);
-    let failure = loop {
-        // The caller finds the rejected keys in the difference to the plan.
-        match writer.next_rejection().await {
-            Ok(Some(_)) => {}
-            end => break end.err(),
-        }
-    };
-    Applied {
-        written: writer.created + writer.overwritten + writer.deleted,
-        revisions: writer.revisions,
-        failure,
-    }
 }

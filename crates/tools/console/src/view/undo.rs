@@ -1,5 +1,6 @@
 //! The review of an undo, and its result.
 
+use keyspace::apply::Applied;
 use keyspace::plan::Action;
 use keyspace::revisions::Revisions;
 use keyspace::summary::Tally;
@@ -10,7 +11,7 @@ use crate::action::command;
 use crate::app::{App, Visit};
 use crate::error::Error;
 use crate::params::Link;
-use crate::store::undo::{self, Applied, Report, Step};
+use crate::store::undo::{self, Report, Step};
 use crate::ui::layout::Page;
 use crate::ui::{self, Tone, card, empty, notice, text, units};
 
@@ -98,13 +99,20 @@ fn confirmation(app: &App, report: &Report, here: &Link) -> Markup {
 }
 
 fn result(app: &App, prefix: &[u8], report: &Report, applied: &Applied) -> Markup {
-    let missed = report.writes - applied.written;
-    let tone = if missed + report.unwritten_total == 0 { Tone::Good } else { Tone::Warning };
+    let written = applied.created + applied.overwritten + applied.deleted;
+    let missed = report.writes - written;
+    let tone = if missed + report.unwritten_total == 0 && applied.failure.is_none() {
+        Tone::Good
+    } else {
+        Tone::Warning
+    };
     notice(
         tone,
         html! {
-            p { strong { "Changed " (units::plural(applied.written as u64, "key")) "." } }
-            @if let Some(failure) = &applied.failure {
+            p { strong { "Changed " (units::plural(written as u64, "key")) "." } }
+            @if let Some(failure @ keyspace::Error::Unchecked(_)) = &applied.failure {
+                p { "Warning: " (failure) "." }
+            } @else if let Some(failure) = &applied.failure {
                 p { "The undo is incomplete: " (text::inline(failure.to_string().as_bytes())) ". Reload this page to repeat it." }
             } @else if missed > 0 {
                 p { (units::plural(missed as u64, "key")) " could not be written. Reload this page to list the keys that have changed again." }

@@ -158,8 +158,8 @@ async fn apply(
     plan: &Plan,
     source: &str,
 ) -> Outcome {
-    let applied = write::apply(cluster, stored, plan).await?;
-    out(applied.summary("Imported", source))?;
+    let applied = keyspace::apply::apply(cluster, stored, plan, write::print_rejection).await;
+    out(write::summary(&applied, "Imported", source))?;
     if let Some(failure) = applied.failure {
         return Err(Exit::error(format!(
             "the import is incomplete: {failure}. Run the command again to import the remaining keys"

@@ -5,9 +5,10 @@ use backup::restore::target::Wanted;
 use backup::restore::warn;
 use cli::text::counted;
 use cli::{BAD_FEATURE, Command, Exit, Flag, Invocation, Kind, Outcome, out};
+use keyspace::Error;
+use keyspace::apply::Applied;
 use keyspace::changes::{Executor, SnapshotFile};
-use keyspace::cluster::Cluster;
-use keyspace::plan::Action;
+use keyspace::plan::{Action, Plan};
 use keyspace::revisions::Revisions;
 use keyspace::undo::{Files, Identity, Request, Undo};
 
@@ -126,7 +127,9 @@ fn undo(invocation: &Invocation, session: &Session, request: Request<'_>) -> Out
                 is_confirmed = confirm(&undo)?;
             }
         }
-        runtime.block_on(execute(invocation, cluster, &undo, is_confirmed))
+        let applied = (is_confirmed && undo.plan.writes() > 0)
+            .then(|| undo.apply(Executor::Own(runtime), cluster, request.prefix, write::print_rejection));
+        print_result(invocation, &undo.plan, applied)
     })
 }
 
@@ -160,22 +163,28 @@ fn print_plan(invocation: &Invocation, request: Request<'_>, undo: &Undo) -> Out
     Ok(())
 }
 
-async fn execute(invocation: &Invocation, cluster: Cluster<'_>, undo: &Undo, is_confirmed: bool) -> Outcome {
-    let plan = &undo.plan;
+fn print_result(invocation: &Invocation, plan: &Plan, applied: Option<Applied>) -> Outcome {
     let (mut kept, mut expired) = (plan.count(Action::Keep), plan.count(Action::SkipMissingLease));
     if plan.writes() == 0 {
         out("There is nothing to write.\n")?;
-    } else if is_confirmed {
-        let applied = write::apply(cluster, &undo.states, plan).await?;
-        let write::Applied { created, overwritten, deleted, revisions, .. } = &applied;
+    } else if let Some(applied) = applied {
+        let Applied { created, overwritten, deleted, revisions, .. } = &applied;
         out(format!("{created} restored, {overwritten} reverted, {deleted} deleted\n"))?;
         if revisions.span().is_some() {
             out(format!("To take this back, run:\n  {}\n", command(invocation, revisions, Source::Cluster)))?;
         }
-        if let Some(failure) = applied.failure {
-            return Err(Exit::error(format!(
-                "the undo is incomplete, and its last writes may have taken effect: {failure}. Run the command again"
-            )));
+        match applied.failure {
+            None => {}
+            // Another run cannot check these revisions either.
+            Some(failure @ Error::Unchecked(_)) => {
+                write::print_unwritten(plan, WORDS)?;
+                return Err(failure.into());
+            }
+            Some(failure) => {
+                return Err(Exit::error(format!(
+                    "the undo is incomplete, and its last writes may have taken effect: {failure}. Run the command again"
+                )));
+            }
         }
         (kept, expired) = (kept + applied.rejected, expired + applied.expired);
     }

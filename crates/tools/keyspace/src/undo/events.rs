@@ -108,7 +108,11 @@ impl Changed<'_> {
                 let range = self.revisions.range_of(position);
                 let guard = range.map(|_| if is_tombstone { 0 } else { position });
                 found = match found {
-                    Some(found) => Some(Entry { guard: found.guard.and(guard), ..found }),
+                    Some(found) => Some(Entry {
+                        guard: found.guard.and(guard),
+                        is_deleted_later: found.is_deleted_later || (is_tombstone && range.is_none()),
+                        ..found
+                    }),
                     None => range.map(|range| Entry {
                         key,
                         position: range.start() - 1,

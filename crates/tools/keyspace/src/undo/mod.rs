@@ -1,13 +1,15 @@
-//! Plans how to take back the changes that some revisions made under a prefix.
+//! Takes back the changes that some revisions made under a prefix.
 //!
 //! Invariants:
 //! 1. A key gets the state that it had just before its first change in those revisions.
 //! 2. It is written only if all of its changes since then are in those revisions. The history shows that up to the
 //!    revision at which it was read, and the key's `mod_revision` from then on.
 //! 3. Nothing is planned unless every state that it needs was read.
+//! 4. An absent key has no `mod_revision`, so its history is read again after it was restored.
 //!
-//! Reading order: this file, `events.rs`, `provenance.rs`.
+//! Reading order: this file, `events.rs`, `deletions.rs`, `provenance.rs`.
 
+mod deletions;
 mod events;
 mod provenance;
 
@@ -21,6 +23,7 @@ use kubernetes::Encoding;
 
 use self::events::Events;
 pub use self::provenance::Identity;
+use crate::apply::{Applied, OnRejection, apply};
 use crate::changes::{Archive, Executor, Item, Live, Query, Repository, Selection, state_from};
 use crate::cluster::Cluster;
 use crate::index::{Builder, Index};
@@ -112,7 +115,7 @@ pub struct Request<'a> {
     pub files: Option<Files<'a>>,
 }
 
-/// A plan for [`crate::apply::Writer`].
+/// The plan of an undo.
 pub struct Undo {
     /// The earlier state of each key that the revisions changed.
     pub states: Stored,
@@ -178,8 +181,8 @@ impl Undo {
         Ok(Undo { states, plan, unsearched, gaps, read_up_to: header.revision })
     }
 
-    /// Keeps the keys that were deleted since the plan was made, because no comparison shows that an absent key has
-    /// existed meanwhile. Returns whether it has planned again.
+    /// Keeps the keys that were deleted since the plan was made, which [`Undo::apply`] would restore for a moment.
+    /// Returns whether it has planned again.
     pub fn update(
         &mut self,
         executor: Executor<'_>,
@@ -205,6 +208,23 @@ impl Undo {
             self.plan = executor.block_on(Plan::new(cluster, &self.states, RULES))?;
         }
         Ok(is_outdated)
+    }
+
+    /// Writes the keys. One whose restore turns out to follow a later deletion is deleted again, and counts as rejected.
+    pub fn apply(
+        &self,
+        executor: Executor<'_>,
+        cluster: Cluster<'_>,
+        prefix: &[u8],
+        on_rejection: OnRejection,
+    ) -> Applied {
+        let mut applied = executor.block_on(apply(cluster, &self.states, &self.plan, on_rejection));
+        if let Some(query) = deletions::query(prefix, self.read_up_to, &applied)
+            && let Err(error) = deletions::repeat(executor, cluster, query, &mut applied, on_rejection)
+        {
+            applied.failure.get_or_insert(error);
+        }
+        applied
     }
 
     /// Whether it would write or delete an object of Kubernetes, which deletes objects whose owner is missing.

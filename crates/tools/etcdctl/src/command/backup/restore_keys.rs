@@ -93,8 +93,8 @@ async fn restore(session: &Session, source: &Source, prefix: &[u8]) -> Outcome {
     if !write::confirm(invocation, cluster, &plan).await? {
         return Ok(());
     }
-    let applied = write::apply(cluster, &source.keys, &plan).await?;
-    out(applied.summary("Restored", &source.description))?;
+    let applied = keyspace::apply::apply(cluster, &source.keys, &plan, write::print_rejection).await;
+    out(write::summary(&applied, "Restored", &source.description))?;
     match (applied.failure, applied.rejected) {
         (Some(failure), _) => Err(Exit::error(format!(
             "the restore is incomplete: {failure}. Run the command again to restore the remaining keys"

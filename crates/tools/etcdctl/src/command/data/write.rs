@@ -1,4 +1,4 @@
-//! Shows a plan, asks for confirmation, and writes its keys, for `import`, `undo` and `backup restore --prefix`.
+//! Shows a plan, asks for confirmation, and reports its writes, for `import`, `undo` and `backup restore --prefix`.
 //!
 //! Keys and values can hold any bytes, so they are always printed quoted and escaped.
 
@@ -6,11 +6,9 @@ use cli::progress::Progress;
 use cli::text::{counted, shown_key};
 use cli::{Exit, Invocation, Outcome, err, out};
 use gotext::{quantity, quote};
-use keyspace::Error;
-use keyspace::apply::{Rejection, Writer};
+use keyspace::apply::{Applied, Rejection};
 use keyspace::cluster::Cluster;
 use keyspace::plan::{Action, Difference, ExistingKeys, PREVIEW_BYTES, Plan};
-use keyspace::revisions::Revisions;
 use keyspace::stored::Stored;
 use keyspace::summary::{Summary, Tally};
 
@@ -109,6 +107,10 @@ fn describe(difference: &Difference, words: Words) -> String {
     let state = match (difference.action(), live) {
         (Action::SkipMissingLease, _) => format!("lease {:016x} {missing_lease}", stored.lease),
         (Action::Keep, None) => format!("deleted later; {size} in the {origin}"),
+        (_, Some(live)) if stored.is_deleted_later => format!(
+            "deleted later, and written again at revision {} by a client or an interrupted undo",
+            live.mod_revision
+        ),
         (_, None) => format!("missing; {size} in the {origin}"),
         (_, Some(live)) => format!(
             "modified at revision {}; {} now, {size} in the {origin}{}",
@@ -166,50 +168,18 @@ pub(in crate::command) async fn confirm(
     Err(Exit::error("not confirmed, so nothing was changed; type yes at the prompt, or use --yes"))
 }
 
-/// What was written.
-#[derive(Default)]
-pub(in crate::command) struct Applied {
-    pub(in crate::command) created: usize,
-    pub(in crate::command) overwritten: usize,
-    pub(in crate::command) deleted: usize,
-    pub(in crate::command) revisions: Revisions,
-    /// Keys whose lease expired after the comparison.
-    pub(in crate::command) expired: usize,
-    /// Keys that were rejected for another reason.
-    pub(in crate::command) rejected: usize,
-    /// The error that stopped the writes early.
-    pub(in crate::command) failure: Option<Error>,
+pub(in crate::command) fn summary(applied: &Applied, verb: &str, source: &str) -> String {
+    let Applied { created, overwritten, .. } = applied;
+    let keys = counted(created + overwritten, "key");
+    format!("{verb} {keys} from {source}: {created} created, {overwritten} overwritten\n")
 }
 
-impl Applied {
-    pub(in crate::command) fn summary(&self, verb: &str, source: &str) -> String {
-        let Applied { created, overwritten, .. } = self;
-        let keys = counted(created + overwritten, "key");
-        format!("{verb} {keys} from {source}: {created} created, {overwritten} overwritten\n")
-    }
+pub(in crate::command) fn print_rejection(key: &[u8], rejection: Rejection) {
+    // The writes must not stop halfway for this. The summary that follows them reports the error.
+    drop(out(format!("! skipped    {} ({rejection})\n", quote(key))));
 }
 
-/// Writes the keys, and lists those that are rejected.
-pub(in crate::command) async fn apply(
-    cluster: Cluster<'_>,
-    stored: &Stored,
-    plan: &Plan,
-) -> Result<Applied, Exit> {
-    let (mut writer, mut applied) = (Writer::new(cluster, stored, plan), Applied::default());
-    applied.failure = loop {
-        let (write, rejection) = match writer.next_rejection().await {
-            Ok(Some(rejected)) => rejected,
-            end => break end.err(),
-        };
-        out(format!("! skipped    {} ({rejection})\n", quote(&write.stored.key)))?;
-        *(if rejection == Rejection::LeaseExpired { &mut applied.expired } else { &mut applied.rejected }) +=
-            1;
-    };
-    let Writer { created, overwritten, deleted, revisions, .. } = writer;
-    Ok(Applied { created, overwritten, deleted, revisions, ..applied })
-}
-
-/// The error for keys that [`apply`] has listed.
+/// The error for keys that [`print_rejection`] has listed.
 pub(in crate::command) fn not_written(count: usize) -> Exit {
     Exit::error(format!(
         "{} could not be written, as listed above. Run the command again to see the current differences",
