@@ -288,6 +288,8 @@ fn a_gap_that_ends_at_the_compaction_names_the_revisions_to_undo() {
     site.run("etcdctl put /m/a good && etcdctl backup bk --once").ok();
     site.run("etcdctl put /m/a bad && etcdctl del /m/a && etcdctl put /other 1").ok();
     site.run("etcdctl compaction 5 && etcdctl backup bk --once").ok();
+    let history = site.run("etcdctl history --prefix /m/ --backup bk").ok();
+    assert!(history.lines().any(|row| row.starts_with("3-5 ") && row.contains(" gap ")), "{history}");
     site.fails("etcdctl undo --prefix /m/ --backup bk --rev 3-4 --yes", 1, "with --rev 3-5");
     site.run("etcdctl undo --prefix /m/ --backup bk --rev 3-5 --yes").ok();
     assert_eq!(site.run("etcdctl get /m/a --print-value-only").ok(), "good\n");

@@ -125,8 +125,9 @@ impl View<'_, '_> {
         if self.has_only_deletions {
             return comparison.removed.as_ref().map_or(Ok(()), |removed| self.run(removed));
         }
-        let (first, last, after) = (*gap.revisions.start(), *gap.revisions.end(), comparison.after());
-        let heading = Heading { first, last, time: None, change: "gap", color: Color::Cyan };
+        // The row reaches up to the later state, because `undo` needs the states on both sides.
+        let (first, after) = (*gap.revisions.start(), comparison.after());
+        let heading = Heading { first, last: after, time: None, change: "gap", color: Color::Cyan };
         if self.listing.is_json {
             let mut json = heading.json(&[]);
             json.field("keys", comparison.differences).field("undo_revision", before);
