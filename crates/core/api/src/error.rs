@@ -258,18 +258,20 @@ pub struct Status {
     pub code: i32,
     /// The error text.
     pub message: Cow<'static, str>,
+    /// Set if this process could not parse the request. It is not sent.
+    pub malformed: Option<crate::wire::Malformed>,
 }
 
 impl Status {
     /// A status with any text.
     #[must_use]
     pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Status {
-        Status { code: code.number(), message: message.into() }
+        Status { code: code.number(), message: message.into(), malformed: None }
     }
 
     /// A status with a constant text, for constants.
     pub const fn fixed(code: Code, message: &'static str) -> Status {
-        Status { code: code.number(), message: Cow::Borrowed(message) }
+        Status { code: code.number(), message: Cow::Borrowed(message), malformed: None }
     }
 
     /// A status for an internal error that is not in the table: the code Unknown with the error's own text.
@@ -311,7 +313,7 @@ impl Status {
 
 impl From<ErrorCode> for Status {
     fn from(error: ErrorCode) -> Status {
-        Status { code: error.code(), message: Cow::Borrowed(error.message()) }
+        Status { code: error.code(), message: Cow::Borrowed(error.message()), malformed: None }
     }
 }
 

@@ -52,10 +52,8 @@ impl std::error::Error for Malformed {}
 impl From<Malformed> for crate::Status {
     /// The status that a client gets for a malformed request.
     fn from(error: Malformed) -> crate::Status {
-        crate::Status::new(
-            crate::error::Code::Internal,
-            format!("grpc: error unmarshalling request: {error}"),
-        )
+        let message = format!("grpc: error unmarshalling request: {error}");
+        crate::Status { malformed: Some(error), ..crate::Status::new(crate::error::Code::Internal, message) }
     }
 }
 

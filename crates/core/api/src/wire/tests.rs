@@ -90,7 +90,8 @@ fn malformed_is_what_go_calls_malformed() {
         crate::Status::from(Malformed::Wire),
         crate::Status {
             code: 13,
-            message: "grpc: error unmarshalling request: proto: cannot parse invalid wire-format data".into()
+            message: "grpc: error unmarshalling request: proto: cannot parse invalid wire-format data".into(),
+            malformed: Some(Malformed::Wire),
         }
     );
 }

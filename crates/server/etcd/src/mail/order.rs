@@ -122,7 +122,7 @@ impl Pipe {
                 Taken::Nothing => return ready.tell(),
                 Taken::Message(message) => ready.messages.push_back(message),
                 Taken::End(code, text) => {
-                    ready.end = Some(Status { code, message: text.into_string().into() });
+                    ready.end = Some(Status { code, message: text.into_string().into(), malformed: None });
                     return ready.tell();
                 }
             }
@@ -181,7 +181,7 @@ impl Pipes {
                 && let Taken::End(code, text) = connection.take(call)
             {
                 // A full pipe must not delay the status: until the caller has it, its response counts against no limit.
-                pipe.end(Status { code, message: text.into_string().into() });
+                pipe.end(Status { code, message: text.into_string().into(), malformed: None });
                 self.open.remove(&call);
             }
         }

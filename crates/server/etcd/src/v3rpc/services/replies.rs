@@ -200,7 +200,7 @@ pub(crate) fn deliver_done(cx: &mut Context, to: ReplyTo, done: Done, clients: &
         }
         Done::End(end) => {
             client.calls.remove(&to.stream);
-            let status = end.err().unwrap_or(Status { code: Code::Ok.number(), message: "".into() });
+            let status = end.err().unwrap_or(Status::fixed(Code::Ok, ""));
             replies.finish(to.stream, status.code, &status.message);
         }
     }
