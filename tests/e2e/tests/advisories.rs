@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use api::etcdserverpb as pb;
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::watch_request::RequestUnion;
-use e2e::raw::Raw;
+use e2e::raw::{self, Raw, flag, kind};
 use e2e::rpc::Link;
 use harness::{
     Authority, CLIENT, LOOPBACK, Member, Options, Owner, PATIENCE, Process, connect, free_port, lone_member,
@@ -184,7 +184,8 @@ fn a_rebound_name_reads_no_usage() {
     }
 }
 
-/// CVE-2018-16886: requests to the JSON API ran as the user that the server's own certificate names.
+/// CVE-2018-16886: requests to the JSON API ran as the user that the server's own certificate names. Until
+/// etcd-io/etcd#23150, those without an `Accept` header still did.
 #[test]
 fn json_requests_get_no_user_from_a_certificate() {
     let curl = Path::new("/usr/bin/curl");
@@ -387,6 +388,30 @@ async fn an_open_ended_watch_needs_the_whole_range() {
     }
 }
 
+/// etcd-io/etcd#23024: a `range_end` that was present but empty was authorized as one key, and served as all keys from it on.
+#[tokio::test]
+async fn an_explicitly_empty_range_end_selects_one_key() {
+    let (_dir, member) = start(&[]);
+    let login = pb::AuthenticateRequest { name: "alice".into(), password: "p".into() };
+    let token = enable_auth(&member).await.call(login).await.unwrap().token;
+    let call = |method: &str, request: &[u8]| {
+        let path = format!("/etcdserverpb.KV/{method}");
+        let headers = [raw::request_headers(&path), raw::field("token", token.as_bytes())].concat();
+        let mut connection = Raw::open(&member.endpoint());
+        assert!(connection.send(&raw::frame(kind::HEADERS, flag::END_HEADERS, 1, &headers)));
+        assert!(connection.send(&raw::frame(kind::DATA, flag::END_STREAM, 1, &raw::message(request))));
+        // The message follows gRPC's flag and length.
+        connection.wait_for(kind::DATA, PATIENCE).expect("the request is permitted").payload.split_off(5)
+    };
+    // Encoders omit an empty field, so the key `a` and its `range_end` are written by hand.
+    let range = b"\x0a\x01a\x12\x00";
+    assert_eq!(pb::RangeResponse::decode(&call("Range", range)[..]).unwrap().count, 1);
+    let txn = pb::TxnResponse::decode(&call("Txn", &[b"\x12\x07\x0a\x05", &range[..]].concat())[..]).unwrap();
+    let nested = &txn.responses[0].response;
+    assert!(matches!(nested, Some(pb::response_op::Response::ResponseRange(it)) if it.count == 1), "{txn:?}");
+    assert_eq!(pb::DeleteRangeResponse::decode(&call("DeleteRange", range)[..]).unwrap().deleted, 1);
+}
+
 /// CVE-2026-33186: grpc-go served a path without its leading slash, which rules for the method's usual path did not match.
 #[test]
 fn a_grpc_path_needs_its_leading_slash() {
@@ -404,7 +429,9 @@ fn every_test_that_security_md_names_exists() {
     let page = fs::read_to_string(root.join("SECURITY.md")).unwrap();
     let section = page.split("\n## ").find(|it| it.starts_with("Advisories of upstream etcd")).unwrap();
     let mut names: Vec<&str> = Vec::new();
-    for row in section.lines().filter(|line| line.starts_with("| CVE-") || line.starts_with("| GHSA-")) {
+    for row in
+        section.lines().filter(|line| ["| CVE-", "| GHSA-", "| [#"].iter().any(|it| line.starts_with(it)))
+    {
         let cell = row.rsplit('|').nth(1).unwrap().trim();
         assert!(cell.starts_with('`') || cell == "None", "{row}");
         names.extend(cell.split('`').skip(1).step_by(2));
