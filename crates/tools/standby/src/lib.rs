@@ -23,7 +23,7 @@ pub use error::Error;
 pub use follow::Follower;
 pub use metrics::Metrics;
 pub use promote::{
-    PromoteOptions, Promoted, check, check_request, compare, later_histories, prepare, promote,
+    Comparison, PromoteOptions, Promoted, check, check_request, compare, later_histories, prepare, promote,
 };
 pub use source::Source;
 pub use state::{Hashes, Phase, Position, Problem, ProblemKind, Status};

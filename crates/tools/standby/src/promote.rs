@@ -90,12 +90,23 @@ pub fn later_histories(dir: &Path) -> Result<Vec<Extent>, Error> {
     Ok(list_timelines(&state)?.iter().filter(|timeline| state.precedes(timeline)).map(Extent::of).collect())
 }
 
-/// A line for each of these timelines in a standby's repository, with its keys and what choosing it discards.
-pub fn compare(status: &Status, names: Vec<String>) -> Result<String, Error> {
+/// What a standby's repository has of some timelines.
+pub struct Comparison {
+    /// A line for each, with its keys and what choosing it discards.
+    pub text: String,
+    /// The names of those that can be restored up to their end.
+    pub restorable: Vec<String>,
+}
+
+/// Reads these timelines in a standby's repository.
+pub fn compare(status: &Status, names: Vec<String>) -> Result<Comparison, Error> {
     status.source.list_within(REPOSITORY_WAIT, std::env::temp_dir(), move |reader| {
         let timelines = reader.timelines()?;
         let histories = names.iter().map(|name| choice::current(reader, &timelines, Some(name)));
-        Ok(choice::compare(reader, &histories.collect::<Result<Vec<_>, _>>()?))
+        let histories = histories.collect::<Result<Vec<_>, _>>()?;
+        let restorable = histories.iter().filter(|it| it.can_restore(it.latest_revision()));
+        let restorable = restorable.map(|it| it.name.clone()).collect();
+        Ok(Comparison { text: choice::compare(reader, &histories), restorable })
     })
 }
 

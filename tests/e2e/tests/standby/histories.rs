@@ -46,6 +46,22 @@ fn an_emptied_source_is_recognized_after_it_has_compacted() {
     assert!(follow_advice(&site, &refusal, "--force").contains("Promoted revision 4 "));
 }
 
+/// A promotion printed the restore of a timeline that lacks its last revision, and that command failed.
+#[test]
+fn a_rejected_promotion_offers_only_restores_that_work() {
+    let site = with_standby();
+    site.log_of("backup restore bk --data-dir=new");
+    assert_eq!(on(&site, &start_promoted(&site, &ours()), "backup bk --once").code, 1);
+    site.log_of("put a 2");
+    site.rejects("backup bk --once", MARK_DUE);
+    // As after an outage with a compaction, a revision is known that no file has.
+    site.files("changes-").into_iter().for_each(|file| std::fs::remove_file(file).unwrap());
+    let refusal = site.ctl("standby promote --dir=sb --data-dir=other --yes").stderr;
+    let offered: Vec<&str> = refusal.lines().filter(|line| line.starts_with("To restore timeline")).collect();
+    assert_eq!(offered, [format!("To restore timeline {}, run:", site.timeline(1))], "{refusal}");
+    follow_advice(&site, &refusal, "--timeline");
+}
+
 #[test]
 fn a_standby_changes_its_timeline_only_for_a_mark_and_keeps_its_copy_until_then() {
     let site = with_standby();

@@ -84,8 +84,13 @@ pub(super) fn explain(
         let held = status.held.as_ref().unwrap_or(&position.timeline);
         text += &format!("\nThe standby holds timeline {held} at revision {}.", position.revision);
         if !promote.has("offline") {
-            text += &::standby::compare(&status, names.clone())
-                .unwrap_or_else(|error| format!("\nThe keys of the timelines were not counted: {error}"));
+            match ::standby::compare(&status, names.clone()) {
+                Ok(comparison) => {
+                    text += &comparison.text;
+                    names = comparison.restorable;
+                }
+                Err(error) => text += &format!("\nThe keys of the timelines were not counted: {error}"),
+            }
         }
         text += &others.for_timelines(&names);
     }
