@@ -187,6 +187,7 @@ fn members_come_and_go() {
     assert!(refused.stderr.contains("rpc not supported for learner"), "{refused:?}");
     let read = cluster.ctl_on(learner, &["get", "/k/1", "--consistency=s", "--print-value-only"]).ok();
     assert_eq!(read.trim().len(), 1000);
+    cluster.ctl_on(learner, &["defrag", "--command-timeout=60s"]).ok();
     let id = format!("{:x}", cluster.id(learner));
     let add = ["member", "add", "m9", "--peer-urls=http://127.0.0.1:1", "--learner"];
     let mut second = cluster.ctl(&add);

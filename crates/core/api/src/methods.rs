@@ -131,7 +131,7 @@ methods! {
     MemberPromote = "/etcdserverpb.Cluster/MemberPromote", Unary, "etcdserverpb.MemberPromoteRequest" => "etcdserverpb.MemberPromoteResponse", (3, 4), No, Root;
     MaintenanceAlarm = "/etcdserverpb.Maintenance/Alarm", Unary, "etcdserverpb.AlarmRequest" => "etcdserverpb.AlarmResponse", (3, 0), No, RootToChange;
     MaintenanceStatus = "/etcdserverpb.Maintenance/Status", Unary, "etcdserverpb.StatusRequest" => "etcdserverpb.StatusResponse", (3, 0), Yes, User;
-    MaintenanceDefragment = "/etcdserverpb.Maintenance/Defragment", Unary, "etcdserverpb.DefragmentRequest" => "etcdserverpb.DefragmentResponse", (3, 0), No, Root;
+    MaintenanceDefragment = "/etcdserverpb.Maintenance/Defragment", Unary, "etcdserverpb.DefragmentRequest" => "etcdserverpb.DefragmentResponse", (3, 0), Yes, Root;
     MaintenanceHash = "/etcdserverpb.Maintenance/Hash", Unary, "etcdserverpb.HashRequest" => "etcdserverpb.HashResponse", (3, 0), No, Root;
     MaintenanceHashKv = "/etcdserverpb.Maintenance/HashKV", Unary, "etcdserverpb.HashKVRequest" => "etcdserverpb.HashKVResponse", (3, 3), No, Root;
     MaintenanceSnapshot = "/etcdserverpb.Maintenance/Snapshot", ServerStream, "etcdserverpb.SnapshotRequest" => "etcdserverpb.SnapshotResponse", (3, 0), Yes, Root;

@@ -200,7 +200,7 @@ fn compact(cluster: &Cluster) -> Option<Step> {
 }
 
 /// Lists the endpoints instead of using `--cluster`, which fails if any advertised URL is down, shared or not
-/// reachable from here. Learners reject the request.
+/// reachable from here. Upstream learners reject the request.
 fn defragment<'a>(cluster: &Cluster, members: impl Iterator<Item = Responder<'a>>) -> Step {
     let voters = members.filter(|one| one.member.is_voter());
     let endpoints: Vec<String> = voters.map(|one| one.member.endpoint.clone()).collect();
