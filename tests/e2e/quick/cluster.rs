@@ -500,3 +500,26 @@ fn an_added_member_does_not_bootstrap_a_new_cluster() {
     added.launch();
     cluster.until("it has joined", |it| it.ctl(&["member", "list"]).stdout.contains(", started, added, "));
 }
+
+#[test]
+fn a_member_is_selected_by_its_name() {
+    let scratch = tempfile::tempdir().expect("scratch is writable");
+    let cluster = three(scratch.path(), &[]);
+    let target = (cluster.leader() + 1) % 3;
+    let (name, id) = (format!("m{target}"), format!("{:x}", cluster.id(target)));
+    let urls = format!("--peer-urls={}", cluster.member(target).peer_url());
+    assert!(cluster.retry(&["member", "update", &name, &urls]).contains(&id));
+    let voter = cluster.ctl(&["member", "promote", &name]);
+    assert!(voter.stderr.contains("can only promote a learner member"), "{voter:?}");
+    assert!(cluster.retry(&["move-leader", &name]).trim_end().ends_with(&id));
+
+    // A member that has not started has the empty name.
+    cluster.retry(&["member", "add", "m9", "--peer-urls=http://127.0.0.1:1", "--learner"]);
+    for unknown in ["", "m9"] {
+        let rejected = cluster.ctl(&["member", "remove", unknown]);
+        assert!(rejected.code == 128 && rejected.stderr.contains("bad member ID arg"), "{rejected:?}");
+    }
+    let follower = (target + 1) % 3;
+    let id = format!("{:x}", cluster.id(follower));
+    assert!(cluster.retry(&["member", "remove", &format!("m{follower}")]).contains(&id));
+}

@@ -1,7 +1,7 @@
 //! `move-leader`.
 
 use api::etcdserverpb::{MoveLeaderRequest, StatusRequest};
-use cli::{Command, Exit, Invocation, Outcome, parse_uint};
+use cli::{Command, Exit, Invocation, Outcome};
 
 use crate::global::{Session, block_on};
 
@@ -9,6 +9,7 @@ pub(super) static COMMAND: Command = Command {
     name: "move-leader",
     usage: "<transferee-member-id>",
     short: "Transfers leadership to another member",
+    long: "Transfers leadership to another member. The argument is its ID or its name.",
     group: super::MAINTENANCE,
     run: Some(run),
     ..Command::EMPTY
@@ -19,10 +20,10 @@ fn run(invocation: &Invocation) -> Outcome {
     let [target] = &invocation.arguments[..] else {
         return Err(Exit::arguments("move-leader command needs 1 argument"));
     };
-    let target_id = parse_uint(&String::from_utf8_lossy(target), 16).map_err(Exit::arguments)?;
     let session = Session::open(invocation)?;
     block_on(async {
         let client = session.client().await?;
+        let target_id = super::member::resolve(&session, &client, target, |why| Exit::arguments(why)).await?;
         for endpoint in &session.config.endpoints {
             let one = session.only(&client, endpoint)?;
             let status = one.call(StatusRequest {}, session.context()).await.map_err(Exit::error)?;
