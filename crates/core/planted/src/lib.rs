@@ -80,6 +80,8 @@ faults! {
     PauseUnnoticed = "pause-unnoticed",
     /// A read joins a read index round that began before the read.
     JoinsRunningRound = "read-joins-round",
+    /// The answer to a read index round also confirms the rounds that began after it.
+    ConfirmsLaterRounds = "read-confirms-later-rounds",
     /// All read index rounds of a member use the same context.
     ContextReused = "read-context-reused",
     /// The promotion of a learner is not written to the members bucket.

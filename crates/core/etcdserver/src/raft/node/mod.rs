@@ -258,11 +258,13 @@ impl Node {
         self.handover.check_invariants(state);
     }
 
-    /// When [`RaftInput::Timer`] is needed for a batch of proposals or an early election, unless another input comes first.
+    /// When [`RaftInput::Timer`] is needed for a batch of proposals, a round of read index or an early election, unless
+    /// another input comes first.
     pub fn timer_ns(&self) -> u64 {
         self.proposals
             .batch_deadline()
             .into_iter()
+            .chain(self.reads.deadline_ns().map(Instant))
             .chain(self.early.deadline())
             .min()
             .unwrap_or(Instant::NEVER)

@@ -218,23 +218,24 @@ impl Node {
         }
     }
 
-    /// Ends the round that one of these confirmations belongs to.
+    /// Ends the rounds that these confirmations cover.
     pub(super) fn handle_confirmed_reads(&mut self, reads: &[ConfirmedRead]) {
-        let round = reads
-            .iter()
-            .find_map(|read| Some((self.reads.confirmed(&read.context, read.index.0)?, read.index)));
-        let Some((round, index)) = round else {
-            if let Some(last) = reads.last() {
-                self.reads.is_outdated(&last.context);
+        let mut outdated = reads.last();
+        for read in reads {
+            let Some(round) = self.reads.confirmed(self.state.now().0, &read.context, read.index.0) else {
+                continue;
+            };
+            outdated = None;
+            if let Some(leading) = &mut self.state.leading {
+                leading.handle_confirmation(Instant(round.started_ns));
             }
-            return;
-        };
-        if let Some(leading) = &mut self.state.leading {
-            leading.handle_confirmation(Instant(round.started_ns));
+            self.presence.handle_read_index(read.index, &self.state);
+            if !round.reads.is_empty() {
+                self.effects.push(RaftEffect::ReadReady { waiting: round.reads, index: round.index });
+            }
         }
-        self.presence.handle_read_index(index, &self.state);
-        if !round.reads.is_empty() {
-            self.effects.push(RaftEffect::ReadReady { waiting: round.reads, index: index.0 });
+        if let Some(read) = outdated {
+            self.reads.is_outdated(&read.context);
         }
     }
 
