@@ -246,7 +246,7 @@ impl Settings {
     /// Group commit in every fourth run, scaled to the few requests that simulated clients make.
     pub(crate) fn batching(&self) -> Batching {
         let interval_ns = Random::new(self.seed, 97).pick(&[0, 0, 0, self.heartbeat_ms * 250_000]);
-        Batching { interval_ns, concurrency: 2 }
+        Batching { interval_ns, concurrency: 2, returns: 0 }
     }
 
     /// The limits on work in progress.

@@ -119,11 +119,13 @@ pub struct Batching {
     pub interval_ns: u64,
     /// How many proposals must have been pending at the same time; twice as many on a single member.
     pub concurrency: usize,
+    /// How often in a row clients must have written again at once, before writes on a slow disk wait for them.
+    pub returns: u32,
 }
 
 impl Default for Batching {
     fn default() -> Batching {
-        Batching { interval_ns: 0, concurrency: 8 }
+        Batching { interval_ns: 0, concurrency: 8, returns: 32 }
     }
 }
 

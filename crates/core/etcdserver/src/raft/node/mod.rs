@@ -176,6 +176,9 @@ impl Node {
     /// Moves the effects of all steps so far into `out`, in the order in which they may be carried out.
     pub fn drain(&mut self, out: &mut Vec<RaftEffect>) {
         self.repeat_lost_writes();
+        if self.proposals.poll_answers(self.state.now()) {
+            self.flush_proposals();
+        }
         while self.state.raft.has_ready() {
             if self.silence.handle_outbox(&self.peers, &self.state) {
                 self.warn_of_congestion();

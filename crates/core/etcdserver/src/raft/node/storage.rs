@@ -75,7 +75,8 @@ impl Node {
 
     /// The log lane has made everything up to this ready durable.
     pub(super) fn handle_persisted(&mut self, number: u64) {
-        self.proposals.handle_write(self.writes.oldest_age(self.state.now()));
+        let now = self.state.now();
+        self.proposals.handle_write(now, self.writes.oldest_age(now));
         let Some(durable) = self.writes.handle_persisted(number) else { return };
         if let Some(snapshot) = durable.snapshot {
             self.handover.add_snapshot(snapshot);

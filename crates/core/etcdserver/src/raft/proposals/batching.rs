@@ -2,7 +2,8 @@
 //!
 //! On a fast disk each proposal would otherwise get its own messages, wake-ups and page write on every member. As with
 //! PostgreSQL's `commit_siblings`, waiting begins only once many proposals have been pending at the same time, which a
-//! few sequential writers never cause. It ends as soon as waiting gains no further proposals.
+//! few sequential writers never cause. It ends as soon as waiting gains no further proposals, or when the disk is slow
+//! enough to form the batches itself. `cohorts.rs` covers that case.
 
 use crate::config::Batching;
 use crate::now::SECOND;
@@ -15,7 +16,7 @@ const FUTILE_BATCHES_MAX: u32 = 6;
 const SLOW_WRITES_MAX: u32 = 32;
 /// Beyond these, a larger batch saves little.
 const BATCH_ENTRIES_MAX: usize = 32;
-const BATCH_BYTES_MAX: usize = 128 << 10;
+pub(super) const BATCH_BYTES_MAX: usize = 128 << 10;
 
 /// The proposals that a leader has not committed yet.
 #[derive(Clone, Copy, Debug)]

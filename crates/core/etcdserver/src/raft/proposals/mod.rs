@@ -1,7 +1,7 @@
 //! Requests on their way into the log.
 //!
-//! - [`Proposals`] admits the requests of clients (`window.rs`), batches them (`batching.rs`), and knows who waits for
-//!   each (`waiting.rs`).
+//! - [`Proposals`] admits the requests of clients (`window.rs`), batches them (`batching.rs`, `cohorts.rs`), and knows
+//!   who waits for each (`waiting.rs`).
 //! - [`Changes`] does the same for membership changes, after the check in `reconfiguration.rs`.
 //! - [`Fencing`] decides which writes are proposed again after an election.
 //! - [`Announce`] decides what a member proposes about itself and the cluster version.
@@ -11,6 +11,7 @@ pub(crate) mod alarms;
 mod announce;
 mod batching;
 mod changes;
+mod cohorts;
 mod fencing;
 mod queue;
 mod reconfiguration;

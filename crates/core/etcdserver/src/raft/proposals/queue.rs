@@ -24,7 +24,8 @@ use api::error::ErrorCode;
 use api::ids::RequestIds;
 use planted::Fault;
 
-use super::batching::{Batcher, Pending};
+use super::batching::{BATCH_BYTES_MAX, Batcher, Pending};
+use super::cohorts::Cohorts;
 use super::fencing::LostWrites;
 use super::waiting::{Fence, Waiting, is_large};
 use super::window::{Backlog, Window};
@@ -82,6 +83,12 @@ pub(crate) struct Proposals {
     owed_to_small: u32,
     own_parked: OwnParked,
     batcher: Batcher,
+    /// `None` if group commit is off.
+    cohorts: Option<Cohorts>,
+    /// Until when the parked requests wait for their cohort.
+    cohort_deadline: Option<Instant>,
+    /// Responses that `cohorts` has not been told of.
+    answered: usize,
 }
 
 /// How many parked proposals no client of this member waits for, and their bytes.
@@ -125,6 +132,9 @@ impl Proposals {
             owed_to_small: 0,
             own_parked: OwnParked::default(),
             batcher: Batcher::new(config.batching),
+            cohorts: (config.batching.interval_ns > 0).then(|| Cohorts::new(config.batching.returns)),
+            cohort_deadline: None,
+            answered: 0,
         }
     }
 
@@ -149,7 +159,7 @@ impl Proposals {
 
     /// When the leader's waiting batch must be appended.
     pub(crate) fn batch_deadline(&self) -> Option<Instant> {
-        self.batcher.deadline_ns().map(Instant)
+        self.cohort_deadline.or(self.batcher.deadline_ns().map(Instant))
     }
 
     pub(crate) fn set_held_back(&mut self, is_held_back: bool) {
@@ -166,7 +176,15 @@ impl Proposals {
 
     /// Removes and returns who waits for the entry with this request id.
     pub(crate) fn take_waiting(&mut self, id: u64) -> Option<ReplyTo> {
-        self.waiting.take(id)
+        self.waiting.take(id).inspect(|_| self.answered += 1)
+    }
+
+    /// Notes the responses that were taken since the last call. Returns whether they affect the waiting batch.
+    pub(crate) fn poll_answers(&mut self, now: Instant) -> bool {
+        let answered = std::mem::take(&mut self.answered);
+        let Some(cohorts) = self.cohorts.as_mut().filter(|_| answered > 0) else { return false };
+        cohorts.handle_answers(now, answered, |id| self.waiting.contains(id));
+        self.cohort_deadline.is_some()
     }
 
     /// Takes the requests of one turn of a network thread.
@@ -179,6 +197,9 @@ impl Proposals {
     ) {
         let behind = state.raft.committed() > state.applied + APPLY_GAP_MAX || state.log_is_full();
         let now = state.now();
+        if let Some(cohorts) = &mut self.cohorts {
+            cohorts.handle_requests(now, batch.len());
+        }
         let (mut too_many, mut too_large) = (Vec::new(), Vec::new());
         for proposal in batch {
             if behind && let Some(reply_to) = proposal.reply_to {
@@ -243,8 +264,11 @@ impl Proposals {
     }
 
     /// Notes how long a write to the WAL has taken to become durable.
-    pub(crate) fn handle_write(&mut self, took: Span) {
+    pub(crate) fn handle_write(&mut self, now: Instant, took: Span) {
         self.batcher.observe_write(took.0);
+        if let Some(cohorts) = &mut self.cohorts {
+            cohorts.handle_sync(now, took);
+        }
     }
 
     /// Parks the unanswered requests again that an election has lost, ahead of newer ones.
@@ -309,13 +333,20 @@ impl Proposals {
             return false;
         }
         let parked_bytes = self.parked.iter().map(|parked| parked.entry.data.len()).sum();
+        let may_wait = self.own_parked.count == 0 && parked_bytes < BATCH_BYTES_MAX;
+        self.cohort_deadline =
+            self.cohorts.as_mut().filter(|_| may_wait).and_then(|it| it.hold_until(state.now()));
+        if self.cohort_deadline.is_some() {
+            return true;
+        }
         let pending = Pending { appended: uncommitted(state), parked: self.parked.len(), parked_bytes };
         self.batcher.set_alone(state.raft.is_alone());
         self.batcher.holds(state.now().0, pending)
     }
 
-    /// The waiting batch no longer depends on the interval.
+    /// The waiting batch no longer has a deadline.
     pub(crate) fn release_batch(&mut self) {
+        self.cohort_deadline = None;
         self.batcher.cancel();
     }
 
@@ -326,7 +357,7 @@ impl Proposals {
         let leads = state.raft.is_leader();
         // A single member cannot be replaced, so it need not keep the data.
         let fence = (can_fence && !(leads && state.raft.is_alone())).then_some(state.raft.term().0);
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let (mut entries, mut bytes, mut last_id) = (Vec::new(), 0, None);
         while let Some(next) = self.parked.front() {
             // A forwarded message is fenced as a whole.
             if !leads && fence.is_some() && next.origin != first_origin {
@@ -351,8 +382,12 @@ impl Proposals {
             };
             if wanted {
                 bytes += size;
+                last_id = if next.origin == Origin::Client { Some(next.id) } else { last_id };
                 entries.push(next.entry);
             }
+        }
+        if let Some((cohorts, last_id)) = self.cohorts.as_mut().zip(last_id) {
+            cohorts.handle_sent(state.now(), last_id);
         }
         let is_fenced = !leads && can_fence && first_origin == Origin::Client && !entries.is_empty();
         Some(if is_fenced { Outgoing::Fenced(entries) } else { Outgoing::Plain(entries) })

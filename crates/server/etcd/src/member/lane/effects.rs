@@ -111,10 +111,11 @@ impl Lane {
         is_short
     }
 
-    /// A sole voter writes inline when nothing else waits, which saves two thread switches. It also does so
-    /// when others wait, if the batch is small and the disk quick: what arrives during the write becomes the
+    /// On a quick disk, a sole voter writes inline when nothing else waits, which saves two thread switches. It also
+    /// does so when others wait, if the batch is small: what arrives during the write becomes the
     /// next batch, without another thread that would have to be woken for each. Otherwise the log thread
-    /// writes, and large batches are applied while the next one is being written. In a cluster, if only with a
+    /// writes, so that large batches are applied while the next one is being written, and group commit sees
+    /// when requests arrive. In a cluster, if only with a
     /// learner, the log thread always writes, so that a slow disk delays neither heartbeats nor the connections
     /// that this thread runs. At shutdown the log thread has already ended, so this thread writes.
     fn append(&mut self, append: Append) {
@@ -125,8 +126,8 @@ impl Lane {
         if bytes > budget::SMALL_BYTES {
             self.claim_memory(bytes + self.member.applier().store().gathered_bytes());
         }
-        let is_short = append.entries.len() <= SHORT_BATCH && self.log.is_quick();
-        let may_stand_still = !self.has_company() && (is_short || self.shared.member.is_empty());
+        let delays_little = append.entries.len() <= SHORT_BATCH || self.shared.member.is_empty();
+        let may_stand_still = !self.has_company() && self.log.is_quick() && delays_little;
         self.hand_off_inline();
         if self.log.is_idle() && self.stopping {
             self.log.claim().append(&self.shared, &append);
