@@ -11,7 +11,7 @@ use super::Options;
 use super::error::{Error, Result};
 use super::large_store::output;
 use super::report::{both, figure, head, line};
-use super::rounds::{MAINSTAY, Rounds, Series, median};
+use super::rounds::{MAINSTAY, Rounds, Series, UPSTREAM, median};
 
 pub(super) const NAME: &str = "breadth";
 /// The program's own default is 1. Code is tuned on that seed, so the page must not depend on it.
@@ -61,6 +61,10 @@ impl Row {
         self.ratio(0).min(self.ratio(1))
     }
 
+    fn has_failed_upstream(&self) -> bool {
+        self.sizes.iter().flat_map(|series| &series.sides[UPSTREAM]).any(|cost| cost.cpu_ms.is_nan())
+    }
+
     fn is_disturbed(&self) -> bool {
         self.sizes.iter().any(|series| series.disturbed)
     }
@@ -95,7 +99,14 @@ pub(super) fn measure(rounds: &Rounds<'_>, binaries: &[Binaries; 2]) -> Vec<Row>
             let mut command = Command::new(&program);
             command.env("TMPDIR", &options.data).arg(flag).arg(&binaries[side].etcd);
             command.args(["-json", "-rows", &format!("^{name}$"), "-size", SIZES[size]]);
-            Cost::parse(&output(command.args(["-seed", &SEED.to_string()]))?)
+            match output(command.args(["-seed", &SEED.to_string()])) {
+                // Mainstay's own time and growth are still worth knowing. The page shows that the other figure is missing.
+                Err(error) if flag == "-upstream" && SIZES[size] == "large" => {
+                    eprintln!("bench compare: {name}: upstream etcd: {error}");
+                    Ok(Cost { cpu_ms: f64::NAN, memory_mib: f64::NAN })
+                }
+                printed => Cost::parse(&printed?),
+            }
         };
         let labels = if options.quick { &labels[..1] } else { &labels[..] };
         let sizes = rounds.attempt(name, || rounds.interleave(labels, options.rounds.unwrap_or(1), run))?;
@@ -119,11 +130,13 @@ pub(super) fn report(text: &mut String, options: &Options, mut rows: Vec<Row>) {
     if rows.is_empty() {
         return;
     }
-    let [small, large] =
-        [0, 1].map(|size| figure(median(&rows.iter().map(|row| row.ratio(size)).collect::<Vec<_>>()), 1));
-    let count = rows.len();
+    let ratios =
+        |size| rows.iter().map(|row| row.ratio(size)).filter(|ratio| !ratio.is_nan()).collect::<Vec<_>>();
+    let [small, large] = [0, 1].map(|size| figure(median(&ratios(size)), 1));
+    let ours_only: Vec<Row> = rows.extract_if(.., |row| row.has_failed_upstream()).collect();
+    let count = rows.len() + ours_only.len();
     // The table leaves out most rows, and their daggers with them.
-    let daggers = match rows.iter().filter(|row| row.is_disturbed()).count() {
+    let daggers = match rows.iter().chain(&ours_only).filter(|row| row.is_disturbed()).count() {
         0 => String::new(),
         disturbed => format!(" A dagger applies to {disturbed} of the {count} rows."),
     };
@@ -145,6 +158,10 @@ pub(super) fn report(text: &mut String, options: &Options, mut rows: Vec<Row>) {
         ["Row", "CPU, small (ms)", "Ratio", "CPU, large (ms)", "Ratio", "Growth", "Peak memory, large (MiB)"];
     head(text, &introduction, &columns);
     rows.iter().for_each(|row| line(text, &row.cells()));
+    if !ours_only.is_empty() {
+        head(text, "Upstream etcd fails the large size of these rows.", &columns);
+        ours_only.iter().for_each(|row| line(text, &row.cells()));
+    }
 }
 
 #[cfg(test)]
@@ -199,6 +216,16 @@ mod tests {
         let text = reported("--quick", vec![row("a", &[[300.0, 100.0]])]);
         assert!(text.ends_with("| `a` | 300 / 100 | 3.0 | - / - | - | - / - | - / - |\n"), "{text}");
         assert_eq!(reported("", Vec::new()), "");
+    }
+
+    #[test]
+    fn a_row_that_upstream_fails_has_our_own_time_and_growth() {
+        let text = reported(
+            "",
+            vec![row("a", &[[300.0, 100.0], [f64::NAN, 900.0]]), row("b", &[[1.0, 1.0], [8.0, 2.0]])],
+        );
+        assert!(text.contains("2 fixed jobs") && text.contains("4.0 at the large size"), "{text}");
+        assert!(text.ends_with("| `a` | 300 / 100 | 3.0 | - / 900 | - | - / 9.0 | - / 90 |\n"), "{text}");
     }
 
     #[test]

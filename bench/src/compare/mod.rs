@@ -4,7 +4,7 @@
 //! Reading order: `options`, `sections` (the parts of a run), `rows` (the workloads), `rounds` and `disturbance` (the
 //! method), `server` (processes and single loads), `access` (one member, with TLS, authentication, JSON and proxies),
 //! `store` (memory and maintenance under load), `large_store` with `read_limit` (what operators wait for), `cluster`
-//! (three members), `steady` (equal load), `value_sizes` (disk space), `bad_days` with `probe`, `slow_disk` and `relay`
+//! (three members), `floor` (the least possible latency), `steady` (equal load), `value_sizes` (disk space), `bad_days` with `probe`, `slow_disk` and `relay`
 //! (faults), `breadth` (all other features), `report` and `chart` (the page).
 
 mod access;
@@ -14,6 +14,7 @@ mod chart;
 mod cluster;
 mod disturbance;
 mod error;
+mod floor;
 mod large_store;
 mod options;
 mod preflight;

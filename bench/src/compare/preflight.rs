@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::error::{Error, Result};
 use super::rows::{CLOUD_ROWS, CLUSTER_ROWS, GATEWAY_ROWS, GRPC_PROXY_ROWS, JSON_ROWS, LATENCY_ROWS, ROWS};
-use super::{Options, bad_days, breadth, large_store, report, steady, store, value_sizes};
+use super::{Options, bad_days, breadth, floor, large_store, report, steady, store, value_sizes};
 
 pub(super) fn check(options: &Options) -> Result<()> {
     for (flag, value) in [
@@ -46,6 +46,7 @@ fn row_names(options: &Options) -> Vec<String> {
             breadth::NAME,
         ])
         .map(str::to_owned)
+        .chain(floor::names())
         .chain(bad_days::scenarios(&all).map(|scenario| scenario.selector()))
         .collect()
 }

@@ -96,7 +96,7 @@ fn achieved(rates: [f64; 2], missed: [bool; 2]) -> String {
     [UPSTREAM, MAINSTAY].map(|side| figure(rates[side], 0) + note(side)).join(" / ")
 }
 
-fn marked<T>(title: &str, series: &Series<T>) -> String {
+pub(super) fn marked<T>(title: &str, series: &Series<T>) -> String {
     if series.disturbed { format!("{title} †") } else { title.to_owned() }
 }
 

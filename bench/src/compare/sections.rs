@@ -12,11 +12,14 @@ use super::cluster::Setup;
 use super::error::{Error, Result};
 use super::rounds::Rounds;
 use super::rows::{CLOUD_ROWS, CLUSTER_ROWS, LATENCY_ROWS};
-use super::{Options, access, bad_days, breadth, cluster, large_store, report, steady, store, value_sizes};
+use super::{
+    Options, access, bad_days, breadth, cluster, floor, large_store, report, steady, store, value_sizes,
+};
 
 /// In the order of the page. The main rows come early, while there is time left for repeated rounds.
 #[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
 pub(super) enum Section {
+    Floor,
     EqualLoad,
     Wear,
     ValueSizes,
@@ -47,6 +50,7 @@ impl Section {
         let (options, mut text, mut chart) = (rounds.options, String::new(), None);
         let clusters = |rows, setup| cluster::measure(rounds, binaries, rows, setup);
         match self {
+            Section::Floor => floor::report(&mut text, &floor::measure(rounds, binaries)),
             Section::EqualLoad => report::equal_load(&mut text, &steady::measure(rounds, binaries)),
             Section::Wear => report::wear(&mut text, &steady::measure_wear(rounds, binaries)),
             Section::ValueSizes => report::value_sizes(&mut text, &value_sizes::measure(rounds, binaries)),
