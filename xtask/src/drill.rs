@@ -8,7 +8,7 @@ use crate::shell::{Cmd, Doing, Result, target_dir};
 use crate::test::OPTIMIZED_BINARIES;
 
 /// The commit that drills upgrade from.
-const PREVIOUS: &str = "e856a014";
+const PREVIOUS: &str = "ac384905";
 
 pub(crate) fn run(arguments: &[String]) -> Result<()> {
     let has = |flag: &str| arguments.iter().any(|argument| argument.split('=').next() == Some(flag));
@@ -24,7 +24,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
         if sequences.lines().any(|sequence| !sequence.contains("+sites")) {
             peers::ensure("3.7.5")?;
         }
-        for (setting, version) in [("+peer-3.5", "3.5.35"), ("+peer-3.6", "3.6.18")] {
+        for (setting, version) in [("+peer-3.5", "3.5.37"), ("+peer-3.6", "3.6.18")] {
             if sequences.contains(setting) {
                 peers::ensure(version)?;
             }

@@ -16,7 +16,7 @@ struct Peer {
 const PEERS: &[Peer] = &[
     Peer { version: "3.7.5", bbolt: Some("1.5.1") },
     Peer { version: "3.6.18", bbolt: Some("1.4.4") },
-    Peer { version: "3.5.35", bbolt: None },
+    Peer { version: "3.5.37", bbolt: None },
 ];
 
 /// The nightly set repeats the tests of upgrades from these.

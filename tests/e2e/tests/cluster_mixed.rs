@@ -278,7 +278,7 @@ fn three_members_of_3_6_change_to_ours_and_back_under_load() {
 
 #[test]
 fn three_members_of_3_5_change_to_ours_and_back_under_load() {
-    let Some(go) = go_release("3.5.35") else { return };
+    let Some(go) = go_release("3.5.37") else { return };
     swap(&go, &go, &["--emulated-version=3.5"]);
 }
 

@@ -53,7 +53,7 @@ fn upgrade(old: &Binaries, new: &Binaries, tool: &Binaries, flags: &[&str]) {
     }
     for i in 0..3 {
         let seen = version(&cluster, i);
-        assert!(seen.starts_with("{\"etcdserver\":\"3.5.35\",\"etcdcluster\":\"3.5.0\""), "{seen}");
+        assert!(seen.starts_with("{\"etcdserver\":\"3.5.37\",\"etcdcluster\":\"3.5.0\""), "{seen}");
     }
     let list = cluster.ctl(&["member", "list"]).ok();
     assert_eq!(list.matches(", started, ").count(), 3, "{list}");
@@ -61,7 +61,7 @@ fn upgrade(old: &Binaries, new: &Binaries, tool: &Binaries, flags: &[&str]) {
 
 #[test]
 fn members_of_3_4_change_to_gos_3_5() {
-    let (Some(old), Some(new)) = (go_release("3.4.23"), go_release("3.5.35")) else { return };
+    let (Some(old), Some(new)) = (go_release("3.4.23"), go_release("3.5.37")) else { return };
     upgrade(&old, &new, &new, &[]);
 }
 
@@ -69,14 +69,14 @@ fn members_of_3_4_change_to_gos_3_5() {
 /// Members of 3.4 end with `panic: not implemented` at such an entry, and again at every start.
 #[test]
 fn members_of_3_4_change_to_ours() {
-    let (Some(old), Some(tool)) = (go_release("3.4.23"), go_release("3.5.35")) else { return };
+    let (Some(old), Some(tool)) = (go_release("3.4.23"), go_release("3.5.37")) else { return };
     upgrade(&old, &ours(), &tool, &["--emulated-version=3.5"]);
 }
 
 /// The same for a cluster that is founded together.
 #[test]
 fn ours_and_members_of_3_4_found_a_cluster() {
-    let (Some(old), Some(tool)) = (go_release("3.4.23"), go_release("3.5.35")) else { return };
+    let (Some(old), Some(tool)) = (go_release("3.4.23"), go_release("3.5.37")) else { return };
     let scratch = tempfile::tempdir().expect("scratch is writable");
     let mut cluster = Cluster::place(&[&old, &ours(), &old], scratch.path(), &[]);
     cluster.use_etcdctl(&tool);

@@ -73,7 +73,7 @@ fn a_token_from_before_a_restore_is_refused_at_once() {
 /// gone there, and still there on ours.
 #[test]
 fn members_of_3_5_delete_nothing_under_an_alarm_that_ours_keep() {
-    let Some(go) = go_release("3.5.35") else { return };
+    let Some(go) = go_release("3.5.37") else { return };
     let scratch = tempfile::tempdir().expect("scratch is writable");
     let mut cluster = Cluster::place(&[&go, &ours(), &go], scratch.path(), &[]);
     let mut flags = cluster.flags(1);

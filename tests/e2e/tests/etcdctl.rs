@@ -1,4 +1,4 @@
-//! Go's own etcdctl, 3.7.5 and 3.5.35, against Go's server and against ours: what it prints is the same but for
+//! Go's own etcdctl, 3.7.5 and 3.5.37, against Go's server and against ours: what it prints is the same but for
 //! numbers that differ from run to run. Then what our tools do where a command does not come to its end.
 
 mod passwords;
@@ -180,7 +180,7 @@ fn etcdctl_3_7_prints_the_same() {
 
 #[test]
 fn etcdctl_3_5_prints_the_same() {
-    same("3.5.35");
+    same("3.5.37");
 }
 
 /// Its keys stayed, and the next check refused to start because of them.

@@ -72,7 +72,7 @@ fn built_dir() -> PathBuf {
 }
 
 /// The newest patch of each minor that tests compare with.
-const NEWEST: [&str; 4] = ["3.7.5", "3.6.18", "3.5.35", "3.4.23"];
+const NEWEST: [&str; 4] = ["3.7.5", "3.6.18", "3.5.37", "3.4.23"];
 
 /// The programs of a Go release that `cargo xtask peers` has built. `3.7` means its newest patch, `3.7.3`
 /// exactly that one.

@@ -203,7 +203,7 @@ fn a_member_that_speaks_as_3_6_reports_as_3_6() {
 
 #[test]
 fn a_member_that_speaks_as_3_5_reports_as_3_5() {
-    same_reports("3.5.35", "3.5", "");
+    same_reports("3.5.37", "3.5", "");
 }
 
 /// Only `Unavailable` makes a client of 3.5 try its next endpoint, and only `FailedPrecondition` a later one.

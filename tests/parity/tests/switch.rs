@@ -83,7 +83,7 @@ fn a_directory_goes_from_3_6_to_ours_and_back() {
 
 #[test]
 fn a_directory_goes_from_3_5_to_ours_and_back() {
-    let Some(go) = go_release("3.5.35") else { return };
+    let Some(go) = go_release("3.5.37") else { return };
     switch(&go, &["--emulated-version=3.5"]);
 }
 

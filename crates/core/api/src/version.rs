@@ -13,7 +13,7 @@ pub const SERVER: Version = Version { major: 3, minor: 7, patch: 5 };
 /// The releases that a member can present itself as, newest first. Clients check the patch version too:
 /// kube-apiserver requests watch progress from 3.5 only since 3.5.13.
 pub const RELEASES: [Version; 3] =
-    [SERVER, Version { major: 3, minor: 6, patch: 18 }, Version { major: 3, minor: 5, patch: 35 }];
+    [SERVER, Version { major: 3, minor: 6, patch: 18 }, Version { major: 3, minor: 5, patch: 37 }];
 /// The oldest cluster version that a member is compatible with, as announced to peers.
 pub const MIN_CLUSTER: Version = Version { major: 3, minor: 0, patch: 0 };
 

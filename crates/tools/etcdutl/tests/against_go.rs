@@ -209,7 +209,7 @@ fn report(wrong: &[String]) {
 fn migrations() {
     let Some(bench) = Bench::new() else { return };
     let mut wrong = Vec::new();
-    for release in ["3.5.35", "3.6.18", "3.7.5"] {
+    for release in ["3.5.37", "3.6.18", "3.7.5"] {
         let Some(release) = go_release(release) else { return };
         let dir = bench.directory(&release);
         for target in ["3.5", "3.6", "3.7", "3.8", "4.0"] {

@@ -505,5 +505,5 @@ fn random_requests_are_answered_as_by_3_6() {
 
 #[test]
 fn random_requests_are_answered_as_by_3_5() {
-    alike("3.5.35", &["--emulated-version=3.5"]);
+    alike("3.5.37", &["--emulated-version=3.5"]);
 }

@@ -95,7 +95,7 @@ fn read_back(data_dir: &Path, at_least: u64) {
 
 #[test]
 fn go_replays_our_log() {
-    for version in ["3.7.5", "3.6.18", "3.5.35"] {
+    for version in ["3.7.5", "3.6.18", "3.5.37"] {
         let Some(go) = go_release(version) else { continue };
         let scratch = tempfile::tempdir().unwrap();
         let data_dir = scratch.path().join("data");
@@ -172,7 +172,7 @@ fn copy_log(disk: &Arc<dyn Disk>, dir: &Path, bytes: &[u8]) {
 
 #[test]
 fn go_starts_from_our_snapshot() {
-    for version in ["3.7.5", "3.6.18", "3.5.35"] {
+    for version in ["3.7.5", "3.6.18", "3.5.37"] {
         let Some(go) = go_release(version) else { continue };
         let scratch = tempfile::tempdir().unwrap();
         let data_dir = scratch.path().join("data");

@@ -439,7 +439,7 @@ fn a_missing_comparison_is_a_warning_where_it_is_required() {
 /// The only advice was to finish the upgrade, which ends the way back.
 #[test]
 fn a_forgotten_emulated_version_is_the_first_remedy() {
-    for (older, remedies) in [("3.5.35", 2), ("3.4.40", 1), ("3.7.1", 1)] {
+    for (older, remedies) in [("3.5.37", 2), ("3.4.40", 1), ("3.7.1", 1)] {
         let mut cluster = healthy(3);
         own(seen(&mut cluster, 1)).settings.insert("emulated-version".into(), "3.7".into());
         for id in [2, 3] {
