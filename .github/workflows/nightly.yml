@@ -259,8 +259,8 @@ jobs:
       - run: rustup default 1.95
       - name: Start a member and use it as the README does
         run: |
-          cargo run --release -- --version
-          cargo run --release &
+          cargo run -- --version
+          cargo run &
           curl --fail --retry 60 --retry-delay 1 --retry-all-errors localhost:2379/readyz
           curl --fail localhost:2379/v3/kv/put -d '{"key": "Zm9v", "value": "YmFy"}'
           curl --fail localhost:2379/v3/kv/range -d '{"key": "Zm9v"}' | grep YmFy

@@ -1,4 +1,4 @@
-//! Tells the server which commit it is built from.
+//! Tells the server which commit it is built from, and whether it is optimized.
 #![allow(clippy::disallowed_methods, reason = "it runs on the developer's machine")]
 
 use std::path::Path;
@@ -14,6 +14,7 @@ fn main() {
         "cargo:rustc-env=MAINSTAY_COMMIT={}",
         commit.as_deref().unwrap_or("Not provided (built outside git)")
     );
+    println!("cargo:rustc-env=MAINSTAY_OPT_LEVEL={}", std::env::var("OPT_LEVEL").expect("cargo sets it"));
 }
 
 /// The output of a git command; `None` if git is missing, fails or prints nothing.

@@ -131,6 +131,19 @@ mod tests {
         assert!(!unit.contains("gotext") && !unit.contains("--bin"), "{unit}");
     }
 
+    /// The README's second command compiled the server again, because tests enabled further features.
+    #[test]
+    fn the_tests_reuse_the_build_of_the_server() {
+        let features = |selection: &[&str]| -> BTreeSet<String> {
+            let tree = Cmd::cargo(["tree", "--prefix=none", "--format={p} {f}"]).args(selection).output();
+            tree.unwrap().lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+        };
+        let (built, tested) = (features(&["--edges=no-dev"]), features(&["--workspace"]));
+        assert!(built.iter().any(|line| line.starts_with("etcdserver ")), "{built:?}");
+        let compiled_twice: Vec<&String> = built.difference(&tested).collect();
+        assert!(compiled_twice.is_empty(), "enable the tests' features in Cargo.toml: {compiled_twice:#?}");
+    }
+
     #[test]
     fn the_quick_set_builds_no_development_tools() {
         let [integration, unit] = commands(&Selection::Quick);

@@ -502,7 +502,7 @@ fn check_tls_versions(raw: &RawConfig) -> Result<(), String> {
     Ok(())
 }
 
-#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)] // for tests; a feature would make them compile the crate again
 impl Config {
     /// The configuration that a command line results in.
     pub fn of(arguments: &[&str]) -> Result<Config, String> {

@@ -309,7 +309,7 @@ impl RawConfig {
     }
 }
 
-#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)] // for tests; a feature would make them compile the crate again
 impl RawConfig {
     /// Reads a command line, which must be well-formed.
     pub fn of(arguments: &[&str]) -> RawConfig {

@@ -456,11 +456,19 @@ pub(super) fn say_start(config: &Config, logger: &Logger, core: &etcdserver::Con
         ("v2-deprecation", "write-only".into()),
     ]);
     logger.info("starting an etcd server", &fields);
+    warn_if_unoptimized(logger);
     if has_log && core.discovery {
         logger.warn(
             "discovery token is ignored since cluster already initialized; valid logs are found",
             &[("wal-dir", core.wal_path().display().to_string().into())],
         );
+    }
+}
+
+fn warn_if_unoptimized(logger: &Logger) {
+    if env!("MAINSTAY_OPT_LEVEL") == "0" {
+        let advice = "for production and benchmarks, use a package or `cargo build --release`";
+        logger.warn("this build is not optimized", &[("advice", advice.into())]);
     }
 }
 

@@ -316,7 +316,7 @@ impl Logger {
     }
 }
 
-#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)] // for tests; a feature would make them compile the crate again
 impl Logger {
     /// The lines that `work` logs at level info and above.
     pub fn lines_of(work: impl FnOnce(&Logger)) -> Vec<serde_json::Value> {

@@ -72,7 +72,7 @@ impl ClientTls {
     }
 
     /// Settings without any files.
-    #[cfg(any(test, feature = "testing"))]
+    #[doc(hidden)] // for tests; a feature would make them compile the crate again
     pub fn for_tests() -> ClientTls {
         ClientTls::new(&Security::default(), &Policy::default(), &Logger::silent()).unwrap()
     }
