@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use harness::{go_release, ours, output};
 
+const README: &str = include_str!("../../../README.md");
 /// Longest time that a page may take, in seconds.
 const LIMIT: &str = "120";
 /// How long it may take after that to end what it has started.
@@ -88,6 +89,55 @@ fn every_command_of_the_pages_works() {
         run_pages += 1;
     }
     assert!(run_pages >= 8, "only {run_pages} pages have commands");
+}
+
+/// The words of a line, without the times in it.
+fn words(line: &str) -> Vec<&str> {
+    line.split_whitespace().filter(|word| !word.ends_with('Z') && !word.starts_with("+/-")).collect()
+}
+
+/// Whether `printed` consists of the lines of `sample`, in which `...` stands for any lines.
+fn is_sample_of(sample: &[&str], printed: &[&str]) -> bool {
+    match (sample, printed) {
+        (["...", rest @ ..], _) => (0..=printed.len()).any(|skipped| is_sample_of(rest, &printed[skipped..])),
+        ([one, sample @ ..], [other, printed @ ..]) => {
+            words(one) == words(other) && is_sample_of(sample, printed)
+        }
+        _ => sample.is_empty() && printed.is_empty(),
+    }
+}
+
+#[test]
+fn the_readme_shows_real_output() {
+    let (mut page, mut samples) = (String::new(), Vec::<Vec<&str>>::new());
+    let mut lines = README.lines();
+    while let Some(line) = lines.next() {
+        if line.starts_with("<!-- test: ") {
+            page += &format!("{line}\n");
+        }
+        if line != "```console" {
+            continue;
+        }
+        for line in lines.by_ref().take_while(|line| *line != "```") {
+            if let Some(command) = line.strip_prefix("$ ") {
+                // `doctor` exits with 2 here.
+                page += &format!("<!-- test: {command} > sample-{} 2>&1 || true -->\n", samples.len());
+                samples.push(Vec::new());
+            } else {
+                samples.last_mut().expect("a block begins with a command").push(line);
+            }
+        }
+    }
+    let scratch = tempfile::tempdir().expect("scratch is writable");
+    let Some((is_ok, said)) = run(&script(&page), scratch.path()) else {
+        return harness::skip("creating a network namespace requires root");
+    };
+    assert!(is_ok && samples.len() >= 3, "{said}");
+    for (number, sample) in samples.iter().enumerate() {
+        let printed =
+            std::fs::read_to_string(scratch.path().join(format!("sample-{number}"))).expect("it ran");
+        assert!(is_sample_of(sample, &printed.lines().collect::<Vec<_>>()), "{sample:#?}\n{printed}");
+    }
 }
 
 #[test]

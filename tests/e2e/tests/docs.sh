@@ -9,6 +9,17 @@ start() {
   ready
 }
 
+# Starts three members on 127.0.0.1 to 127.0.0.3.
+start_cluster() {
+  local number cluster=etcd1=http://127.0.0.1:2380,etcd2=http://127.0.0.2:2380,etcd3=http://127.0.0.3:2380
+  for number in 1 2 3; do
+    etcd --name "etcd$number" --initial-cluster "$cluster" --auto-compaction-retention 1h \
+      --{listen,initial-advertise}"-peer-urls=http://127.0.0.$number:2380" \
+      --{listen,advertise}"-client-urls=http://127.0.0.$number:2379" >> background.log 2>&1 &
+  done
+  until etcdctl endpoint health --cluster; do sleep 0.2; done
+}
+
 # stop [PID...]: stops these background commands, or all of them.
 stop() {
   local pid
