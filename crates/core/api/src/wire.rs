@@ -84,6 +84,7 @@ pub fn get_varint(bytes: &mut &[u8]) -> Result<u64, Malformed> {
 }
 
 /// Appends a number.
+#[inline] // most tags and lengths are known to take one byte
 pub fn put_varint(mut value: u64, out: &mut Vec<u8>) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);

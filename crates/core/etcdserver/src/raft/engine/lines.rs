@@ -55,7 +55,7 @@ impl Lines {
     }
 
     pub(crate) fn take(&mut self) -> Vec<Line> {
-        self.lock().drain(..).collect()
+        std::mem::take(&mut *self.lock()).into()
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<Line>> {

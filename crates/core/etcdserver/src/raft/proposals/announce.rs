@@ -40,6 +40,8 @@ pub(crate) struct Announce {
     publish_id: u64,
     publish_again_ns: u64,
     versions: ClusterVersions,
+    /// The cluster version that they call for, unless it is the present one. A leader asks for it after every input.
+    next_version: Option<Version>,
     check_version_ns: u64,
 }
 
@@ -55,6 +57,7 @@ impl Announce {
             publish_id: 0,
             publish_again_ns: 0,
             versions: ClusterVersions::default(),
+            next_version: None,
             check_version_ns: 0,
         }
     }
@@ -81,6 +84,7 @@ impl Announce {
         if versions.downgrade.is_some() && self.versions.downgrade.is_none() {
             self.check_version_ns = now_ns + VERSION_CHECK_NS;
         }
+        self.next_version = next_cluster_version(&versions);
         self.versions = versions;
     }
 
@@ -114,10 +118,10 @@ impl Announce {
     /// The leader raises the cluster version to what all members understand, and lowers it for a downgrade.
     pub(crate) fn poll_version(&mut self, ids: &RequestIds, state: &State) -> Option<OwnRequest> {
         let now_ns = state.now().0;
+        let version = self.next_version?;
         if !state.leading.as_ref()?.has_committed() || now_ns < self.check_version_ns {
             return None;
         }
-        let version = next_cluster_version(&self.versions)?;
         self.check_version_ns = now_ns + VERSION_CHECK_NS;
         Some(if self.is_v2_in(Some(version), state.raft.is_alone()) {
             v2_request(ids.next(), VERSION_PATH.to_owned(), version.to_string())
