@@ -42,7 +42,14 @@ struct Batch {
 struct Expected {
     answered: usize,
     returned: usize,
+    since: Instant,
     until: Instant,
+}
+
+impl Expected {
+    fn have_most_returned(&self) -> bool {
+        4 * self.returned >= 3 * self.answered
+    }
 }
 
 /// Decides when the writes of this member's clients wait for those that are about to follow.
@@ -99,13 +106,18 @@ impl Cohorts {
         }
         self.judge(now);
         let until = now + self.sync.0 / RETURN_DIVISOR;
-        self.expected.get_or_insert(Expected { answered: 0, returned: 0, until }).answered += count;
+        self.expected.get_or_insert(Expected { answered: 0, returned: 0, since: now, until }).answered +=
+            count;
     }
 
     /// So many requests have arrived.
     pub(super) fn handle_requests(&mut self, now: Instant, count: usize) {
         if let Some(expected) = self.expected.as_mut().filter(|expected| now < expected.until) {
             expected.returned += count;
+            // The rest may not write again, so they get only as long as the others have taken.
+            if expected.have_most_returned() {
+                expected.until = expected.until.min(now + now.since(expected.since));
+            }
         }
         self.judge(now);
     }
@@ -114,8 +126,8 @@ impl Cohorts {
     pub(super) fn hold_until(&mut self, now: Instant) -> Option<Instant> {
         self.judge(now);
         let (sync, latency) = (self.sync.0, self.latency.0);
-        // If writes are much faster than this member's disk, they do not wait for it.
-        if self.evidence < self.evidence_min || sync < SLOW_SYNC || sync > latency * 2 {
+        // If writes are faster than this member's disk, they do not wait for it.
+        if self.evidence < self.evidence_min || sync < SLOW_SYNC || sync > latency + latency / 8 {
             return None;
         }
         // A batch that takes twice the usual time may be lost, and must not hold up others.
@@ -127,7 +139,7 @@ impl Cohorts {
     /// Stops expecting clients once all have returned or their time is over, and notes whether most of them did.
     fn judge(&mut self, now: Instant) {
         if let Some(over) = self.expected.take_if(|it| it.returned >= it.answered || now >= it.until) {
-            self.evidence = if 4 * over.returned >= 3 * over.answered {
+            self.evidence = if over.have_most_returned() {
                 (self.evidence + 1).min(2 * self.evidence_min)
             } else {
                 self.evidence / 2
@@ -236,15 +248,40 @@ mod tests {
         }
     }
 
+    fn at(milliseconds: u64) -> Instant {
+        Instant::default() + Span::from_millis(milliseconds)
+    }
+
+    /// Eight clients have just been answered, after a write and a sync of so many milliseconds.
+    fn answered(latency: u64, sync: u64) -> Cohorts {
+        let mut cohorts = Cohorts::new(0);
+        cohorts.handle_sent(at(1_000 - latency), 1);
+        cohorts.handle_sync(at(1_000), Span::from_millis(sync));
+        cohorts.handle_answers(at(1_000), 8, |_| false);
+        cohorts
+    }
+
+    /// A client that wrote now and then made all others wait for half a sync.
+    #[test]
+    fn a_client_that_does_not_return_is_hardly_waited_for() {
+        let mut cohorts = answered(40, 40);
+        cohorts.handle_requests(at(1_001), 5);
+        assert_eq!(cohorts.hold_until(at(1_001)), Some(at(1_020)));
+        cohorts.handle_requests(at(1_002), 2);
+        assert_eq!(cohorts.hold_until(at(1_002)), Some(at(1_004)));
+    }
+
+    /// Its writes took twice as long, although the followers had committed them.
+    #[test]
+    fn a_leader_does_not_wait_for_a_disk_that_writes_do_not_need() {
+        assert_eq!(answered(127, 200).hold_until(at(1_000)), None);
+    }
+
     #[test]
     fn a_lost_batch_holds_up_others_for_twice_the_usual_time() {
-        let (mut cohorts, at) = (Cohorts::new(0), |ms| Instant::default() + Span::from_millis(ms));
-        cohorts.handle_sent(at(0), 1);
-        cohorts.handle_sync(at(2), Span::from_millis(2));
-        cohorts.handle_answers(at(2), 1, |_| false);
-        assert_eq!(cohorts.hold_until(at(2)), Some(at(3)), "its client may return");
-        cohorts.handle_sent(at(3), 2);
-        assert_eq!(cohorts.hold_until(at(4)), Some(at(7)));
-        assert_eq!(cohorts.hold_until(at(7)), None);
+        let mut cohorts = answered(2, 2);
+        cohorts.handle_sent(at(1_001), 2);
+        assert_eq!(cohorts.hold_until(at(1_002)), Some(at(1_005)));
+        assert_eq!(cohorts.hold_until(at(1_005)), None);
     }
 }
