@@ -188,6 +188,8 @@ pub(crate) struct Running {
     /// The defragmentation that an operator has requested, while that runs.
     defragmentation: Option<mvcc::Defragmentation>,
     pub(crate) promise: Promise,
+    /// The snapshot with which its log began at the start. After a repair, no entry may follow it.
+    pub(crate) log_start: Position,
     effects: Vec<Effect>,
     /// The membership in the database file.
     file_cluster: Arc<Cluster>,

@@ -46,6 +46,8 @@ impl Machine {
         if let Err(violations) = bolt::check::check(&recovered.db.reader().view()) {
             fail(Checker::Recovery, format!("the database after a crash: {violations:?}"));
         }
+        let (index, term) = recovered.start.log_start;
+        let log_start = super::Position { term, index };
         let promise = Promise {
             last: recovered.start.entries.last().map(|entry| (entry.index(), entry.term())),
             term: recovered.start.hard_state.term(),
@@ -84,6 +86,7 @@ impl Machine {
             defragment_limit: None,
             defragmentation: None,
             promise,
+            log_start,
             effects: Vec::new(),
             durable_cluster: cluster.clone(),
             file_cluster: cluster,

@@ -47,9 +47,10 @@ impl Reconfigurations {
 impl World {
     pub(super) fn notice_stored(&mut self, member: usize) {
         let this = &self.members[member];
-        if let Some((index, term)) = this.run.as_ref().and_then(|run| run.promise.last) {
+        if let Some(run) = &this.run {
+            let last = run.promise.last.map_or(run.log_start, |(index, term)| Position { term, index });
             let stored = self.reconfigurations.stored.entry(this.id).or_default();
-            *stored = Position { term, index }.max(*stored);
+            *stored = last.max(*stored);
         }
     }
 
