@@ -1,4 +1,4 @@
-//! Go's own etcdctl, 3.7.5 and 3.5.37, against Go's server and against ours: what it prints is the same but for
+//! Upstream's etcdctl, 3.7.5 and 3.5.37, against its server and against ours: what it prints is the same but for
 //! numbers that differ from run to run. Then what our tools do where a command does not come to its end.
 
 mod passwords;
